@@ -43,6 +43,7 @@ class Counters:
     connections: int = 0
     refused_connections: int = 0
     watchers_closed: int = 0  # The client read too slowly.
+    messages_dropped: int = 0  # Published, and not sent to a client that reads slowly.
     watches_closed: int = 0  # All subscriptions took too much memory, and theirs most.
     unfinished_closed: int = 0  # The same for unfinished input.
     signed_out: int = 0  # Their user or token was revoked.

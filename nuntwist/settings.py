@@ -289,6 +289,10 @@ class NodeConfig:
         "NUN_PUBLIC_DIR", path, "public", "Directory whose files the HTTP port serves",
         option="public-dir",
     )
+    presence_grace: float = setting(
+        "NUN_PRESENCE_GRACE", seconds, "5",
+        "Seconds that ephemeral keys stay after their connection was lost",
+    )
     allowed_origins: tuple[str, ...] = setting(
         "NUN_ALLOWED_ORIGINS", origins, "",
         "Origins of the web pages that may connect, a comma list",

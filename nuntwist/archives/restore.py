@@ -36,6 +36,7 @@ from nuntwist.database.catalogue import ADMIN_NAME, STAGED, STRATEGIES, Catalogu
 from nuntwist.database.database import (
     CONFLICT_PREFIX,
     CONNECTIONS_KEY,
+    LIFETIME_PREFIX,
     RESOLVED,
     SERVER_PREFIXES,
     SHARDS,
@@ -45,6 +46,7 @@ from nuntwist.database.database import (
 from nuntwist.database.limits import refuse_database
 from nuntwist.database.versions import version_of
 from nuntwist.engine.apply import StateMachine
+from nuntwist.engine.expiry import AT_ONCE
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.errors import CommandError, CorruptData
 from nuntwist.language.parser import shorten
@@ -96,6 +98,7 @@ class Restore:
         self._reader = Reader("the backup")
         self._staged: dict[bytes, Database] = {}
         self._in_resolution: list[tuple[Database, bytes]] = []
+        self._lifetimes: list[tuple[Database, Op]] = []
         self._left_out = 0
         self._target: Database | None = None
         self._in_admin = False
@@ -227,7 +230,10 @@ class Restore:
             if key == CONNECTIONS_KEY or (database.number == ADMIN_ID and is_local(key)):
                 continue
             check_entry(op)
-            if key.startswith(CONFLICT_PREFIX):
+            if key.startswith(SERVER_PREFIXES):
+                if key.startswith(LIFETIME_PREFIX):
+                    self._lifetimes.append((database, op))
+            elif key.startswith(CONFLICT_PREFIX):
                 if not merging:
                     self._set_conflict(database, key, value or b"", version)
                 elif not (value or b"").startswith(RESOLVED):
@@ -294,6 +300,9 @@ class Restore:
                 self._reader.finish()
             except CorruptData as error:
                 raise CommandError(str(error).encode()) from None
+            # After their keys: a time that is over would end before its key has come.
+            if self._lifetimes:
+                yield self._pipeline.streams.work(self._set_lifetimes())
             self._check_conflicts()
             yield self._logged()
             self._commit_all()
@@ -313,6 +322,12 @@ class Restore:
                 count=self._left_out,
             )
         return self._databases, self._count
+
+    def _set_lifetimes(self) -> Generator[None, None, None]:
+        for count, (database, op) in enumerate(self._lifetimes, 1):
+            self._pipeline.change(database, SET, op[KEY], op[VALUE])
+            if count % AT_ONCE == 0:
+                yield None
 
     def _commit_all(self) -> None:
         """Make all databases appear, with one batch.

@@ -149,6 +149,7 @@ class Logins:
             client.admin = True
             if client.database is not None:
                 client.database.review_arbiter(client)
+                self.access.review_page(client)
             return VALID
         self.attempts.refused(client)
         return STILL_VALID if client.admin else INVALID

@@ -30,6 +30,7 @@ from nuntwist.database.versions import (
     version_of,
 )
 from nuntwist.engine.dispatch import Outcome
+from nuntwist.engine.expiry import set_lifetime
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.errors import CommandError
 from nuntwist.language.commands import INT64_MAX, INT64_MIN
@@ -110,7 +111,11 @@ class Writing:
         self.refuse_reserved_key(database, key)
         if is_secret(key):
             raise CommandError(NOT_NUMERIC)
-        return self.write_key(client, database, key, _sum(database, key, amount), ANY_VERSION)
+        lifetime = database.lifetimes.of(database.find(key))
+        outcome = self.write_key(client, database, key, _sum(database, key, amount), ANY_VERSION)
+        if lifetime is not None and (changed := database.find(key)):
+            set_lifetime(self.pipeline, database, changed, lifetime.expires, lifetime.owner)
+        return outcome
 
     def remove_key(self, client: Client, database: Database, key: bytes) -> Outcome:
         """Remove a key of any database; if it does not exist, nothing is logged.
@@ -125,7 +130,7 @@ class Writing:
             return OK
         if version_of(entry) == IN_RESOLUTION:
             raise CommandError(b"key is in conflict resolution")
-        self.pipeline.change(database, REMOVE, key)
+        set_lifetime(self.pipeline, database, self.pipeline.change(database, REMOVE, key))
         return OK
 
     def write_secure(

@@ -24,7 +24,6 @@ from nuntwist.values import ADMIN_ID, INDEX, KEY, SET, STAMP, VALUE, Op, permane
 
 if TYPE_CHECKING:
     from nuntwist.database.limits import Usage
-    from nuntwist.language.replies import EventEncoding
 
 SHARDS = 64
 MASK = SHARDS - 1
@@ -92,7 +91,7 @@ class Database:
     :param name: its name.
     :param strategy: for conflicts: ``none``, ``newer`` or ``arbiter``.
 
-    :ivar watchers: by key, by encoding, the sessions that watch the key (a dict as an ordered set).
+    :ivar watchers: by key, then by encoding or audience, the sessions that watch the key.
     :ivar pattern_lengths: how many watched keys are patterns (``x*``), by their length.
     :ivar selected: the sessions that have selected it, in order.
     :ivar permissions: parsed permission lists, by user name.
@@ -151,7 +150,7 @@ class Database:
         self.name = name
         self.strategy = strategy
         self.shards: list[dict[bytes, Op]] = permanent_dicts(SHARDS)
-        self.watchers: dict[bytes, dict[EventEncoding, dict[Session, None]]] = {}
+        self.watchers: dict[bytes, dict[Any, dict[Session, None]]] = {}
         self.pattern_lengths: dict[int, int] = {}
         self.selected: dict[Session, None] = {}
         self.permissions: dict[bytes, Permissions] = {}
@@ -196,7 +195,7 @@ class Database:
             for scan in self.scans:
                 scan.note(shard_number, old, comes_or_goes)
         shard[key] = op
-        if self.usage is not None:
+        if self.usage is not None and not key.startswith(SERVER_PREFIXES):
             self.usage.note(old, op)
         if op[INDEX] > self.last_index:
             self.last_index = op[INDEX]
@@ -253,12 +252,6 @@ class Database:
         """The stored hash of a user's token; with None, that of the database's own token."""
         return self.value(TOKEN_KEY if user is None else USER_PREFIX + user)
 
-    def permits(self, user: bytes | None, letter: bytes, key: bytes) -> bool:
-        """Whether a user (None: a session with the database's own token) has a permission for a
-        plain key. Admins have all."""
-        listed = self.permissions.get(ALL_USERS if user is None else user)
-        return user is None if listed is None else listed.allow(letter, key)
-
     def add_arbiter(self, client: Session) -> None:
         """Make a session an arbiter."""
         self.arbiters[client] = None
@@ -304,7 +297,8 @@ class Database:
             yield None
 
     def sort_conflicts(self) -> None:
-        """Sort open conflicts by age, because a snapshot does not keep their order."""
+        """Sort open conflicts and sessions by age, because a snapshot does not keep their order."""
+        self.sessions = dict.fromkeys(sorted(self.sessions, key=self._age))
         for pending in self.conflicts.values():
             pending.sort(key=self._age)
         in_order = sorted(self.conflicts.items(), key=lambda item: self._age(item[1][0]))

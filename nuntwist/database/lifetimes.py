@@ -1,24 +1,30 @@
 """Keys that end by themselves: after a time, or with the session that wrote them.
 
 The end of KEY is a key of its own, ``$$lifetime_KEY``, which replicates and is saved like any
-other. It names the entry that it is about by its index. So an entry that replaces that one is
-permanent, whatever command has written it, and plain writes need not know of lifetimes.
+other. It names the entry that it is about by its classic version, which a backup keeps. So an
+entry that replaces that one is permanent, and a plain ``set`` need not know of lifetimes. Versions
+begin again after a removal, so that removes the lifetime, too.
 """
 
 from __future__ import annotations
 
-from typing import NamedTuple
+import re
+from typing import Final, NamedTuple
+
+from nuntwist.values import KEY, VERSION, Op
+
+_STORED: Final = re.compile(rb"([0-9]{1,19}) ([0-9]{1,19}) (.*)")
 
 
 class Lifetime(NamedTuple):
     """When an entry ends.
 
-    :ivar entry: its index.
+    :ivar version: of the entry.
     :ivar expires: wall time in milliseconds since 1970; 0 for never.
     :ivar owner: the session with which it ends; empty for none.
     """
 
-    entry: int
+    version: int
     expires: int
     owner: bytes
 
@@ -40,6 +46,11 @@ class Lifetimes:
         self.by_key: dict[bytes, Lifetime] = {}
         self.by_owner: dict[bytes, dict[bytes, None]] = {}
 
+    def of(self, entry: Op | None) -> Lifetime | None:
+        """The lifetime of an entry; None if it is permanent."""
+        found = None if entry is None else self.by_key.get(entry[KEY])
+        return found if found and entry and found.version == entry[VERSION] else None
+
     def note(self, key: bytes, value: bytes | None) -> Lifetime | None:
         """The lifetime of a key was written or removed; gives the new one."""
         old = self.by_key.pop(key, None)
@@ -48,10 +59,12 @@ class Lifetimes:
             del keys[key]
             if not keys:
                 del self.by_owner[old.owner]
-        if value is None:
+        # An import may bring any text.
+        stored = None if value is None else _STORED.fullmatch(value)
+        if stored is None:
             return None
-        index, expires, owner = value.split(b" ", 2)
-        new = self.by_key[key] = Lifetime(int(index), int(expires), owner)
+        version, expires, owner = stored.groups()
+        new = self.by_key[key] = Lifetime(int(version), int(expires), owner)
         if owner:
             self.by_owner.setdefault(owner, {})[key] = None
         return new

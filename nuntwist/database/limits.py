@@ -179,6 +179,7 @@ class Limits:
     :ivar failed_logins: failures from which the logins of an address are delayed; 0 for never.
     :ivar token_warning: seconds before the end of a signed token at which the client is warned, or
         half of its remaining time if that is shorter.
+    :ivar presence_grace: seconds that ephemeral keys stay after their connection was lost.
     :ivar keys_at_once: a database with at most this many keys is listed at once.
     :ivar forwards: unanswered commands of one session that a secondary has sent to the primary;
         above it the connection is not read.
@@ -208,6 +209,7 @@ class Limits:
     snapshot_commit: float = 60.0
     failed_logins: int = 10
     token_warning: float = 60.0
+    presence_grace: float = 5.0
     keys_at_once: int = 2_000
     forwards: int = 512
     forward_bytes: int = 1 << 20

@@ -43,6 +43,10 @@ def matching(pattern: bytes, keys: Iterable[bytes]) -> list[bytes]:
     return [key for key in keys if pattern in key]
 
 
+def _overlap(one: bytes, other: bytes) -> bool:
+    return one.startswith(other) or other.startswith(one)
+
+
 def check_list(text: bytes) -> None:
     """Check a permission list that is about to be set. (A list that is stored may be longer.)
 
@@ -65,9 +69,10 @@ class Permissions:
     :raise CommandError: it is invalid.
     """
 
-    __slots__ = ("_groups", "_listing")
+    __slots__ = ("_groups", "_listing", "text")
 
     def __init__(self, text: bytes = b"") -> None:
+        self.text = text
         self._groups: list[tuple[bytes, tuple[bytes, ...]]] = []
         for group in text.split(b"|") if text else ():
             letters, _, patterns = group.strip(b" ").partition(b" ")
@@ -102,9 +107,8 @@ class Permissions:
         return any(
             letter in letters
             and any(
-                not pattern.endswith(b"*")
-                or pattern[:-1].startswith(prefix)
-                or prefix.startswith(pattern[:-1])
+                (not pattern.endswith(b"*") and (letters, pattern) != (b"l", _NO_KEY))
+                or (pattern.endswith(b"*") and _overlap(pattern[:-1], prefix))
                 for pattern in patterns
             )
             for letters, patterns in self._groups
@@ -112,7 +116,9 @@ class Permissions:
 
     def allow(self, letter: bytes, key: bytes) -> bool:
         """Whether it gives a permission for this key."""
-        return any(
-            letter in letters and any(matches(pattern, key) for pattern in patterns)
-            for letters, patterns in self._groups
-        )
+        for letters, patterns in self._groups:
+            if letter in letters:
+                for pattern in patterns:
+                    if matches(pattern, key):
+                        return True
+        return False

@@ -38,12 +38,13 @@ from nuntwist.database.database import (
     USER_PREFIX,
     Database,
 )
+from nuntwist.database.permissions import Permissions
 from nuntwist.engine.arbitration import Arbitration
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.language.replies import MARKED
 from nuntwist.sessions import subscriptions
 from nuntwist.sessions.lifecycle import drop_token, select
-from nuntwist.sessions.session import Client, SignedToken
+from nuntwist.sessions.session import Audience, Client, SignedToken
 from nuntwist.sessions.signed_tokens import Claims
 from nuntwist.values import KEY, VALUE, Op
 
@@ -94,11 +95,31 @@ class Access:
             self._set_token(client, database, claims)
         else:
             drop_token(client, database)
-        if claims is not None or before is not None:
+        if client.audience is not None:
+            self.review_page(client)
+        elif claims is not None or before is not None:
             self._recheck_session(database, client)
         database.review_arbiter(client)
 
     # -- changed rights ----------------------------------------------------------------------
+
+    def review_page(self, client: Client) -> None:
+        """End all watches of a session of the JSON dialect if its database or its rights have
+        changed. With more rights its picture would lack keys; with fewer it would keep old ones."""
+        before, database = client.audience, client.database
+        if before is None or database is None:
+            return
+        listed = None if client.unrestricted() else client.permissions or Permissions()
+        scope = b"%d %d %b" % (database.number, client.admin, listed.text if listed else b"*")
+        if scope == before.scope:
+            if database in client.watching:
+                client.watched_as[database] = client.user
+            return
+        for watched, patterns in tuple(client.watching.items()):
+            self._pipeline.counters.watches_taken += len(patterns)
+            self._pipeline.tell(client, b"unwatched %b\n" % b" ".join(sorted(patterns)))
+            subscriptions.unsubscribe_all(client, watched)
+        client.audience = Audience(before.wrap, scope, client.admin, listed)
 
     def apply_change(self, database: Database, op: Op) -> None:
         """An operation was applied: end the sessions and subscriptions that it no longer allows."""
@@ -120,6 +141,8 @@ class Access:
             for user in {client.user for client in database.selected.keys() - signed}:
                 if user is not None and database.user_token(user) is None:
                     self._sign_out(database, user)
+            for client in tuple(database.selected):
+                self.review_page(client)
             for user in {
                 subscriptions.watches_as(client, database) for client in _watchers(database)
             }:
@@ -141,6 +164,8 @@ class Access:
 
     def _end_watches(self, database: Database, user: bytes | None) -> None:
         """End the subscriptions that a user (None: the database's own token) no longer allows."""
+        for client in [one for one in database.selected if one.user == user]:
+            self.review_page(client)
         for client in tuple(database.arbiters):
             if client.user == user:
                 self._recheck_arbiter(database, client)
@@ -154,7 +179,7 @@ class Access:
                 for client in tuple(clients):
                     if client.admin or subscriptions.watches_as(client, database) != user:
                         continue
-                    if client.own_list(database) is None:
+                    if client.own_list(database) is None and client.audience is None:
                         self._end_watch(database, client, key)
 
     def _recheck_session(self, database: Database, client: Client) -> None:

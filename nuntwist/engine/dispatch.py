@@ -35,6 +35,8 @@ from nuntwist.sessions.session import Client
 
 Outcome = Reply | Listing | Deferred[Reply]
 Handler = Callable[[Client, Any], Outcome]
+_ADMIN, _DATABASE = int(Needs.ADMIN), int(Needs.DATABASE)
+_ADMIN_OR_DATABASE = int(Needs.ADMIN_OR_DATABASE)
 
 
 class Dispatcher:
@@ -44,7 +46,7 @@ class Dispatcher:
     :param refusal: gives the error for a command that would write while the journal refuses writes.
     :ivar handlers: the function of each command, by its word in the command table; set by
         :mod:`nuntwist.server.node`.
-    :ivar parse_message: parses a message of the JSON dialect, which begins with ``{``.
+    :ivar parse_message: parses a message of the JSON dialect.
     :ivar audit: records logins and the commands of admins; None if that is off.
     """
 
@@ -56,14 +58,12 @@ class Dispatcher:
         self.parse_message: Callable[[bytes], parser.Request] = parser.parse
         self.audit: Audit | None = None
 
-    def parse(self, line: bytes) -> parser.Request | Reply:
+    def parse(self, line: bytes, is_json: bool = False) -> parser.Request | Reply:
         """Parse a line; a Reply is the error that answers it."""
         if line == TOO_LONG:
             return failure(TOO_LONG_MESSAGE % self._longest)
         try:
-            if line[:1] == b"{":
-                return self.parse_message(line)
-            return parser.parse(line)
+            return self.parse_message(line) if is_json else parser.parse(line)
         except CommandError as error:
             return failure(error.message)
 
@@ -104,13 +104,14 @@ class Dispatcher:
 
 def refusal_of(client: Client, command: Command, arguments: Sequence[bytes | int]) -> Reply | None:
     """Return the error that refuses a command; None if it is allowed."""
-    needs = command.needs
-    if needs & Needs.ADMIN and not client.admin:
+    # As plain numbers, because each operation on flags takes a microsecond.
+    needs = int(command.needs)
+    if needs & _ADMIN and not client.admin:
         # Commands that need both read or write "$$" keys of the selected database.
-        return SECURE_KEY if needs & Needs.DATABASE else NOT_ADMIN
-    if needs & Needs.DATABASE and client.database is None:
+        return SECURE_KEY if needs & _DATABASE else NOT_ADMIN
+    if needs & _DATABASE and client.database is None:
         return NO_DATABASE
-    if needs & Needs.ADMIN_OR_DATABASE and client.database is None and not client.admin:
+    if needs & _ADMIN_OR_DATABASE and client.database is None and not client.admin:
         return NO_DATABASE
     if not command.right:
         return None

@@ -15,7 +15,7 @@ from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import LIFETIME_PREFIX, Database
 from nuntwist.database.lifetimes import Lifetime
 from nuntwist.errors import CommandError
-from nuntwist.values import EXPIRED, INDEX, REMOVE
+from nuntwist.values import EXPIRED, KEY, REMOVE, SET, VALUE, VERSION, Op
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IDelayedCall
@@ -24,10 +24,27 @@ if TYPE_CHECKING:
 
 AT_ONCE: Final = 100
 """Keys removed in one turn: about a millisecond of work."""
+SPARE: Final = 1_000
+"""Outdated times that the heap may have, beyond one for each valid one."""
 RETRY_SECONDS: Final = 1.0
 """When to try again while writes are refused."""
 LONGEST_WAIT: Final = 60.0
 """Seconds; the wall clock, which lifetimes follow, may be set."""
+
+
+def set_lifetime(
+    pipeline: Pipeline, database: Database, changed: Op, expires: int = 0, owner: bytes = b""
+) -> None:
+    """Decide when an entry ends that was just written; by default never, as after a removal.
+
+    :param expires: as in :class:`Lifetime`; so is ``owner``.
+    """
+    key = changed[KEY]
+    if changed[VALUE] is not None and (expires or owner):
+        lifetime = Lifetime(changed[VERSION], expires, owner)
+        pipeline.change(database, SET, LIFETIME_PREFIX + key, lifetime.encode())
+    elif key in database.lifetimes.by_key:
+        pipeline.change(database, REMOVE, LIFETIME_PREFIX + key)
 
 
 class Expiry:
@@ -73,8 +90,14 @@ class Expiry:
         """A key has a new lifetime."""
         if lifetime.expires and self._pipeline.journal.not_primary is None:
             heapq.heappush(self._heap, (lifetime.expires, database.number, key))
-            if self._heap[0][2] is key:
+            if len(self._heap) % SPARE == 0 and len(self._heap) > 2 * self._count() + SPARE:
+                # Each renewal of a key has left its earlier time behind.
+                self.lead()
+            elif self._heap[0][2] is key:
                 self._wait()
+
+    def _count(self) -> int:
+        return sum(len(one.lifetimes.by_key) for one in self._catalogue.by_id.values())
 
     def _wait(self) -> None:
         """Set the timer for the first key."""
@@ -127,16 +150,16 @@ class Expiry:
             except CommandError:
                 # Writes are refused. Owners are checked again, and so is the time.
                 lifetime = database.lifetimes.by_key[key]
-                heapq.heappush(self._heap, (lifetime.expires, database.number, key))
+                if lifetime.expires:
+                    heapq.heappush(self._heap, (lifetime.expires, database.number, key))
                 return
             if count % AT_ONCE == 0:
                 yield None
 
     def _end(self, database: Database, key: bytes) -> None:
-        change, lifetime = self._pipeline.change, database.lifetimes.by_key[key]
+        change, lifetime = self._pipeline.change, database.lifetimes.of(database.find(key))
         change(database, REMOVE, LIFETIME_PREFIX + key)
-        entry = database.find(key)
-        if entry is not None and entry[INDEX] == lifetime.entry:
+        if lifetime is not None:
             change(database, REMOVE, key, version=EXPIRED)
 
 

@@ -62,6 +62,7 @@ class Pipeline:
     :ivar dispatcher: parses, authorises and runs single commands.
     :ivar changes: tells sessions of the JSON dialect what has changed; set by
         :mod:`nuntwist.jsonrpc.dialect`.
+    :ivar fast_messages: the fast path of that dialect; set there, too.
     :ivar dirty: the sessions that the current batch sends something to.
     :ivar connections: connects and disconnects sessions.
     :ivar concerns: write concerns of sessions that differ from that of the node.
@@ -72,6 +73,7 @@ class Pipeline:
     """
 
     changes: subscriptions.Changes
+    fast_messages: Callable[[Pipeline, Client, list[bytes], int, int], int]
 
     def __init__(
         self,
@@ -203,6 +205,8 @@ class Pipeline:
             stop = min(size, at + self.limits.slice_commands)
             if plain:
                 at = fast_path.run(self, client, lines, at, stop)
+            elif client.page is not None:
+                at = self.fast_messages(self, client, lines, at, stop)
             if at < stop and client.room >= 0:
                 at = self._run_slice(client, lines, at, stop, plain)
             if at == size:
@@ -230,7 +234,7 @@ class Pipeline:
         """
         dispatcher, scheduler = self.dispatcher, self.scheduler
         while at < stop and client.room >= 0:
-            request = dispatcher.parse(lines[at])
+            request = dispatcher.parse(lines[at], client.page is not None)
             at += 1
             if isinstance(request, Reply):
                 self.counters.note_command(INVALID)
@@ -265,6 +269,8 @@ class Pipeline:
 
     def answer(self, client: Client, reply: Reply) -> None:
         """Add a reply to a session's output."""
+        if client.watch_count and client.page is not None:
+            self.changes.before_answer(client)
         data = client.encoding.ok if reply is OK else client.encoding.reply(reply)
         if reply.error is not None:
             self.counters.command_errors += 1

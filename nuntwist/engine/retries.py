@@ -20,10 +20,12 @@ from msgspec import json
 from nuntwist.database.database import SESSION_PREFIX, Database
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.language.replies import Reply
-from nuntwist.values import REMOVE, SET
+from nuntwist.values import REMOVE, SET, STAMP, stamp_milliseconds
 
 MOST: Final = 10_000
 """Sessions that a database keeps; those that were used last stay."""
+PAGE_BYTES: Final = 64 << 10
+"""Bytes of the answers kept for a page; above it the earliest are dropped."""
 Answers = tuple[Reply, ...]
 
 
@@ -62,18 +64,30 @@ class Retries:
         value = self._database.value(_key(session))
         return None if value is None else _decode(value)
 
+    def has_dropped_since(self, seconds: float) -> bool:
+        """Whether a session that was used after a wall time may have been dropped."""
+        sessions = self._database.sessions
+        oldest = self._database.find(next(iter(sessions))) if len(sessions) >= MOST else None
+        return oldest is not None and stamp_milliseconds(oldest[STAMP]) >= seconds * 1000.0
+
     def keep(self, session: int | bytes, number: int, lowest: int, answers: Answers) -> None:
         """Keep the answers to a request, in the batch with its changes.
 
         :param lowest: the lowest request that is not answered yet.
         """
         kept = self.find(session) or Kept(1, {})
+        lowest = max(lowest, kept.lowest)
         left = {one: found for one, found in kept.answers.items() if one >= lowest}
         self._put(session, Kept(lowest, {**left, number: answers}))
 
     def _put(self, session: int | bytes, kept: Kept) -> None:
         change, database = self._pipeline.change, self._database
-        change(database, SET, _key(session), json.encode(kept))
+        value = json.encode(kept)
+        while isinstance(session, bytes) and len(value) > PAGE_BYTES and len(kept.answers) > 1:
+            first = min(kept.answers)
+            del kept.answers[first]
+            value = json.encode(Kept(max(kept.lowest, first + 1), kept.answers))
+        change(database, SET, _key(session), value)
         if len(database.sessions) > MOST:
             change(database, REMOVE, next(iter(database.sessions)))
 

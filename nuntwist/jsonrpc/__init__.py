@@ -15,7 +15,9 @@ changed keys are collected, and their current values follow in pages as it reads
 *Versions* are names of log entries, so they are never used twice. *Values* are JSON; the classic
 language sees their text.
 
-``values`` and ``parser`` are pure. ``encoding`` lays out answers, ``changes`` tells watchers,
-``reading`` and ``writing`` are the handlers, ``presence`` ends ephemeral keys, ``exchange`` runs
-requests without a connection, and ``dialect`` puts all of it together for a node.
+``values`` and ``parser``, with the table of methods, are pure. ``encoding`` lays out answers.
+``reading`` and ``writing`` are the handlers, with ``fast_path`` beside them. ``changes`` sends to
+watchers, and ``history`` finds the keys that a new or returning one lacks. ``presence`` ends
+ephemeral keys, ``exchange`` runs requests without a connection, and ``dialect`` has ``login`` and
+puts all of it together for a node.
 """

@@ -1,53 +1,52 @@
-"""Tells sessions of the JSON dialect which keys have changed.
+"""Sends sessions of the JSON dialect the keys that have changed.
 
-Changes are collected, and told together: at the end of a turn, and before a session is answered. So
-each message has the latest value of each key, a transaction is never told in parts, and an answer
-comes after the change that it caused. Sessions that watch the same share one message.
+Changes are collected and sent together: at the end of a turn, and before a watcher is answered. So
+each message has the latest value of each key, a transaction is whole at each position, and an
+answer comes after the change that it caused. Sessions with the same rights share one message.
 
-A session is *behind* while it reads slowly, and after it has begun to watch. Then its changed keys
-are collected, and their current values follow in pages of ``PAGE`` bytes, each when it has read the
-one before. So a session costs no more than the names of these keys, however slowly it reads, and it
-never gets an older value after a newer one.
+A session is *behind* while it reads slowly, and after it has begun to watch. Then only the names of
+its changed keys are collected. Their current values follow in pages of ``PAGE`` bytes, each when it
+has read the one before, so it never gets an older value after a newer one.
 """
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Collection, Iterable, Iterator
+from dataclasses import dataclass, field
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, Final
+from itertools import chain, islice
+from typing import Final
 
 from msgspec import Raw, json
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from nuntwist.database.database import Database, is_secret
+from nuntwist.database.database import Database
+from nuntwist.engine.pipeline import Pipeline
 from nuntwist.jsonrpc.encoding import JsonEncoding, notification
-from nuntwist.jsonrpc.values import to_json, version_of
-from nuntwist.language.replies import CHANGES, HIDDEN
-from nuntwist.sessions.session import Client, Event
-from nuntwist.sessions.subscriptions import may_read, watchers_of
-from nuntwist.values import EXPIRED, INDEX, KEY, REMOVE, VALUE, VERSION, Op
+from nuntwist.jsonrpc.history import STEP_KEYS, Keys, position_of
+from nuntwist.jsonrpc.parser import written_keys
+from nuntwist.jsonrpc.values import members_of
+from nuntwist.sessions.session import Audience, Client, Event
+from nuntwist.sessions.subscriptions import watchers_of
+from nuntwist.values import EXPIRED, KEY, REMOVE, VALUE, VERSION, Op
 
-if TYPE_CHECKING:
-    from nuntwist.engine.pipeline import Pipeline
-
-PAGE: Final = 64 << 10
-"""Bytes of changes that a session which is behind is sent at once."""
+PAGE: Final = 64_000
+"""Bytes of changes that a session which is behind is sent at once, unless one value is longer."""
 BEHIND: Final = 64 << 10
 """Bytes that may wait for a session before it counts as behind."""
-MOST_TOLD: Final = 1_000
-"""Changes that are told in one message; more of them are sent in pages."""
-MOST_KEYS: Final = 100_000
+LONGEST_LIVE: Final = 256 << 10
+"""Bytes of changed keys and values in one live message; more are sent in pages."""
+MOST_KEYS: Final = 25_000
 """Keys that are collected for a session. With more it is closed; it can go on from its position."""
-_SHARED: Final = 4_096
-"""The longest value whose encoding is kept for further sessions."""
+_EACH: Final = 100
+"""Bytes of a collected key, beside its name."""
+_SHARED: Final = 1_024
+"""The longest key and value whose encoding is kept for further sessions."""
 
 _log = Logger()
-
-Keys = Iterator[Iterable[bytes]]
-"""Names of keys, some a step; each step is a piece of work that may take a millisecond."""
+Clients = dict[Client, None]
 
 
 def encode_entry(op: Op) -> bytes:
@@ -56,237 +55,263 @@ def encode_entry(op: Op) -> bytes:
     if value is None:
         reason = b"expired" if op[VERSION] == EXPIRED else b"removed"
         return b'{"key":%b,"removed":true,"reason":"%b"}' % (_name(op[KEY]), reason)
-    if len(value) <= _SHARED:
-        return _encode(op)
-    return _encode.__wrapped__(op)
+    return _encode(op) if len(value) + len(op[KEY]) <= _SHARED else _encode.__wrapped__(op)
 
 
-@lru_cache(maxsize=8_192)
+@lru_cache(maxsize=1_024)
 def _encode(op: Op) -> bytes:
-    value = HIDDEN if is_secret(op[KEY]) else op[VALUE] or b""
-    return b'{"key":%b,"value":%b,"version":"%b"}' % (
-        _name(op[KEY]),
-        to_json(value),
-        version_of(op),
-    )
+    return b'{"key":%b,%b}' % (_name(op[KEY]), members_of(op))
 
 
 def _name(key: bytes) -> bytes:
     return json.encode(key.decode("utf-8", "replace"))
 
 
+@dataclass(slots=True)
 class _Behind:
     """What a session is still to be sent.
 
-    :ivar keys: in no order.
-    :ivar sources: further keys.
-    :ivar done: fires with None when nothing is left.
+    :ivar audience: with whose rights the keys were chosen.
+    :ivar keys: each with whether its last change was an expiry.
+    :ivar source: further keys, of a watch that is not answered yet.
+    :ivar ready: fires when the source may be read.
+    :ivar done: answers that watch.
+    :ivar size: bytes that count as memory of its subscriptions.
     """
 
-    __slots__ = ("done", "keys", "sources")
+    database: Database
+    audience: Audience
+    keys: dict[bytes, bool] = field(default_factory=dict)
+    source: Keys | None = None
+    ready: Deferred[None] | None = None
+    done: Deferred[bool] | None = None
+    size: int = 0
 
-    def __init__(self) -> None:
-        self.keys: dict[bytes, None] = {}
-        self.sources: deque[Keys] = deque()
-        self.done: list[Deferred[None]] = []
+    def is_for(self, client: Client) -> bool:
+        """Whether a session still has that database and those rights."""
+        return client.database is self.database and client.audience is self.audience
+
+    def entry(self, key: bytes) -> bytes:
+        version = EXPIRED if self.keys[key] else -1
+        return encode_entry(self.database.find(key) or (None, version, 0, 0, REMOVE, 0, key))
 
 
 class Changes:
-    """Tells the sessions of a node.
+    """Sends changes to the sessions of a node.
 
-    :ivar noted: changes that were not told yet, each with the sessions that watch its key.
+    :ivar noted: changes that were not sent yet, each with sessions that watch and may read its key.
     """
 
     def __init__(self, pipeline: Pipeline) -> None:
         self._pipeline = pipeline
         self._behind: dict[Client, _Behind] = {}
-        self.noted: list[tuple[Database, Op, dict[Client, None]]] = []
-
-    def note(self, database: Database, op: Op, clients: dict[Client, None]) -> None:
-        """A key has changed."""
-        self.noted.append((database, op, clients))
-
-    @property
-    def position(self) -> bytes:
-        """The position of the last applied entry, as clients send it back."""
-        journal = self._pipeline.journal
-        epoch = journal.oplog.epoch_at(journal.index) or journal.epoch
-        return b"%d-%d" % (epoch.number, journal.index)
+        self.noted: list[tuple[Audience, Clients, Op]] = []
 
     def publish(self, database: Database, op: Op) -> None:
-        """Tell those who watch a key now what was published to it, except for the sender, and for
-        those who read slowly."""
+        """Send a published message to the watchers of its key, but not to its sender. It is dropped
+        for those that read slowly."""
         sender, value = json.decode(op[VALUE] or b"", type=tuple[str, Raw])
-        told = b'{"key":%b,"value":%b,"from":%b}'
-        message = notification(b"message", told % (_name(op[KEY]), value, json.encode(sender)))
-        for watchers in watchers_of(database, op[KEY]):
-            for client in tuple(watchers.get(CHANGES, ())):
-                encoding, page = client.encoding, client.page
-                is_sender = page is not None and sender and page.client == sender.encode()
-                if client.paused or client in self._behind or is_sender:
-                    continue
-                if isinstance(encoding, JsonEncoding) and may_read(client, database, op[KEY]):
-                    client.out.append(encoding.wrap(message))
-                    client.needed = max(client.needed, op[INDEX])
-                    if not client.dirty:
-                        self._pipeline.touch(client)
+        key, name, text = op[KEY], sender.encode(), b'{"key":%b,"value":%b,"from":%b}'
+        message = notification(b"message", text % (_name(key), value, json.encode(sender)))
+        audiences: dict[Audience, Clients] = {}
+        for watchers in watchers_of(database, key):
+            is_named = watchers is database.watchers.get(key)
+            for audience, clients in watchers.items():
+                if isinstance(audience, Audience) and audience.sees(key, is_named):
+                    audiences.setdefault(audience, {}).update(clients)
+        for audience, clients in audiences.items():
+            others = [c for c in clients if not (name and c.page and c.page.client == name)]
+            ready = [c for c in others if not c.paused and c.unsent <= BEHIND]
+            self._pipeline.counters.messages_dropped += len(others) - len(ready)
+            self._write(ready, audience.wrap(message))
 
     # -- live --------------------------------------------------------------------------------
 
     def flush(self) -> None:
-        """Tell all sessions what has changed."""
+        """Send all sessions what has changed."""
         noted, self.noted = self.noted, []
-        groups: dict[int, tuple[dict[Client, None], dict[bytes, Op]]] = {}
-        for _, op, clients in noted:
-            group = groups.get(id(clients))
+        by_watch: dict[int, tuple[Audience, Clients, dict[bytes, Op]]] = {}
+        for audience, clients, op in noted:
+            group = by_watch.get(id(clients))
             if group is None:
-                group = groups[id(clients)] = clients, {}
-            group[1][op[KEY]] = op
+                group = by_watch[id(clients)] = audience, clients, {}
+            group[2][op[KEY]] = op
+        groups = list(by_watch.values())
         if len(groups) == 1:
-            (group,) = groups.values()
-            self._tell(noted[0][0], *group)
-        elif groups:
-            self._tell_each(noted[0][0], list(groups.values()))
-
-    def _tell_each(
-        self, database: Database, groups: list[tuple[dict[Client, None], dict[bytes, Op]]]
-    ) -> None:
-        """Tell sessions that watch different keys; those that watch the same are told together."""
-        watched: dict[Client, tuple[int, ...]] = {}
-        for number, (clients, _) in enumerate(groups):
+            self._send_live(*groups[0])
+            return
+        # A session gets one message for all its watches; those with the same watches share it.
+        watched: dict[Client, list[int]] = {}
+        for number, (_, clients, _) in enumerate(groups):
             for client in clients:
-                watched[client] = (*watched.get(client, ()), number)
-        together: dict[tuple[int, ...], dict[Client, None]] = {}
-        for client, numbers in watched.items():
-            together.setdefault(numbers, {})[client] = None
+                watched.setdefault(client, []).append(number)
+        together: dict[tuple[int, ...], Clients] = {}
+        for client, own in watched.items():
+            together.setdefault(tuple(own), {})[client] = None
         for numbers, clients in together.items():
-            changed: dict[bytes, Op] = {}
-            for number in numbers:
-                changed.update(groups[number][1])
-            self._tell(database, clients, changed)
+            changed = {key: op for number in numbers for key, op in groups[number][2].items()}
+            self._send_live(groups[numbers[0]][0], clients, changed)
 
-    def _tell(
-        self, database: Database, clients: dict[Client, None], changed: dict[bytes, Op]
-    ) -> None:
-        journal, dirty, behind = self._pipeline.journal, self._pipeline.dirty, self._behind
-        index, position = journal.index, self.position
-        message, texts = b"", dict[Any, bytes]()
-        is_long = len(changed) > MOST_TOLD
-        for client in tuple(clients):
-            encoding = client.encoding
-            if client.closed or not isinstance(encoding, JsonEncoding):
-                continue
-            keys: Collection[bytes] = changed
-            if not _reads_all(client, database):
-                keys = [key for key in changed if may_read(client, database, key)]
-            is_behind = client in behind or client.paused or client.unsent > BEHIND
-            # One that may not read all keys gets no message that others share.
-            if is_behind or is_long or len(keys) < len(changed):
-                self._collect(client, database, keys)
-                continue
-            text = texts.get(encoding.wrap)
-            if text is None:
-                message = message or _message(map(encode_entry, changed.values()), position)
-                text = texts[encoding.wrap] = encoding.wrap(message)
+    def _send_live(self, audience: Audience, clients: Clients, changed: dict[bytes, Op]) -> None:
+        slow: Collection[Client] = tuple(clients)
+        if sum(len(key) + len(op[VALUE] or b"") for key, op in changed.items()) <= LONGEST_LIVE:
+            slow = [c for c in clients if not c.direct and (c.paused or c.unsent > BEHIND)]
+            if self._behind:
+                fewer, more = sorted((clients.keys(), self._behind.keys()), key=len)
+                slow = dict.fromkeys([*slow, *(c for c in fewer if c in more)])
+            if len(slow) < len(clients):
+                live = dict(clients) if slow else clients
+                for client in slow:
+                    del live[client]
+                self._write(live, self._message(audience, map(encode_entry, changed.values())))
+        if slow:
+            keys = {key: op[VERSION] == EXPIRED for key, op in changed.items()}
+            for client in slow:
+                self._collect(client, keys)
+
+    def before_answer(self, client: Client) -> None:
+        """Send a watcher the changes of the request that is about to be answered."""
+        if self.noted:
+            self.flush()
+        one = self._behind.get(client)
+        if one is not None and one.is_for(client) and isinstance(client.encoding, JsonEncoding):
+            own = [key for key in written_keys(client.encoding.requests[0]) if key in one.keys]
+            if own:
+                self._write((client,), self._message(one.audience, map(one.entry, own), False))
+
+    def _message(self, audience: Audience, entries: Iterable[bytes], is_all: bool = True) -> bytes:
+        journal, known = self._pipeline.journal, b""
+        if is_all:
+            known = b'"position":"%b",' % position_of(journal, audience, journal.index)
+        params = b'{%b"changes":[%b]}' % (known, b",".join(entries))
+        return audience.wrap(notification(b"changes", params))
+
+    def _write(self, clients: Collection[Client], text: bytes) -> None:
+        """Add a message to the output of sessions. It leaves when the current state is visible."""
+        journal, add = self._pipeline.journal, self._pipeline.dirty.append
+        index = journal.index
+        for client in clients:
             client.out.append(text)
-            if journal.in_set:
-                client.events.append(Event(0 if index <= journal.visible else index, text))
-            client.needed = max(client.needed, index)
+            client.needed = index
             if not client.dirty:
                 client.dirty = True
-                dirty.append(client)
+                add(client)
+        if journal.in_set:
+            event = Event(index, text)
+            for client in clients:
+                client.events.append(event)
+        self._pipeline.scheduler.open()
 
     # -- behind ------------------------------------------------------------------------------
 
-    def send(self, client: Client, database: Database, keys: Keys) -> Deferred[None]:
-        """Send a session the current values of keys, as it reads.
+    def send(self, client: Client, keys: Keys, ready: Deferred[None]) -> Deferred[bool]:
+        """Send a session the current values of keys of its database, as it reads.
 
-        :param keys: removed ones among them are told as removed.
-        :return: fires with None when the session knows everything up to the current position, or
-            has disconnected.
+        :param keys: removed ones among them are sent as removed.
+        :param ready: fires when they may be asked for; changes are collected from now on.
+        :return: fires with True when the session knows everything up to the current position; with
+            False if it has lost its database or its rights.
         """
-        done: Deferred[None] = Deferred()
-        one = self._collect(client, database, ())
-        one.sources.append(keys)
-        one.done.append(done)
+        one, is_new = self._state_of(client)
+        done: Deferred[bool] = Deferred()
+        one.source, one.done = keys, done
+        one.ready = None if ready.called else ready
+        # Most states are small: they need not queue behind the large ones of others.
+        if is_new and not (ready.called and client.direct and self._page(client, one)):
+            self._start(client, one)
         return done
 
-    def _collect(self, client: Client, database: Database, keys: Iterable[bytes]) -> _Behind:
-        """Let a session be sent the current values of some keys later."""
+    def _state_of(self, client: Client) -> tuple[_Behind, bool]:
         one = self._behind.get(client)
-        if one is None:
-            one = self._behind[client] = _Behind()
-            work = self._pipeline.streams.work(self._pages(client, database, one))
-            work.addBoth(self._caught_up, client, one)
-        one.keys.update(dict.fromkeys(keys))
-        return one
+        if one is not None and one.is_for(client):
+            return one, False
+        assert client.database is not None
+        assert client.audience is not None
+        one = self._behind[client] = _Behind(client.database, client.audience)
+        return one, True
 
-    def _caught_up(self, result: Any, client: Client, one: _Behind) -> None:
-        self._behind.pop(client, None)
-        for done in one.done:
-            done.callback(None)
-        if isinstance(result, Failure):
-            _log.failure("unexpected error in a watch", failure=result)
-            client.outlet.abort("internal error")
+    def _collect(self, client: Client, keys: dict[bytes, bool]) -> None:
+        """Let a session be sent the current values of some keys later."""
+        if client.database is None or client.revoked:
+            return
+        one, is_new = self._state_of(client)
+        if is_new:
+            self._start(client, one)
+        memory = self._pipeline.subscription_memory
+        size = sum(_EACH + len(key) for key in keys if key not in one.keys)
+        one.keys.update(keys)
+        one.size += size
+        memory.charge(client, size)
+        if len(one.keys) > MOST_KEYS:
+            self._pipeline.counters.watchers_closed += 1
+            _log.warn(
+                "closed {peer}: over {limit} changed keys wait for it; the client reads too slowly"
+                " for the keys it watches",
+                peer=client.peer,
+                limit=MOST_KEYS,
+            )
+            client.revoked = True
+            client.outlet.abort("output limit")
+        elif size:
+            memory.make_room()
 
-    def _pages(
-        self, client: Client, database: Database, one: _Behind
-    ) -> Iterator[Deferred[None] | None]:
-        delivery = self._pipeline.delivery
-        while not client.closed:
-            if client.paused or client.held or client.ready:
-                yield delivery.drained(client)
-                continue
-            if self.noted:
-                self.flush()
-            if not one.keys and not one.sources:
-                self._write(client, (), self.position, self._pipeline.journal.index)
+    def _start(self, client: Client, one: _Behind) -> None:
+        self._pipeline.streams.work(self._pages(client, one)).addErrback(self._failed, client, one)
+
+    def _pages(self, client: Client, one: _Behind) -> Iterator[Deferred[None] | None]:
+        while one.is_for(client) and not client.revoked:
+            if one.ready is not None:
+                ready, one.ready = one.ready, None
+                yield ready
+            elif client.paused or client.held or client.ready:
+                yield self._pipeline.delivery.drained(client)
+            elif self._page(client, one):
                 return
-            self._page(client, database, one)
-            if len(one.keys) > MOST_KEYS:
-                self._pipeline.counters.watchers_closed += 1
-                client.outlet.abort("output limit")
-                return
-            yield None
-
-    def _page(self, client: Client, database: Database, one: _Behind) -> None:
-        """Send a page, and take further keys if there is room."""
-        parts, size, needed = [], 0, 0
-        while one.keys and size < PAGE:
-            key, _ = one.keys.popitem()
-            op = database.find(key)
-            if op is None:
-                op = (None, -1, 0, 0, REMOVE, database.number, key)
-            needed = max(needed, op[INDEX])
-            parts.append(encode_entry(op))
-            size += len(parts[-1])
-        if parts:
-            self._write(client, parts, None, needed)
-        if not one.keys and one.sources:
-            keys = next(one.sources[0], None)
-            if keys is None:
-                one.sources.popleft()
             else:
-                one.keys.update(dict.fromkeys(keys))
+                yield None
+        self._end(client, one, False)
 
-    def _write(
-        self, client: Client, entries: Iterable[bytes], position: bytes | None, needed: int
-    ) -> None:
-        encoding = client.encoding
-        assert isinstance(encoding, JsonEncoding)
-        client.out.append(encoding.wrap(_message(entries, position)))
-        client.needed = max(client.needed, needed)
-        if not client.dirty:
-            self._pipeline.touch(client)
+    def _page(self, client: Client, one: _Behind) -> bool:
+        """Send the next page; gives whether it was the last one."""
+        if self.noted:
+            self.flush()
+        if one.source is not None and len(one.keys) < STEP_KEYS:
+            # Two steps, so that the end of a source with one step is found at once.
+            steps = list(islice(one.source, 2))
+            one.keys = dict.fromkeys(chain(*steps), False) | one.keys
+            if len(steps) < 2:
+                one.source = None
+        entries, size = dict[bytes, bytes](), 0
+        for key in one.keys:
+            entry = one.entry(key)
+            size += len(entry) + 1
+            if entries and size > PAGE:
+                break
+            entries[key] = entry
+        for key in entries:
+            del one.keys[key]
+        self._release(client, one, min(one.size, sum(_EACH + len(key) for key in entries)))
+        is_last = not one.keys and one.source is None
+        # The position of a watch is in its answer, which also says whether it is a reset.
+        has_position = is_last and one.done is None
+        if entries or has_position:
+            self._write((client,), self._message(one.audience, entries.values(), has_position))
+        if is_last:
+            self._end(client, one, True)
+        return is_last
 
+    def _release(self, client: Client, one: _Behind, size: int) -> None:
+        one.size -= size
+        self._pipeline.subscription_memory.charge(client, -size)
 
-def _message(entries: Iterable[bytes], position: bytes | None) -> bytes:
-    known = b"" if position is None else b'"position":"%b",' % position
-    return notification(b"changes", b'{%b"changes":[%b]}' % (known, b",".join(entries)))
+    def _end(self, client: Client, one: _Behind, is_complete: bool) -> None:
+        if self._behind.get(client) is one:
+            del self._behind[client]
+        self._release(client, one, one.size)
+        if one.done is not None:
+            one.done.callback(is_complete)
 
-
-def _reads_all(client: Client, database: Database) -> bool:
-    """Whether a session may read all keys that can be watched by a pattern."""
-    if client.admin:
-        return True
-    return not database.permissions and client.user is None and not client.tokens
+    def _failed(self, reason: Failure, client: Client, one: _Behind) -> None:
+        _log.failure("unexpected error in a watch", failure=reason)
+        client.outlet.abort("internal error")
+        self._end(client, one, False)

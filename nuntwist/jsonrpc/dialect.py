@@ -9,29 +9,30 @@ from typing import TYPE_CHECKING, Any
 from msgspec import json
 from twisted.internet.defer import Deferred
 
+from nuntwist.commands.common import selected
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import Database
 from nuntwist.database.lifetimes import Lifetime
 from nuntwist.engine.expiry import Expiry
-from nuntwist.jsonrpc import parser
+from nuntwist.engine.retries import Retries
+from nuntwist.jsonrpc import fast_path, parser
 from nuntwist.jsonrpc.changes import Changes
 from nuntwist.jsonrpc.parser import Login
 from nuntwist.jsonrpc.presence import Presence
 from nuntwist.jsonrpc.reading import Reading
 from nuntwist.jsonrpc.writing import Writing
+from nuntwist.language.commands import BY_WORD
+from nuntwist.language.parser import Request
 from nuntwist.language.replies import Reply
 from nuntwist.sessions.session import Client
-from nuntwist.sessions.subscriptions import unsubscribe_all
 
 if TYPE_CHECKING:
-    from nuntwist.engine.dispatch import Handler
     from nuntwist.engine.pipeline import Pipeline
 
 
 class LoggingIn:
     """The handler of ``login``.
 
-    :param use_db: that of the classic ``use-db``, which checks the token.
     :param wall: wall time in seconds since 1970.
     """
 
@@ -39,12 +40,10 @@ class LoggingIn:
         self,
         pipeline: Pipeline,
         presence: Presence,
-        use_db: Handler,
         wall: Callable[[], float],
     ) -> None:
         self._pipeline = pipeline
         self._presence = presence
-        self._use_db = use_db
         self._wall = wall
 
     def login(self, client: Client, arguments: tuple[Login]) -> Any:
@@ -55,30 +54,29 @@ class LoggingIn:
             user = "jwt"
         names = (user, request.token) if user else (request.token, "")
         given = tuple(text.encode("utf-8", "replace") for text in (request.database, *names))
-        before = client.database
 
-        def selected(reply: Reply) -> Reply:
+        def checked(reply: Reply) -> Reply:
             if reply.error is not None or client.closed:
                 return reply
-            if before is not None and before is not client.database:
-                unsubscribe_all(client, before)
             return self._joined(client, request)
 
-        outcome = self._use_db(client, given)
+        outcome = self._pipeline.dispatcher.outcome(client, Request(BY_WORD[b"use-db"], given))
         if isinstance(outcome, Deferred):
-            return outcome.addCallback(selected)
-        return selected(outcome)  # type: ignore[arg-type]  # it writes no listing
+            return outcome.addCallback(checked)
+        return checked(outcome)  # type: ignore[arg-type]  # it writes no listing
 
     def _joined(self, client: Client, request: Login) -> Reply:
         # The name of a session lets others go on with it, so only its hash is kept.
         name = blake2b(request.session.encode("utf-8", "replace"), digest_size=16).hexdigest()
         session = name.encode() if request.session else b""
-        is_known = self._presence.joined(client, session, request.client.encode("utf-8", "replace"))
+        self._presence.joined(client, session, request.client.encode())
+        listed = None if client.audience is None else client.audience.permissions
         answer = {
-            "resumed": is_known,
+            "resumed": Retries(self._pipeline, selected(client)).find(session) is not None,
             "time": int(self._wall() * 1000.0),
             "message_limit": self._pipeline.limits.line,
             "user": None if client.user is None else client.user.decode("utf-8", "replace"),
+            "rights": "rwix *" if listed is None else listed.text.decode("utf-8", "replace"),
         }
         return Reply((json.encode(answer),))
 
@@ -103,7 +101,7 @@ def add_dialect(
     pipeline.changes = changes = Changes(pipeline)
     reading = Reading(pipeline, changes, call_later)
     writing = Writing(pipeline, expiry, wall)
-    logging_in = LoggingIn(pipeline, presence, dispatcher.handlers["use-db"], wall)
+    logging_in = LoggingIn(pipeline, presence, wall)
 
     def note(database: Database, key: bytes, lifetime: Lifetime) -> None:
         expiry.note(database, key, lifetime)
@@ -112,6 +110,7 @@ def add_dialect(
 
     catalogue.on_lifetime = note
     pipeline.connections.on_left = presence.left
+    pipeline.fast_messages = fast_path.run
     dispatcher.parse_message = parser.parse
     dispatcher.handlers |= {
         parser.GET.word: reading.get,

@@ -1,6 +1,6 @@
 """Encodes the answers of a session as JSON-RPC.
 
-Commands are answered in order, so the ids of requests wait in a row, and each answer takes the
+Commands are answered in order, so requests wait in a queue, and each answer takes the id of the
 first. The error texts are those of the classic language; ``_ERRORS`` gives each its stable kind.
 """
 
@@ -12,10 +12,14 @@ from typing import Final
 
 from msgspec import MsgspecError, Raw, Struct, json
 
-from nuntwist.language.replies import CHANGES, OK, Reply
+from nuntwist.language.framing import Chunk
+from nuntwist.language.replies import OK, Reply
+from nuntwist.sessions.session import Audience, Client, Page
 
-REQUEST_LIMIT: Final = 10_000
-"""Answers that may wait for the log, whose ids are kept to tell that their outcome is unknown."""
+LONGEST_ID: Final = 100
+"""Bytes of the id of a request."""
+_SPARE_IDS: Final = 64
+"""Ids of sent answers that are dropped together."""
 
 _ERRORS: Final[Sequence[tuple[bytes, int, str]]] = (
     (b"-32700", -32700, "invalid"),
@@ -36,27 +40,49 @@ _ERRORS: Final[Sequence[tuple[bytes, int, str]]] = (
     (b"key too long", 413, "too_large"),
     (b"value too long", 413, "too_large"),
     (b"command too long", 413, "too_large"),
+    (b"too many watches", 413, "too_large"),
     (b"too many", 429, "rate_limited"),
     (b"outcome unknown", 504, "outcome_unknown"),
     (b"storage unavailable", 503, "unavailable"),
+    (b"unavailable:", 503, "unavailable"),
+    (b"interrupted:", 503, "unavailable"),
+    (b"outcome_unknown:", 504, "outcome_unknown"),
+    (b"this node has not caught up", 503, "unavailable"),
     (b"no primary", 503, "unavailable"),
     (b"not primary", 503, "unavailable"),
     (b"internal error", 500, "internal"),
 )
 """What an error text begins with, its code and its kind."""
-_OWN: Final = (b"-32", b"not_found:", b"conflict:", b"forbidden:", b"too_large:", b"invalid:")
+_OWN: Final = (b"-32", b"invalid:", *(begin for begin, _, _ in _ERRORS if begin.endswith(b":")))
 """Words that only name the kind."""
-
-
-_SCALAR: Final = b'"-0123456789'
-"""What an id can begin with."""
+_PASSING: Final = (b"outcome unknown", b"no primary", b"not primary", b"interrupted:")
+"""Errors that a failover causes, or a change of rights: the request should be sent again."""
 
 
 class _Request(Struct):
     id: Raw = Raw()
+    method: Raw = Raw()
 
 
-_id = json.Decoder(_Request).decode
+_request = json.Decoder(_Request).decode
+
+
+def is_id(text: bytes) -> bool:
+    """Whether a JSON value can be the id of a request: a short string, a number or null."""
+    is_text = text.isascii() or text.decode("utf-8", "ignore").encode() == text
+    return len(text) <= LONGEST_ID and text[:1] in b'"-0123456789n' and is_text
+
+
+def _id_of(text: bytes) -> bytes | None:
+    """The id to answer a request with; None for a notification, which gets no answer."""
+    try:
+        request = _request(text)
+    except (MsgspecError, ValueError, RecursionError):
+        return b"null"
+    number = bytes(request.id)
+    if not number and bytes(request.method)[:1] == b'"':
+        return None
+    return number if number and is_id(number) else b"null"
 
 
 def error_of(reply: Reply) -> tuple[int, str, str]:
@@ -70,6 +96,8 @@ def error_of(reply: Reply) -> tuple[int, str, str]:
     elif kind == "not_found":
         # The classic text speaks of the name.
         text = b"there is no such database"
+    elif text.endswith(b"no-db-selected"):
+        text = b"log in first"
     return code, kind, text.decode("utf-8", "replace").removeprefix("error ")
 
 
@@ -83,7 +111,9 @@ def _body(reply: Reply) -> bytes:
         lines = [message.decode("utf-8", "replace").rstrip("\n") for message in reply.messages]
         return b'"result":' + json.encode({"messages": lines})
     code, kind, text = error_of(reply)
-    data = {"kind": kind}
+    data: dict[str, object] = {"kind": kind}
+    if reply.error.startswith(_PASSING):
+        data["retry"] = True
     if reply.messages and not reply.messages[0].endswith(b"\n"):
         data |= json.decode(reply.messages[0], type=dict[str, Raw])
     return b'"error":' + json.encode({"code": code, "message": text, "data": data})
@@ -94,51 +124,71 @@ def notification(method: bytes, params: bytes) -> bytes:
     return b'{"jsonrpc":"2.0","method":"%b","params":%b}' % (method, params)
 
 
+def line(message: bytes) -> bytes:
+    """A message as it is sent over TCP."""
+    return message + b"\n"
+
+
+def ended(patterns: Sequence[str], reason: str) -> bytes:
+    """The message that watches have ended."""
+    return notification(b"ended", json.encode({"patterns": patterns, "reason": reason}))
+
+
+def speak_json(client: Client, wrap: Callable[[bytes], bytes]) -> JsonEncoding:
+    """Let a new session speak this dialect.
+
+    :param wrap: puts a message into a frame or line of the transport.
+    """
+    client.encoding = encoding = JsonEncoding(wrap)
+    client.page, client.audience = Page(b"", b"", b""), Audience(wrap)
+    return encoding
+
+
 class JsonEncoding:
     """The encoding of one session.
 
-    :param wrap: puts a message into a frame or line of the transport.
-    :param before_answer: called before an answer is encoded, so that a client is told of a change
-        before the answer to the write that made it.
+    :ivar wrap: puts a message into a frame or line of the transport.
+    :ivar requests: those that are not answered yet.
+    :ivar answered: the ids of the last answers, at least of those that wait for the log.
     """
 
-    group = CHANGES
+    __slots__ = ("_trim_at", "answered", "requests", "wrap")
 
-    def __init__(self, wrap: Callable[[bytes], bytes], before_answer: Callable[[], None]) -> None:
+    def __init__(self, wrap: Callable[[bytes], bytes]) -> None:
         self.wrap = wrap
-        self._before_answer = before_answer
-        self._ids: deque[bytes | None] = deque()
-        self._answered: deque[bytes | None] = deque(maxlen=REQUEST_LIMIT)
+        self.requests: deque[bytes] = deque()
+        self.answered: list[bytes | int | None] = []
+        self._trim_at = _SPARE_IDS
 
-    def expect(self, text: bytes) -> None:
-        """A request has come, and will be answered."""
-        try:
-            number = bytes(_id(text).id)
-        except (MsgspecError, RecursionError):
-            self._ids.append(b"null")
-            return
-        # Without an id it is a notification, which gets no answer.
-        self._ids.append(None if not number else number if number[:1] in _SCALAR else b"null")
+    def expect(self, client: Client, texts: list[bytes]) -> Chunk:
+        """Requests have come; gives them as the pipeline takes them."""
+        if not (client.closed or client.ending):
+            self.requests.extend(texts)
+        if len(self.answered) > self._trim_at:
+            unsent = client.answers + sum([count for _, _, count, _ in client.held])
+            del self.answered[: len(self.answered) - unsent]
+            self._trim_at = 2 * unsent + _SPARE_IDS
+        return texts, False
 
     @property
     def ok(self) -> bytes:
         return self.reply(OK)
 
     def reply(self, reply: Reply) -> bytes:
-        self._before_answer()
-        number = self._ids.popleft()
-        self._answered.append(number)
+        number = _id_of(self.requests.popleft())
+        self.answered.append(number)
         return self._answer(number, reply)
 
     def again(self, count: int, reply: Reply) -> bytes:
         """Answer the last requests differently, as their answers were never sent."""
-        numbers = list(self._answered)[-count:] if count else []
+        numbers = self.answered[len(self.answered) - count :]
         return b"".join([self._answer(number, reply) for number in numbers])
 
-    def _answer(self, number: bytes | None, reply: Reply) -> bytes:
+    def _answer(self, number: bytes | int | None, reply: Reply) -> bytes:
         if number is None:
             return b""
-        return self.wrap(b'{"jsonrpc":"2.0","id":%b,%b}' % (number, _body(reply)))
+        text = b"%d" % number if isinstance(number, int) else number
+        return self.wrap(b'{"jsonrpc":"2.0","id":%b,%b}' % (text, _body(reply)))
 
     def message_head(self, length: int) -> bytes:
         """Nothing: no command of this dialect writes an answer in pieces."""
@@ -148,9 +198,11 @@ class JsonEncoding:
         """Events of the classic language: of tokens, lost rights and conflicts."""
         word, _, rest = message.decode("utf-8", "replace").rstrip("\n").partition(" ")
         if word == "unwatched":
-            params = {"patterns": [rest], "reason": "rights"}
-        elif word == "token-expired":
-            params = {"patterns": ["*"], "reason": "token expired"}
-        else:
-            return self.wrap(notification(b"event", json.encode({"event": word, "text": rest})))
-        return self.wrap(notification(b"ended", json.encode(params)))
+            return self.wrap(ended(rest.split(" "), "rights"))
+        if word == "token-expired":
+            return self.wrap(ended(["*"], "token expired"))
+        return self.wrap(notification(b"event", json.encode({"event": word, "text": rest})))
+
+    def farewell(self, reason: bytes) -> bytes:
+        """The last message of a session that the node closes for a reason."""
+        return self.wrap(ended(["*"], reason.decode()))

@@ -1,68 +1,50 @@
-"""A session without a connection: requests of the node itself, and those over HTTP."""
+"""A session without a connection of its own: requests of the node itself, and those over HTTP."""
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import Any
 
-from twisted.internet.defer import Deferred
+from msgspec import json
 
-from nuntwist.jsonrpc.encoding import JsonEncoding
+from nuntwist.engine.pipeline import Pipeline
+from nuntwist.jsonrpc.encoding import line, speak_json
+from nuntwist.language.framing import Chunk
+from nuntwist.language.replies import LINES
 from nuntwist.sessions.session import Client
 
-if TYPE_CHECKING:
-    from nuntwist.engine.pipeline import Pipeline
-
-
-def _line(message: bytes) -> bytes:
-    return message + b"\n"
+Call = tuple[str, dict[str, Any]]
+"""A method and its parameters."""
 
 
 class Exchange:
-    """Sends messages to the pipeline, and takes the answers: the outlet of its session.
+    """Sends requests to the pipeline: the outlet of their session. A subclass takes the answers.
 
     :param peer: the address of the client, for logs.
-    :param event: is given each message that answers no request.
     :ivar client: the session.
+    :ivar receive: takes its requests.
     """
 
-    def __init__(
-        self, pipeline: Pipeline, peer: str, event: Callable[[bytes], None] = lambda message: None
-    ) -> None:
-        self._pipeline = pipeline
-        self._event = event
-        self._encoding = JsonEncoding(_line, pipeline.changes.flush)
-        self._asked: deque[Deferred[bytes]] = deque()
-        self.client = Client(self, self._encoding, peer)
+    def __init__(self, pipeline: Pipeline, peer: str) -> None:
+        self.pipeline = pipeline
+        self.client = Client(self, LINES, peer)
+        self.receive: Callable[[Client, Chunk], None] = pipeline.receive
+        self.encoding = speak_json(self.client, line)
         pipeline.connections.connect(self.client)
 
-    def ask(self, message: bytes) -> Deferred[bytes]:
-        """Send a request.
+    def send(self, *calls: Call) -> None:
+        """Send requests; the id of each is its method."""
+        texts = [json.encode({"id": name, "method": name, "params": one}) for name, one in calls]
+        self.receive(self.client, self.encoding.expect(self.client, texts))
 
-        :param message: with an id.
-        :return: fires with the answer, or with nothing if the session has ended.
-        """
-        answer: Deferred[bytes] = Deferred()
-        self._asked.append(answer)
-        self._encoding.expect(message)
-        self._pipeline.receive(self.client, ([message], False))
-        return answer
-
-    def close(self) -> None:
-        """End the session."""
-        self._pipeline.connections.disconnect(self.client)
-        while self._asked:
-            self._asked.popleft().callback(b"")
+    def received(self, message: bytes) -> None:
+        """A message has come. The pipeline is sending a batch, and must not be called."""
 
     # -- the outlet of the session -------------------------------------------------------------
 
     def write(self, data: bytes) -> None:
-        for message in data.splitlines():
-            if b'"method":' in message[:40]:
-                self._event(message)
-            elif self._asked:
-                self._asked.popleft().callback(message)
+        for message in data.split(b"\n")[:-1]:
+            self.received(message)
 
     def pause_reading(self) -> None:
         """There is nothing to pause."""
@@ -71,7 +53,7 @@ class Exchange:
         """There is nothing to resume."""
 
     def end(self) -> None:
-        self.close()
+        self.pipeline.connections.disconnect(self.client)
 
     def abort(self, reason: str) -> None:
-        self.close()
+        self.end()

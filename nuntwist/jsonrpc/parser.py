@@ -6,18 +6,22 @@ of JSON-RPC, those of the content with ``invalid:``; see :mod:`nuntwist.jsonrpc.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any, Final, Literal
+from typing import Annotated, Any, Final, Literal, NamedTuple
 
-from msgspec import DecodeError, MsgspecError, Raw, Struct, json
+from msgspec import Meta, MsgspecError, Raw, Struct, ValidationError, json
 
 from nuntwist.errors import CommandError
+from nuntwist.jsonrpc.encoding import LONGEST_ID, is_id
 from nuntwist.language import parser
 from nuntwist.language.commands import Argument, Command, Needs
 
 MOST_OPERATIONS: Final = 1_000
 """Operations of a transaction."""
+MOST_PATTERNS: Final = 1_000
+"""Patterns of one request."""
 EMPTY: Final = Raw()
+Name = Annotated[str, Meta(max_length=100)]
+Count = Annotated[int, Meta(ge=0, lt=2**53)]
 
 
 class Operation(Struct, forbid_unknown_fields=True):
@@ -29,6 +33,7 @@ class Operation(Struct, forbid_unknown_fields=True):
     :ivar if_exists: whether the key must have a value, or must not.
     :ivar ttl_ms: after how many milliseconds the key is removed.
     :ivar ephemeral: whether it is removed when the session ends.
+    :ivar keep_ttl: whether ``set`` leaves these two as they are.
     """
 
     key: str
@@ -39,41 +44,37 @@ class Operation(Struct, forbid_unknown_fields=True):
     if_exists: bool | None = None
     ttl_ms: int | None = None
     ephemeral: bool = False
+    keep_ttl: bool = False
 
 
-class _One(Operation):
-    once: int = 0
-    answered: int | None = None
+class Single(Operation):
+    """A write of one operation; the fields are those of :class:`Transaction`."""
+
+    once: Count = 0
+    answered: Count | None = None
     again: bool = False
 
 
-class Write(Struct, forbid_unknown_fields=True):
+class Transaction(Struct, forbid_unknown_fields=True):
     """Operations that are done together or not at all.
 
     :ivar once: the number of this write in its session; 0 for none.
     :ivar answered: the writes up to this number were answered.
     :ivar again: whether it was sent before, so it may have been done.
-    :ivar is_single: whether it is a single operation, answered as such.
     """
 
     operations: list[Operation]
-    once: int = 0
-    answered: int | None = None
+    once: Count = 0
+    answered: Count | None = None
     again: bool = False
-    is_single: bool = False
 
 
 class Get(Struct, forbid_unknown_fields=True):
-    """Read a key."""
+    """Read a key, or the keys of a pattern in order."""
 
-    key: str
-
-
-class List(Struct, forbid_unknown_fields=True):
-    """Read the keys of a pattern, in order."""
-
-    pattern: str
-    limit: int = 1_000
+    key: str | None = None
+    pattern: str | None = None
+    limit: Annotated[int, Meta(ge=1)] = 1_000
     after: str = ""
     reverse: bool = False
 
@@ -84,7 +85,7 @@ class Watch(Struct, forbid_unknown_fields=True):
     :ivar since: the position up to which the client knows them.
     """
 
-    patterns: list[str]
+    patterns: Annotated[list[str], Meta(max_length=MOST_PATTERNS)]
     since: str = ""
 
 
@@ -105,7 +106,7 @@ class Login(Struct, forbid_unknown_fields=True):
     database: str
     token: str
     user: str = ""
-    client: str = ""
+    client: Name = ""
     session: str = ""
 
 
@@ -122,6 +123,7 @@ class _Text(Struct, forbid_unknown_fields=True):
 class _Message(Struct):
     method: str
     params: Raw = Raw(b"{}")
+    id: Raw = EMPTY
 
 
 _message = json.Decoder(_Message).decode
@@ -132,89 +134,118 @@ def _command(word: str, needs: Needs, **properties: Any) -> Command:
 
 
 GET: Final = _command("get", Needs.DATABASE, right="r")
-LIST: Final = _command("list", Needs.DATABASE, waits=True)
+LIST: Final = _command("list", Needs.DATABASE, right="r", waits=True)
 WATCH: Final = _command("watch", Needs.DATABASE, waits=True)
 UNWATCH: Final = _command("unwatch", Needs.DATABASE)
 LOGIN: Final = _command("login", Needs.NOTHING, waits=True)
 WRITE: Final = _command("write", Needs.DATABASE, right="w", writes=True)
 PUBLISH: Final = _command("publish", Needs.DATABASE, right="w", writes=True)
-END: Final = _command("end", Needs.ADMIN | Needs.DATABASE, right="w", writes=True)
-_BIG_ANSWERS: Final = frozenset(("keys",))
-"""Commands whose answer may be written in pieces, which are no JSON."""
-
-Parse = Callable[[Raw], parser.Request]
-
-
-def _takes(command: Command, kind: type[Struct]) -> Parse:
-    decode = json.Decoder(kind).decode
-    return lambda params: parser.Request(command, (decode(params),))  # type: ignore[arg-type]  # a struct in place of texts
-
-
-_one = json.Decoder(_One).decode
-_pattern = json.Decoder(List).decode
-_text = json.Decoder(_Text).decode
-
-
-def _single(name: Any) -> Parse:
-    def parse_one(params: Raw) -> parser.Request:
-        one = _one(params)
-        one.op = name
-        write = Write([one], one.once, one.answered, one.again, True)
-        return parser.Request(WRITE, (write,))  # type: ignore[arg-type]  # as above
-
-    return parse_one
-
-
-def _get(params: Raw) -> parser.Request:
-    try:
-        return parser.Request(GET, (_get_key(params),))  # type: ignore[arg-type]  # as above
-    except MsgspecError:
-        return parser.Request(LIST, (_pattern(params),))  # type: ignore[arg-type]  # as above
-
-
-_get_key = json.Decoder(Get).decode
-
-
-def _classic(params: Raw) -> parser.Request:
-    request = parser.parse(_text(params).text.encode("utf-8", "replace"))
-    if request.command.word in _BIG_ANSWERS:
-        raise CommandError(b"invalid: use the method get with a pattern")
-    return request
-
-
-METHODS: Final[dict[str, Parse]] = {
-    "login": _takes(LOGIN, Login),
-    "get": _get,
-    "watch": _takes(WATCH, Watch),
-    "unwatch": _takes(UNWATCH, Watch),
-    "set": _single("set"),
-    "merge": _single("merge"),
-    "increment": _single("increment"),
-    "remove": _single("remove"),
-    "transaction": _takes(WRITE, Write),
-    "publish": _takes(PUBLISH, Publish),
-    "end": _takes(END, End),
-    "command": _classic,
+END: Final = _command("end", Needs.DATABASE, right="w", writes=True)
+_REPLACED: Final = {
+    **{"use-db": "login", "keys": "get", "watch": "watch", "rp": "command"},
+    **{"unwatch": "unwatch", "unwatch-all": "unwatch"},
 }
+"""Classic commands that ``command`` does not run, with the method to use instead."""
+
+
+class Method(NamedTuple):
+    """One method of the dialect; docs/json.md lists them as this table does.
+
+    :ivar command: None if the parameters contain it.
+    :ivar takes: its main parameters, optional ones in brackets.
+    :ivar gives: the members of its result.
+    """
+
+    command: Command | None
+    params: type[Struct]
+    takes: str
+    gives: str
+    help: str
+
+
+# fmt: off
+METHODS: Final = {
+    "login": Method(
+        LOGIN, Login, "database token [user] [client] [session]",
+        "resumed time user rights message_limit", "Selects a database, or renews the token.",
+    ),
+    "get": Method(
+        GET, Get, "[key] [pattern] [limit] [after] [reverse]",
+        "[value] [version] [entries] [more] [position]", "Reads a key, or the keys of a pattern.",
+    ),
+    "watch": Method(
+        WATCH, Watch, "patterns [since]", "position reset",
+        "Sends what the client lacks, then each change.",
+    ),
+    "unwatch": Method(UNWATCH, Watch, "patterns", "", "Ends watches."),
+    "set": Method(WRITE, Single, "key value", "version", "Sets a key."),
+    "merge": Method(WRITE, Single, "key value", "version", "Sets members of an object (RFC 7396)."),
+    "increment": Method(WRITE, Single, "key [by]", "version value", "Adds to a whole number."),
+    "remove": Method(WRITE, Single, "key", "version", "Removes a key."),
+    "transaction": Method(
+        WRITE, Transaction, "operations", "version versions values", "Does all operations or none.",
+    ),
+    "publish": Method(PUBLISH, Publish, "key value", "", "Sends a message to watchers of a key."),
+    "command": Method(None, _Text, "text", "[messages]", "Runs a classic command."),
+    "end": Method(END, End, "owner", "", "Removes the ephemeral keys of a session; for nodes."),
+}
+# fmt: on
+_DECODERS: Final = {name: json.Decoder(one.params).decode for name, one in METHODS.items()}
 
 
 def parse(text: bytes) -> parser.Request:
-    """Parse a message.
+    """Parse a message. The only argument of the request is the struct of its parameters.
 
     :raise CommandError: it is invalid.
     """
     try:
         message = _message(text)
-    except DecodeError as error:
-        number = b"-32600 " if error.__class__ is not DecodeError else b"-32700 "
-        raise CommandError(number + str(error).encode()) from None
-    except RecursionError:
-        raise CommandError(b"-32700 it has too many levels") from None
-    method = METHODS.get(message.method)
-    if method is None:
-        name = parser.shorten(message.method.encode())
-        raise CommandError(b"-32601 there is no such method: " + name)
+    except (MsgspecError, ValueError, RecursionError) as error:
+        raise _refused(-32600 if isinstance(error, ValidationError) else -32700, error) from None
+    if not is_id(bytes(message.id)):
+        raise _refused(-32600, f"an id is a number, or a string of up to {LONGEST_ID} bytes")
+    name = message.method
+    if name not in METHODS:
+        raise _refused(-32601, f"there is no such method: {name}")
     try:
-        return method(message.params)
-    except MsgspecError as error:
-        raise CommandError(b"-32602 " + str(error).encode()) from None
+        params: Any = _DECODERS[name](message.params)
+    except (MsgspecError, ValueError, RecursionError) as error:
+        raise _refused(-32602, error) from None
+    command = METHODS[name].command
+    if command is None:
+        return _classic(params.text)
+    if type(params) is Single:
+        params.op = name  # type: ignore[assignment]  # these methods have the names of operations
+    elif command is GET:
+        if (params.key is None) == (params.pattern is None):
+            raise _refused(-32602, "give either `key` or `pattern`")
+        command = LIST if params.key is None else GET
+    return parser.Request(command, (params,))
+
+
+def _refused(code: int, why: object) -> CommandError:
+    return CommandError(b"%d %b" % (code, parser.shorten(str(why).encode(), 200)))
+
+
+def _classic(text: str) -> parser.Request:
+    if "\n" in text:
+        raise CommandError(b"invalid: a command is one line")
+    request = parser.parse(text.encode())
+    if request.command.word in _REPLACED:
+        raise CommandError(b"invalid: use the method " + _REPLACED[request.command.word].encode())
+    return request
+
+
+def operations_of(write: Single | Transaction) -> list[Operation]:
+    """The operations of a write."""
+    return write.operations if isinstance(write, Transaction) else [write]
+
+
+def written_keys(text: bytes) -> set[bytes]:
+    """The keys that a message asks to change."""
+    try:
+        request: Any = parse(text)
+    except CommandError:
+        return set()
+    operations = operations_of(*request.arguments) if request.command is WRITE else []
+    return {one.key.encode() for one in operations if one.op != "check"}

@@ -1,7 +1,7 @@
 """Ends sessions whose connection is gone, and with them their ephemeral keys.
 
 The owner of an ephemeral key is a session on a node. That node knows whether the session is
-connected. If it is not for ``GRACE_SECONDS``, the node asks the primary to remove the keys; a page
+connected. If it is not for the grace time, the node asks the primary to remove the keys; a page
 that returns earlier, or to another node, writes them again under its new owner. The primary also
 ends the sessions of nodes that it cannot reach.
 """
@@ -10,8 +10,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
-
-from msgspec import json
 
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import Database
@@ -23,10 +21,8 @@ if TYPE_CHECKING:
 
     from nuntwist.engine.pipeline import Pipeline
 
-GRACE_SECONDS: Final = 5.0
-"""How long a session may be without a connection."""
-NODE_SECONDS: Final = 15.0
-"""The same for all sessions of a node that cannot be reached."""
+NODE_SECONDS: Final = 10.0
+"""What is added to the grace time for the sessions of a node that cannot be reached."""
 SWEEP_SECONDS: Final = 1.0
 
 
@@ -52,6 +48,7 @@ class Presence:
         self._call_later = call_later
         self._seconds = seconds
         self._address = address
+        self._grace = pipeline.limits.presence_grace
         self._reachable = reachable
         self._connected: dict[bytes, Client] = {}
         self._seen: dict[bytes, float] = {}
@@ -70,21 +67,20 @@ class Presence:
             self._timer.cancel()
             self._timer = None
 
-    def joined(self, client: Client, name: bytes, public: bytes) -> bool:
+    def joined(self, client: Client, name: bytes, public: bytes) -> None:
         """A session has logged in.
 
         :param name: of the session; an earlier connection with the same name is closed.
-        :return: whether that session was known here.
         """
-        before = self._connected.get(name) if name else None
-        client.page = page = Page(name, public, self._address)
-        if not name:
-            return False
-        self._connected[name] = client
-        was_known = before is not None or page.owner in self._seen
-        if before is not None and before is not client:
-            self._pipeline.connections.finish(before, b"the session has another connection")
-        return was_known
+        if client.page is not None and self._connected.get(client.page.name) is client:
+            del self._connected[client.page.name]
+        client.page = Page(name, public, self._address)
+        if name:
+            before, self._connected[name] = self._connected.get(name), client
+            if before is not None:
+                # The new connection repeats the writes that still wait here.
+                before.backlog.clear()
+                self._pipeline.connections.finish(before, b"the session has another connection")
 
     def left(self, client: Client) -> None:
         """A session has disconnected."""
@@ -92,9 +88,9 @@ class Presence:
         if page is None or self._connected.get(page.name) is not client:
             return
         del self._connected[page.name]
-        self._seen[page.owner] = self._seconds()
-        if client.has_left:
-            for database in self._owned(page.owner):
+        for database in self._owned(page.owner):
+            self._seen[page.owner] = self._seconds()
+            if client.has_left:
                 self._end(database, page.owner)
 
     def _owned(self, owner: bytes) -> list[Database]:
@@ -110,9 +106,9 @@ class Presence:
                 name, _, node = owner.partition(b"@")
                 is_here = node == self._address
                 if is_here:
-                    is_alive, grace = name in self._connected, GRACE_SECONDS
+                    is_alive, grace = name in self._connected, self._grace
                 elif reachable is not None:
-                    is_alive, grace = node in reachable, NODE_SECONDS
+                    is_alive, grace = node in reachable, self._grace + NODE_SECONDS
                 else:
                     continue
                 seen[owner] = now if is_alive else self._seen.get(owner, now)
@@ -126,13 +122,7 @@ class Presence:
         """Let the primary remove the keys of an owner."""
         exchange = Exchange(self._pipeline, "this node")
         client = exchange.client
-        client.admin, client.page = True, Page(b"", b"", self._address)
-        client.database = database
-        params = json.encode({"owner": owner.decode("utf-8", "replace")})
-        message = b'{"id":1,"method":"end","params":%b}' % params
-        exchange.ask(message).addCallback(lambda _: self._done(exchange))
-
-    def _done(self, exchange: Exchange) -> None:
-        # It has never selected the database like a client does.
-        exchange.client.database = None
-        exchange.close()
+        # Not by ``select``: it is no connection for ``$connections``.
+        client.admin, client.database = True, database
+        exchange.send(("end", {"owner": owner.decode("utf-8", "replace")}))
+        self._pipeline.connections.finish(client)

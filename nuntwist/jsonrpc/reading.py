@@ -1,40 +1,32 @@
-"""login, get, watch and unwatch."""
+"""get, watch and unwatch."""
 
 from __future__ import annotations
 
-import heapq
-from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable, Iterator
+from typing import Any, Final
 
-from twisted.internet.defer import Deferred
-from twisted.python.failure import Failure
+from twisted.internet.defer import Deferred, succeed
 
-from nuntwist.database.database import Database
-from nuntwist.errors import CommandError, CorruptData, StorageUnavailable
-from nuntwist.jsonrpc.changes import Changes, Keys, encode_entry
-from nuntwist.jsonrpc.encoding import JsonEncoding
-from nuntwist.jsonrpc.parser import Get, List, Watch
-from nuntwist.jsonrpc.values import key_of, pattern_of, to_json, version_of
+from nuntwist.commands.common import depends_on, selected
+from nuntwist.engine.dispatch import Outcome
+from nuntwist.engine.pipeline import Pipeline
+from nuntwist.errors import CommandError, StorageUnavailable
+from nuntwist.jsonrpc.changes import Changes, encode_entry
+from nuntwist.jsonrpc.history import History, Keys, Patterns, index_in, position_of
+from nuntwist.jsonrpc.parser import Get, Watch
+from nuntwist.jsonrpc.values import key_of, members_of, pattern_of
 from nuntwist.language.replies import OK, Reply
 from nuntwist.sessions import subscriptions
-from nuntwist.sessions.session import Client
-from nuntwist.values import DATABASE, INDEX, KEY, VALUE
-
-if TYPE_CHECKING:
-    from nuntwist.engine.dispatch import Outcome
-    from nuntwist.engine.pipeline import Pipeline
+from nuntwist.sessions.session import Audience, Client
+from nuntwist.values import VALUE
 
 MOST_LISTED: Final = 10_000
 """Entries in one answer to ``get`` with a pattern."""
-LONGEST_ANSWER: Final = 1 << 20
+LONGEST_ANSWER: Final = 256 << 10
 """Bytes after which such an answer ends."""
-MOST_READ: Final = 100_000
-"""Log entries that are read to find what a returning client lacks; after more it gets the whole
-state, which is rarely larger."""
-AT_ONCE: Final = 1_000
-"""Log entries that are read in one step: about a millisecond of work."""
 BEHIND_SECONDS: Final = 2.0
 """How long a node waits for the entries that a client already knows from another one."""
+INTERRUPTED: Final = b"interrupted: the rights or the database have changed meanwhile"
 
 
 class Reading:
@@ -47,6 +39,8 @@ class Reading:
         self, pipeline: Pipeline, changes: Changes, call_later: Callable[..., Any]
     ) -> None:
         self._pipeline = pipeline
+        self._journal = pipeline.journal
+        self._history = History(pipeline.journal)
         self._changes = changes
         self._call_later = call_later
 
@@ -54,58 +48,64 @@ class Reading:
 
     def get(self, client: Client, arguments: tuple[Get]) -> Reply:
         """Read a key."""
-        (request,) = arguments
-        database, key = selected(client), key_of(request.key)
-        if not _may_get(client, key):
+        key = key_of(arguments[0].key or "")
+        if not _audience(client).sees(key, True):
             raise CommandError(b"permission denied")
-        entry = database.find(key)
-        if entry is None:
-            return Reply((b"{}",))
-        client.needed = max(client.needed, entry[INDEX])
-        if entry[VALUE] is None:
-            return Reply((b"{}",))
-        value = to_json(entry[VALUE])
-        return Reply((b'{"value":%b,"version":"%b"}' % (value, version_of(entry)),))
+        entry = depends_on(client, selected(client).find(key))
+        if entry is None or entry[VALUE] is None:
+            return OK
+        return Reply((b"{%b}" % members_of(entry),))
 
-    def list_keys(self, client: Client, arguments: tuple[List]) -> Outcome:
+    def list_keys(self, client: Client, arguments: tuple[Get]) -> Outcome:
         """Read the keys of a pattern, in order; a large database in slices."""
         (request,) = arguments
-        database, pattern = selected(client), pattern_of(request.pattern)
-        limit = min(max(request.limit, 1), MOST_LISTED)
-        after = request.after.encode("utf-8", "replace")
+        database, audience = selected(client), _audience(client)
+        patterns = Patterns([self._allowed(audience, request.pattern or "")], audience)
+        limit, after = min(request.limit, MOST_LISTED), request.after.encode()
+        # Of the beginning, because a key that comes during the search may be missed.
+        position = position_of(self._journal, audience, self._journal.index)
         found: list[bytes] = []
-        choose = heapq.nlargest if request.reverse else heapq.nsmallest
 
         def steps() -> Iterator[None]:
-            nonlocal found
-            for keys in _all_keys(database, (pattern,)):
-                if after and request.reverse:
-                    keys = [key for key in keys if key < after]
-                elif after:
-                    keys = [key for key in keys if key > after]
-                keys = [key for key in keys if _may_get(client, key)]
-                found = choose(limit, [*found, *keys])
+            for keys in patterns.all_keys(database):
+                if after:
+                    keys = [
+                        key for key in keys if (key < after if request.reverse else key > after)
+                    ]
+                found.extend(key for key in keys if database.value(key) is not None)
+                found.sort(reverse=request.reverse)
+                del found[limit + 1 :]
                 yield None
 
         def answer(_: object) -> Reply:
-            entries, size = [], 0
-            for key in found:
-                entry = database.find(key)
-                if entry is None or entry[VALUE] is None:
-                    continue
-                entries.append(encode_entry(entry))
-                client.needed = max(client.needed, entry[INDEX])
-                size += len(entries[-1])
+            if client.audience is not audience or client.database is not database:
+                raise CommandError(INTERRUPTED)
+            entries, size, more = [], 0, len(found) > limit
+            for entry in map(database.find, found[:limit]):
                 if size > LONGEST_ANSWER:
-                    break
-            text = b'{"entries":[%b],"position":"%b"}'
-            return Reply((text % (b",".join(entries), self._changes.position),))
+                    more = True
+                elif entry is not None and entry[VALUE] is not None:
+                    entries.append(encode_entry(entry))
+                    size += len(entries[-1])
+            client.needed = self._journal.index
+            text = b'{"entries":[%b],"more":%b,"position":"%b"}'
+            return Reply((text % (b",".join(entries), _boolean(more), position),))
 
         if database.key_count() > self._pipeline.limits.keys_at_once:
             return self._pipeline.streams.work(steps()).addCallback(answer)
-        for _ in steps():
-            pass
-        return answer(None)
+        return answer(list(steps()))
+
+    def _allowed(self, audience: Audience, text: str) -> bytes:
+        """Check a key or pattern to read.
+
+        :raise CommandError: it is none, or the session could read no key of it.
+        """
+        pattern, longest = pattern_of(text), self._pipeline.limits.key
+        if len(pattern) > longest:
+            raise CommandError(b"key too long: the limit is %d bytes" % longest)
+        if not audience.reaches(pattern):
+            raise CommandError(b"permission denied")
+        return pattern
 
     # -- watch ---------------------------------------------------------------------------------
 
@@ -113,168 +113,83 @@ class Reading:
         """Watch patterns: send what the client lacks, then each change."""
         (request,) = arguments
         # First, as the changes that lead up to a position are older than what its client has.
-        return self._reached(request.since).addCallback(
-            lambda since: self._watch(client, request, since)
-        )
+        reached = self._reached(index_in(request.since) or 0)
+        return reached.addCallback(lambda _: self._watch(client, request))
 
-    def _watch(self, client: Client, request: Watch, since: int | None) -> Deferred[Reply] | Reply:
-        if client.closed:
-            return OK
-        database, limits = selected(client), self._pipeline.limits
-        patterns = [pattern_of(text) for text in request.patterns]
-        if not isinstance(client.encoding, JsonEncoding):
-            raise CommandError(b"invalid: this connection takes no changes")
-        for pattern in patterns:
-            if not _may_watch(client, pattern):
-                raise CommandError(b"permission denied")
-        for pattern in patterns:
-            subscriptions.subscribe(client, database, pattern, limits.watches)
-        if not self._pipeline.subscription_memory.make_room():
-            for pattern in patterns:
+    def _reached(self, index: int) -> Deferred[Any]:
+        """Wait a while for an entry that a client knows from a node which is ahead."""
+        reached: Deferred[Any] = self._journal.when_visible(index)
+        if reached.called:
+            return reached
+        timer = self._call_later(BEHIND_SECONDS, reached.callback, None)
+        later: Deferred[None] = Deferred()
+
+        def go_on(_: object) -> None:
+            if timer.active():
+                timer.cancel()
+            # Not from inside the call that has written or applied the entry.
+            self._call_later(0.0, later.callback, None)
+
+        reached.addBoth(go_on)
+        return later
+
+    def _watch(self, client: Client, request: Watch) -> Deferred[Reply]:
+        database, audience, journal = selected(client), _audience(client), self._journal
+        wanted = [self._allowed(audience, text) for text in request.patterns]
+        self._pipeline.commit()
+        self._subscribe(client, wanted)
+        patterns, until = Patterns(wanted, audience), journal.index
+        since = self._history.find(audience, request.since)
+        is_reset = True
+
+        def lacking() -> Keys:
+            nonlocal is_reset
+            if since is not None:
+                found = yield from self._history.changes_since(database, patterns, since, until)
+                is_reset = not found
+            if is_reset:
+                yield from patterns.all_keys(database)
+
+        def answer(is_complete: bool) -> Reply:
+            if not is_complete:
+                raise CommandError(INTERRUPTED)
+            client.needed = journal.index
+            position = position_of(journal, audience, journal.index)
+            return Reply((b'{"position":"%b","reset":%b}' % (position, _boolean(is_reset)),))
+
+        written = succeed(None) if since is None else journal.when(lambda: journal.durable >= until)
+        # A full sync closes the session.
+        written.addErrback(lambda reason: reason.trap(StorageUnavailable))
+        return self._changes.send(client, lacking(), written).addCallback(answer)
+
+    def _subscribe(self, client: Client, patterns: list[bytes]) -> None:
+        """Subscribe to all patterns, or to none.
+
+        :raise CommandError: there are too many watches.
+        """
+        database = selected(client)
+        new = [one for one in patterns if one not in client.watching.get(database, ())]
+        try:
+            for pattern in new:
+                subscriptions.subscribe(client, database, pattern, self._pipeline.limits.watches)
+            if not self._pipeline.subscription_memory.make_room() or client.revoked:
+                raise CommandError(b"too many watches of all connections together")
+        except CommandError:
+            for pattern in new:
                 subscriptions.unsubscribe(client, database, pattern)
-            raise CommandError(b"too many watches of all connections together")
-        return self._send(client, database, patterns, since)
+            raise
 
     def unwatch(self, client: Client, arguments: tuple[Watch]) -> Reply:
         """End watches."""
-        (request,) = arguments
-        database = selected(client)
-        for text in request.patterns:
-            subscriptions.unsubscribe(client, database, pattern_of(text))
+        for pattern in [pattern_of(text) for text in arguments[0].patterns]:
+            subscriptions.unsubscribe(client, selected(client), pattern)
         return OK
 
-    def _send(
-        self, client: Client, database: Database, patterns: list[bytes], since: int | None
-    ) -> Deferred[Reply]:
-        is_reset = since is None or database.number > since
-        lacking = _all_keys(database, patterns) if is_reset else None
-        if lacking is None:
-            assert since is not None
-            lacking = self._changed_keys(database, patterns, since)
 
-        def answer(_: object) -> Reply:
-            reset = b"true" if is_reset else b"false"
-            position = self._changes.position
-            return Reply((b'{"position":"%b","reset":%b}' % (position, reset),))
-
-        return self._changes.send(client, database, lacking).addCallback(answer)
-
-    def _reached(self, position: str) -> Deferred[int | None]:
-        """Find the position of a client in the log.
-
-        :return: fires with its index; with None if the client has to get the whole state.
-        """
-        journal = self._pipeline.journal
-        number, _, text = position.partition("-")
-        if not (number.isascii() and number.isdecimal() and text.isascii() and text.isdecimal()):
-            return _fired(None)
-        index = int(text[:20])
-        reached = journal.when_visible(index)
-        if not reached.called:
-            # It was connected to another node, which is ahead.
-            timer = self._call_later(BEHIND_SECONDS, _give_up, reached)
-            reached.addBoth(_cancel, timer)
-
-        def found(result: object) -> int | None:
-            if isinstance(result, Failure):
-                result.trap(StorageUnavailable)
-                return None
-            epoch = journal.oplog.epoch_at(index)
-            is_known = epoch is not None and epoch.number == int(number[:20])
-            is_near = journal.index - index <= MOST_READ and journal.oplog.first <= index + 1
-            return index if is_known and is_near else None
-
-        return reached.addBoth(found)
-
-    def _changed_keys(self, database: Database, patterns: list[bytes], since: int) -> Keys:
-        """The keys that have changed after an index, from the log."""
-        matches, until = _matcher(patterns), self._pipeline.journal.index
-        found: dict[bytes, None] = {}
-        count = 0
-        try:
-            for ops in self._pipeline.journal.oplog.read(since):
-                for op in ops:
-                    if op[INDEX] <= until and op[DATABASE] == database.number and matches(op[KEY]):
-                        found[op[KEY]] = None
-                count += len(ops)
-                if count >= AT_ONCE:
-                    yield found
-                    found, count = {}, 0
-                if ops[-1][INDEX] >= until:
-                    break
-        except (OSError, CorruptData):
-            # That part of the log was removed meanwhile: send everything.
-            yield from _all_keys(database, patterns)
-        yield found
+def _audience(client: Client) -> Audience:
+    assert client.audience is not None
+    return client.audience
 
 
-def selected(client: Client) -> Database:
-    """The database of a session.
-
-    :raise CommandError: it has none, or is a classic one.
-    """
-    if client.page is None:
-        raise CommandError(b"unknown command: {")
-    if client.database is None:
-        raise CommandError(b"error no-db-selected")
-    return client.database
-
-
-def _fired(result: Any) -> Deferred[Any]:
-    done: Deferred[Any] = Deferred()
-    done.callback(result)
-    return done
-
-
-def _give_up(reached: Deferred[None]) -> None:
-    if not reached.called:
-        reached.errback(StorageUnavailable("this node is behind"))
-
-
-def _cancel(result: Any, timer: Any) -> Any:
-    if timer.active():
-        timer.cancel()
-    return result
-
-
-def _matcher(patterns: Iterable[bytes]) -> Callable[[bytes], bool]:
-    """Tells whether one of some patterns matches a key. A pattern matches keys that begin with
-    ``$`` only if it does."""
-    prefixes = tuple(one[:-1] for one in patterns if one.endswith(b"*"))
-    exact = frozenset(one for one in patterns if not one.endswith(b"*"))
-    plain = tuple(one for one in prefixes if not one.startswith(b"$"))
-    special = tuple(one for one in prefixes if one.startswith(b"$"))
-
-    def matches(key: bytes) -> bool:
-        if key in exact:
-            return True
-        if key.startswith(b"$$"):
-            return False
-        return key.startswith(special if key.startswith(b"$") else plain)
-
-    return matches
-
-
-def _all_keys(database: Database, patterns: Iterable[bytes]) -> Keys:
-    """The keys that some patterns match, a shard a step."""
-    if not any(pattern.endswith(b"*") for pattern in patterns):
-        yield [key for key in patterns if database.value(key) is not None]
-        return
-    matches = _matcher(patterns)
-    for shard in database.shards:
-        yield [key for key, op in shard.items() if op[VALUE] is not None and matches(key)]
-
-
-def _may_get(client: Client, key: bytes) -> bool:
-    """Whether a session may read a key of its database."""
-    return client.admin or (not key.startswith(b"$$") and client.may(b"r", key))
-
-
-def _may_watch(client: Client, pattern: bytes) -> bool:
-    """Whether a session may read any key of a pattern."""
-    if client.admin or not pattern.endswith(b"*"):
-        return _may_get(client, pattern)
-    if pattern.startswith(b"$$"):
-        return False
-    listed = client.permissions
-    return client.user is None if listed is None else listed.reaches(b"r", pattern[:-1])
+def _boolean(value: bool) -> bytes:
+    return b"true" if value else b"false"

@@ -8,13 +8,16 @@ the object mean the same. A string is stored as its text, unless that would read
 from __future__ import annotations
 
 import re
-from typing import Any, Final
+from array import array
+from itertools import accumulate
+from typing import Final
 
 from msgspec import MsgspecError, Raw, json
 
+from nuntwist.database.database import CONNECTIONS_KEY, is_secret
 from nuntwist.errors import CommandError
-from nuntwist.language.replies import EMPTY
-from nuntwist.values import INDEX, STAMP, VERSION, Op
+from nuntwist.language.replies import EMPTY, HIDDEN
+from nuntwist.values import INDEX, KEY, STAMP, VALUE, VERSION, Op
 
 DEEPEST: Final = 64
 """Levels of brackets in a value."""
@@ -23,8 +26,13 @@ _FIRST: Final = frozenset(b'{["-0123456789tfn')
 _SPACE: Final = b" \t\r\n"
 _CONTROL: Final = re.compile(rb"[\x00-\x1f\x7f]")
 _NOT_IN_KEYS: Final = re.compile(r"[\s\x00-\x1f\x7f]")
-_LONG_NUMBER: Final = re.compile(rb"[0-9]{309}")
+_DIGITS: Final = 309
 """Only a whole number with so many digits can be beyond the range of a double."""
+_LONG_NUMBER: Final = re.compile(rb"(?<![0-9.eE+-])-?([0-9]{%d,}+)(?![.eE])" % _DIGITS)
+_AS_ZEROS: Final = bytes.maketrans(b"123456789", b"0" * 9)
+_AS_STEPS: Final = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")
+_NO_BRACKETS: Final = bytes(set(range(256)) - set(b"[{]}"))
+_QUOTE, _BACKSLASH, _DELETE, _RETURN = b'"\\\x7f\r'
 _LARGEST: Final = int(1.7976931348623157e308)
 _members = json.Decoder(dict[str, Raw]).decode
 
@@ -35,25 +43,36 @@ def is_json(text: bytes) -> bool:
     if not text or text[0] not in _FIRST or text[-1] in _SPACE:
         return False
     try:
-        value = json.decode(text)
+        json.decode(text)
     except (MsgspecError, ValueError, RecursionError):
         return False
-    is_suspect = text.count(b"[") + text.count(b"{") > DEEPEST or _LONG_NUMBER.search(text)
-    return not is_suspect or _is_moderate(value, DEEPEST)
+    return len(text) <= 2 * DEEPEST or _is_moderate(text)
 
 
-def _is_moderate(value: Any, levels: int) -> bool:
-    if isinstance(value, int):
-        return abs(value) <= _LARGEST
-    if not isinstance(value, list | dict):
-        return True
-    inner = value.values() if isinstance(value, dict) else value
-    return levels > 0 and all(_is_moderate(one, levels - 1) for one in inner)
+def _is_moderate(text: bytes) -> bool:
+    """Check the depth and the whole numbers of a value by its text, as a walk over a large value
+    would hold up the node."""
+    unescaped = text.replace(b"\\\\", b"").replace(b'\\"', b"")
+    bare = b"".join(unescaped.split(b'"')[::2])
+    steps = bare.translate(_AS_STEPS, _NO_BRACKETS)
+    if len(steps) > 2 * DEEPEST and max(accumulate(array("b", steps))) > DEEPEST:
+        return False
+    return b"0" * _DIGITS not in bare.translate(_AS_ZEROS) or all(
+        len(number) == _DIGITS and int(number) <= _LARGEST for number in _LONG_NUMBER.findall(bare)
+    )
 
 
 def to_json(text: bytes) -> bytes:
-    """The JSON value that a stored text means."""
-    return text if is_json(text) else json.encode(text.decode("utf-8", "replace"))
+    """The JSON value that a stored text means, on one line."""
+    if not is_json(text):
+        return json.encode(text.decode("utf-8", "replace"))
+    return text.replace(b"\r", b" ") if _RETURN in text else text
+
+
+def members_of(entry: Op) -> bytes:
+    """The members ``value`` and ``version`` for an entry."""
+    value = HIDDEN if is_secret(entry[KEY]) else entry[VALUE] or b""
+    return b'"value":%b,"version":"%b"' % (to_json(value), version_of(entry))
 
 
 def to_text(value: bytes) -> bytes:
@@ -62,39 +81,38 @@ def to_text(value: bytes) -> bytes:
     :param value: as it was sent; only its structure has been checked.
     :raise CommandError: it is no value that could be read back.
     """
-    if value[:1] == b'"':
+    if value[0] == _QUOTE:
+        if value.isascii() and _BACKSLASH not in value and _DELETE not in value:
+            text = value[1:-1]
+            return value if text == EMPTY or (value[1] in _FIRST and is_json(text)) else text
         try:
             string: str = json.decode(value, type=str)
-        except MsgspecError:
+        except (MsgspecError, ValueError):
             raise CommandError(b"invalid: the string is no Unicode text") from None
         text = string.encode()
         return (
             json.encode(string) if text == EMPTY or _CONTROL.search(text) or is_json(text) else text
         )
-    if any(space in value for space in _SPACE):
-        value = json.format(value, indent=-1)
     if not is_json(value):
         raise CommandError(
             b"invalid: a value may have %d levels, and numbers in the range of a double" % DEEPEST
         )
-    return value
+    return json.format(value, indent=-1)
 
 
-def merge(text: bytes, patch: bytes) -> bytes:
-    """Merge a patch into a stored value, as of RFC 7396.
-
-    :param patch: a JSON object.
-    :return: a JSON value.
-    """
+def merge(value: bytes, patch: bytes) -> bytes:
+    """Merge a patch into a value, as of RFC 7396. Both are JSON that :func:`is_json` accepts."""
     if patch[:1] != b"{":
         return patch
-    merged = {} if text[:1] != b"{" or not is_json(text) else _members(text)
-    for name, value in _members(patch).items():
-        new = bytes(value).strip()
+    merged = _members(value) if value[:1] == b"{" else {}
+    for name, member in _members(patch).items():
+        new = bytes(member)
         if new == b"null":
             merged.pop(name, None)
+        elif new[:1] == b"{":
+            merged[name] = Raw(merge(bytes(merged.get(name, b"null")), new))
         else:
-            merged[name] = Raw(merge(bytes(merged.get(name, b"null")).strip(), new))
+            merged[name] = member
     return json.encode(merged)
 
 
@@ -110,7 +128,7 @@ def key_of(text: str) -> bytes:
         raise CommandError(
             b"invalid: a key has no spaces or control characters, and no * at its end"
         )
-    return _encoded(text)
+    return text.encode()
 
 
 def pattern_of(text: str) -> bytes:
@@ -118,18 +136,7 @@ def pattern_of(text: str) -> bytes:
 
     :raise CommandError: it is neither.
     """
-    return (
-        _encoded(text)
-        if text == "*"
-        else key_of(text.removesuffix("*")) + b"*" * text.endswith("*")
-    )
-
-
-def _encoded(text: str) -> bytes:
-    try:
-        return text.encode()
-    except UnicodeEncodeError:
-        raise CommandError(b"invalid: a key is no Unicode text") from None
+    return b"*" if text == "*" else key_of(text.removesuffix("*")) + b"*" * text.endswith("*")
 
 
 def version_of(op: Op) -> bytes:
@@ -137,4 +144,7 @@ def version_of(op: Op) -> bytes:
 
     An index can be used again after a failover, but not with the same stamp.
     """
+    if op[KEY] == CONNECTIONS_KEY:
+        # It is in no log, and each node counts its versions.
+        return b"0-%b" % (op[VALUE] or b"")
     return b"%d-%x" % (op[INDEX], op[STAMP] or op[VERSION])

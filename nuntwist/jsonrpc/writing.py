@@ -10,20 +10,28 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
-from msgspec import json
+from msgspec import Raw, json
 
-from nuntwist.commands.common import refuse_over_quota
-from nuntwist.database.database import LIFETIME_PREFIX, Database
-from nuntwist.database.lifetimes import Lifetime
-from nuntwist.engine.expiry import Expiry
+from nuntwist.commands.common import depends_on, refuse_over_quota, selected
+from nuntwist.database.database import Database
+from nuntwist.engine.expiry import Expiry, set_lifetime
 from nuntwist.engine.retries import Retries
 from nuntwist.errors import CommandError
-from nuntwist.jsonrpc.parser import EMPTY, MOST_OPERATIONS, End, Operation, Publish, Write
-from nuntwist.jsonrpc.values import key_of, merge, to_json, to_text, version_of
+from nuntwist.jsonrpc.parser import (
+    EMPTY,
+    MOST_OPERATIONS,
+    End,
+    Operation,
+    Publish,
+    Single,
+    Transaction,
+    operations_of,
+)
+from nuntwist.jsonrpc.values import key_of, members_of, merge, to_json, to_text, version_of
 from nuntwist.language.parser import parse_number
 from nuntwist.language.replies import OK, Reply
 from nuntwist.sessions.session import Client
-from nuntwist.values import IN_RESOLUTION, INDEX, PUBLISH, REMOVE, SET, VALUE, VERSION, Op
+from nuntwist.values import IN_RESOLUTION, INDEX, KEY, PUBLISH, REMOVE, SET, VALUE, VERSION, Op
 
 if TYPE_CHECKING:
     from nuntwist.engine.pipeline import Pipeline
@@ -34,8 +42,10 @@ LONGEST_TTL: Final = 100 * 366 * 86_400_000
 """A hundred years, in milliseconds."""
 UNANSWERED: Final = 64
 """Numbered writes of a session whose answers are kept."""
+REPEAT_SECONDS: Final = 1_800.0
+"""How long after its first sending a client may repeat a write."""
 _RIGHTS: Final = {"set": b"w", "merge": b"w", "increment": b"i", "remove": b"x", "check": b"r"}
-_UNKNOWN: Final = b"outcome unknown: this write may have been done, and its session is not kept"
+_UNKNOWN: Final = b"outcome_unknown: this write may have been done, and its session is not kept"
 
 
 class Writing:
@@ -57,7 +67,7 @@ class Writing:
 
     # -- once ----------------------------------------------------------------------------------
 
-    def write(self, client: Client, arguments: tuple[Write]) -> Reply:
+    def write(self, client: Client, arguments: tuple[Single | Transaction]) -> Reply:
         """Do all operations of a request, or none."""
         (request,) = arguments
         database = _writable(client)
@@ -72,19 +82,24 @@ class Writing:
         kept = retries.find(name)
         if kept is not None and request.once in kept.answers:
             return kept.answers[request.once][0]
-        # A session that has not written for long may not be kept. Then only a new write is safe.
-        if request.again and answered if kept is None else request.once < kept.lowest:
+        if kept is None:
+            # It has never written, or was dropped from the table. Then only a new write is safe.
+            earliest = self._wall() - REPEAT_SECONDS
+            if request.again and (answered or retries.has_dropped_since(earliest)):
+                raise CommandError(_UNKNOWN)
+        elif request.once < kept.lowest:
             raise CommandError(_UNKNOWN)
         reply = self._write(client, database, request)
-        if reply.error is None:
+        # Checks alone need no right to write, so they leave nothing behind.
+        if reply.error is None and any(one.op != "check" for one in operations_of(request)):
             lowest = max(answered + 1, request.once + 1 - UNANSWERED)
             retries.keep(name, request.once, lowest, (reply,))
         return reply
 
     # -- operations ----------------------------------------------------------------------------
 
-    def _write(self, client: Client, database: Database, request: Write) -> Reply:
-        operations = request.operations
+    def _write(self, client: Client, database: Database, request: Single | Transaction) -> Reply:
+        operations = operations_of(request)
         if len(operations) > MOST_OPERATIONS:
             raise CommandError(b"too_large: a transaction may have %d operations" % MOST_OPERATIONS)
         keys = [key_of(one.key) for one in operations]
@@ -92,26 +107,24 @@ class Writing:
             raise CommandError(b"invalid: a transaction may have one operation a key")
         changes = []
         for place, (key, one) in enumerate(zip(keys, operations, strict=True)):
-            where = b"" if request.is_single else b'"index":%d' % place
-            entry = database.find(key)
-            if entry is not None and entry[INDEX] > client.needed:
-                # Errors, too, may tell of an entry that is not visible yet.
-                client.needed = entry[INDEX]
+            where = b"" if one is request else b'"index":%d' % place
+            entry = depends_on(client, database.find(key))
             if entry is not None and entry[VALUE] is None:
                 entry = None
             try:
                 self._check_key(client, key, one)
                 if not _is_met(one, entry):
-                    return _conflict(entry, where)
+                    return _conflict(entry if client.may(b"r", key) else None, where)
                 changes.append((key, one, entry, self._new_value(one, entry)))
             except CommandError as error:
                 return Reply((b"{%b}" % where,), error.message)
         writes = [(entry, key, value) for key, _, entry, value in changes if value is not None]
         refuse_over_quota(self._pipeline, database, *writes)
-        return _answer(request, [self._apply(client, database, *change) for change in changes])
+        changed = [self._apply(client, database, *change) for change in changes]
+        return _answer(client, request, changed)
 
     def _check_key(self, client: Client, key: bytes, one: Operation) -> None:
-        if key.startswith(b"$") and one.op != "check":
+        if key.startswith(b"$"):
             raise CommandError(b"forbidden: keys that begin with $ belong to the server")
         if not client.may(_RIGHTS[one.op], key):
             raise CommandError(b"permission denied")
@@ -124,23 +137,23 @@ class Writing:
 
     def _new_value(self, one: Operation, entry: Op | None) -> bytes | None:
         """The text to store; None for ``remove`` and ``check``."""
+        if one.op != "check" and entry is not None and entry[VERSION] == IN_RESOLUTION:
+            raise CommandError(b"unavailable: an arbiter has yet to decide about this key")
         if one.op in ("remove", "check"):
             return None
-        if entry is not None and entry[VERSION] == IN_RESOLUTION:
-            raise CommandError(b"conflict: an arbiter has yet to decide about this key")
         held = None if entry is None else entry[VALUE]
         if one.op == "increment":
             return _sum(held, one.by)
         if one.value == EMPTY:
             raise CommandError(b"invalid: there is no `value`")
-        value = bytes(one.value).strip()
+        text = to_text(bytes(one.value))
         if one.op == "merge":
             if held is None:
                 raise CommandError(b"not_found: there is no such key")
-            value = merge(held, value)
-        text = to_text(value)
-        if self._limits.value and len(text) > self._limits.value:
-            raise CommandError(b"value too long: the limit is %d bytes" % self._limits.value)
+            text = to_text(merge(to_json(held), bytes(one.value)))
+        longest = self._limits.value or self._limits.line
+        if len(text) > longest:
+            raise CommandError(b"value too long: the limit is %d bytes" % longest)
         return text
 
     def _apply(
@@ -155,7 +168,7 @@ class Writing:
         if one.op == "check" or (value is None and entry is None):
             return entry
         change = self._pipeline.change
-        lifetime = database.lifetimes.by_key.get(key)
+        lifetime = database.lifetimes.of(entry)
         if value is None:
             changed = change(database, REMOVE, key)
         else:
@@ -166,16 +179,9 @@ class Writing:
             expires = int(self._wall() * 1000.0) + one.ttl_ms
         if one.ephemeral and client.page is not None:
             owner = client.page.owner
-        keeps = one.op in ("merge", "increment") or one.if_version is not None
-        if not (expires or owner) and keeps and lifetime and entry:
-            # These change what there is; only a plain `set` makes a key anew.
-            is_valid = lifetime.entry == entry[INDEX]
-            expires, owner = lifetime[1:] if is_valid else (0, b"")
-        if value is not None and (expires or owner):
-            new = Lifetime(changed[INDEX], expires, owner)
-            change(database, SET, LIFETIME_PREFIX + key, new.encode())
-        elif lifetime is not None:
-            change(database, REMOVE, LIFETIME_PREFIX + key)
+        if lifetime is not None and (one.op != "set" or one.keep_ttl):
+            expires, owner = expires or lifetime.expires, owner or lifetime.owner
+        set_lifetime(self._pipeline, database, changed, expires, owner)
         return changed
 
     # -- messages, and ends of sessions --------------------------------------------------------
@@ -184,10 +190,11 @@ class Writing:
         """Log a message, so that each node tells those who watch the key there."""
         (request,) = arguments
         database, key = _writable(client), key_of(request.key)
-        if key.startswith(b"$") or not client.may(b"w", key):
-            raise CommandError(b"permission denied")
+        as_set = Operation(request.key, value=request.value)
+        self._check_key(client, key, as_set)
+        text = to_json(self._new_value(as_set, None) or b"")
         sender = b"" if client.page is None else client.page.client
-        value = json.encode([sender.decode(), request.value])
+        value = json.encode([sender.decode(), Raw(text)])
         op = self._pipeline.journal.add(PUBLISH, database.number, key, value)
         self._pipeline.changes.publish(database, op)
         self._pipeline.scheduler.open()
@@ -196,17 +203,14 @@ class Writing:
     def end(self, client: Client, arguments: tuple[End]) -> Reply:
         """A session has ended: remove its ephemeral keys."""
         (request,) = arguments
+        if not client.admin:
+            raise CommandError(b"permission denied")
         self._expiry.end_owner(_writable(client), request.owner.encode())
         return OK
 
 
 def _writable(client: Client) -> Database:
-    database = client.database
-    if client.page is None:
-        # A classic session; the same as for any other unknown word.
-        raise CommandError(b"unknown command: {")
-    if database is None:
-        raise CommandError(b"error no-db-selected")
+    database = selected(client)
     if database.name == b"$admin":
         raise CommandError(b"forbidden: $admin is changed by commands")
     return database
@@ -224,8 +228,7 @@ def _conflict(entry: Op | None, where: bytes) -> Reply:
     """The error that tells the current version and value."""
     parts = [where] if where else []
     if entry is not None:
-        value = to_json(entry[VALUE] or b"")
-        parts.append(b'"version":"%b","value":%b' % (version_of(entry), value))
+        parts.append(members_of(entry))
     return Reply((b"{%b}" % b",".join(parts),), b"conflict: the key is not as the condition says")
 
 
@@ -236,15 +239,18 @@ def _sum(held: bytes | None, by: int) -> bytes:
     return b"%d" % (number + by)
 
 
-def _answer(request: Write, changed: Sequence[Op | None]) -> Reply:
-    versions = [b"null" if op is None else b'"%b"' % version_of(op) for op in changed]
-    values = [
-        op[VALUE] or b"null" if one.op == "increment" and op is not None else b"null"
-        for one, op in zip(request.operations, changed, strict=True)
-    ]
-    if not request.is_single:
-        both = b",".join(versions), b",".join(values)
-        return Reply((b'{"versions":[%b],"values":[%b]}' % both,))
-    if request.operations[0].op == "increment":
+def _answer(client: Client, request: Single | Transaction, changed: Sequence[Op | None]) -> Reply:
+    versions, values = [], []
+    for one, op in zip(operations_of(request), changed, strict=True):
+        versions.append(b"null" if op is None else b'"%b"' % version_of(op))
+        # A sum tells the value, so it needs the right to read.
+        is_shown = op is not None and one.op == "increment" and client.may(b"r", op[KEY])
+        values.append((op[VALUE] if op and is_shown else None) or b"null")
+    if isinstance(request, Transaction):
+        last = max(filter(None, changed), key=lambda op: op[INDEX], default=None)
+        version = b"null" if last is None else b'"%b"' % version_of(last)
+        text = b'{"version":%b,"versions":[%b],"values":[%b]}'
+        return Reply((text % (version, b",".join(versions), b",".join(values)),))
+    if request.op == "increment":
         return Reply((b'{"version":%b,"value":%b}' % (versions[0], values[0]),))
     return Reply((b'{"version":%b}' % versions[0],))

@@ -48,39 +48,12 @@ def failure(message: bytes) -> Reply:
     return Reply(error=message)
 
 
-class EventEncoding(Protocol):
-    """How a change of a key is encoded for its watchers."""
-
-    def changed(self, key: bytes, value: bytes, version: int) -> bytes: ...
-
-    def removed(self, key: bytes) -> bytes: ...
-
-
-class _Changes:
-    """Sessions of the JSON dialect: :mod:`nuntwist.jsonrpc.changes` tells them."""
-
-    def changed(self, key: bytes, value: bytes, version: int) -> bytes:
-        return b""
-
-    def removed(self, key: bytes) -> bytes:
-        return b""
-
-
-CHANGES: EventEncoding = _Changes()
-
-
 class Encoding(Protocol):
-    """How messages, closing lines and events are encoded for one kind of transport.
-
-    :ivar group: sessions with the same one are sent the same bytes of an event.
-    """
+    """How messages, closing lines and events are encoded for one kind of transport."""
 
     @property
     def ok(self) -> bytes:
         """A closing line ``ok``."""
-
-    @property
-    def group(self) -> EventEncoding: ...
 
     def message_head(self, length: int) -> bytes:
         """The bytes before a message of a given length."""
@@ -96,10 +69,6 @@ class Encoding(Protocol):
 
 class _Stateless:
     """What encodings without a state have in common."""
-
-    @property
-    def group(self) -> Any:
-        return self
 
     def again(self: Any, count: int, reply: Reply) -> bytes:
         answer: bytes = self.reply(reply)

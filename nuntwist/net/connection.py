@@ -15,6 +15,7 @@ from twisted.internet.interfaces import IPushProducer
 from zope.interface import implementer
 
 from nuntwist.engine.pipeline import Pipeline
+from nuntwist.jsonrpc.encoding import JsonEncoding
 from nuntwist.language.framing import Chunk
 from nuntwist.language.replies import Encoding
 from nuntwist.net.fast import FastTransport
@@ -87,6 +88,8 @@ class ClientConnection:
     _policy: ConnectionPolicy
     _limiter: RateLimiter
     _receive: Callable[[Any, Chunk], object]
+    _json: JsonEncoding | None = None
+    """The encoding of a session of the JSON dialect."""
     _has_partial = False
     """Whether a command has begun to arrive."""
 

@@ -22,7 +22,7 @@ from twisted.python.failure import Failure
 from nuntwist.addresses import peer_name
 from nuntwist.counters import Counters
 from nuntwist.net.proxy import TrustedProxies
-from nuntwist.net.timeouts import CLOSING_SECONDS, Closing, Timeout
+from nuntwist.net.timeouts import CLOSING_SECONDS, PONG_SECONDS, Closing, Timeout
 from nuntwist.net.tls import failed_tls
 from nuntwist.sessions.login_throttle import address_of
 
@@ -45,7 +45,7 @@ EVENTS: Final = {
     ),
     "late_handshakes": "connections closed as their handshake took over {limit:g} s",
     "late_commands": "connections closed as a command had not ended after {limit:g} s",
-    "idle_closed": "WebSocket connections closed as they did not answer a ping in {limit:g} s",
+    "idle_closed": "WebSocket connections closed as they did not answer a ping in time",
     "cut_off": "closed connections aborted as the client had taken nothing for {limit:g} s",
     "proxies_refused": "connections refused on a port for proxies (haproxy:)",
     "pages_refused": "web pages refused because of their origin (NUN_ALLOWED_ORIGINS)",
@@ -254,7 +254,6 @@ class ConnectionPolicy:
             "unfinished_closed": settings.input_total,
             "late_handshakes": settings.handshake,
             "late_commands": settings.command,
-            "idle_closed": settings.ping,
             "cut_off": CLOSING_SECONDS,
         }
         self._throttles = {name: LogThrottle(seconds, partial(self._log, name)) for name in EVENTS}
@@ -275,6 +274,7 @@ class ConnectionPolicy:
         )
         self.commands = Timeout(settings.command, *clock, partial(self._late, "late_commands"))
         self.pings = Timeout(settings.ping, *clock, lambda websocket: websocket.ping())
+        self.pongs = Timeout(PONG_SECONDS, *clock, lambda websocket: websocket.pong_is_due())
         self.closing = Closing(*clock, partial(self.report, "cut_off"))
 
     def report(self, event: str, address: str, reason: str = "") -> None:
@@ -317,13 +317,13 @@ class ConnectionPolicy:
 
     def forget(self, connection: Any) -> None:
         """Nothing more is expected from a connection."""
-        for timeout in (self.handshakes, self.commands, self.pings):
+        for timeout in (self.handshakes, self.commands, self.pings, self.pongs):
             timeout.cancel(connection)
         self.input_memory.set_size(connection, 0)
 
     def stop(self) -> None:
         """The node has stopped: cancel all timeouts."""
-        for timeout in (self.handshakes, self.commands, self.pings, self.closing):
+        for timeout in (self.handshakes, self.commands, self.pings, self.pongs, self.closing):
             timeout.stop()
 
     def _late(self, event: str, connection: Any) -> None:

@@ -10,6 +10,7 @@ The first bytes tell which protocol the other side speaks:
 - An HTTP request: refused, as the lines of its body would be commands, and any page in a browser
   can send them.
 - The first record of TLS: a client that expects TLS here.
+- The line ``hello v1``: the JSON dialect follows, a message a line.
 - Anything else: commands.
 """
 
@@ -26,6 +27,7 @@ from zope.interface import implementer
 
 from nuntwist.addresses import peer_name
 from nuntwist.engine.pipeline import Pipeline
+from nuntwist.jsonrpc.encoding import line, speak_json
 from nuntwist.language.framing import LineFramer
 from nuntwist.language.replies import LINES
 from nuntwist.net.connection import ClientConnection
@@ -37,6 +39,8 @@ from nuntwist.sessions.session import Client
 
 PEER: Final = b"peer "
 """What another node begins with."""
+HELLO: Final = (b"hello v1\n", b"hello v1\r\n")
+"""What a client of the JSON dialect begins with."""
 GREETING: Final = b"ok \n"
 ERROR: Final = b"error %b \n"
 """The last line of a connection that the node closes for a reason."""
@@ -100,6 +104,8 @@ class TcpProtocol(ClientConnection, Protocol):
                 return
         chunk = self._framer.feed(data)
         if chunk is not None:
+            if self._json is not None:
+                chunk = self._json.expect(self.client, chunk[0])
             self._receive(self.client, chunk)
         framer = self._framer
         if (framer.begun or self._has_partial) and not self._is_ending:
@@ -111,14 +117,12 @@ class TcpProtocol(ClientConnection, Protocol):
         if self._is_ending:
             return b""
         data = self._first_bytes + data
-        if self.factory.peers is not None:
-            if data.startswith(PEER):
-                if self._accept_node(data):
-                    return b""
-            elif PEER.startswith(data):
-                self._first_bytes = data
-                self._track_input(len(data), False)
-                return b""
+        if self.factory.peers is not None and data.startswith(PEER) and self._accept_node(data):
+            return b""
+        if any(first[:-1].startswith(data) for first in (PEER, *HELLO)):
+            self._first_bytes = data
+            self._track_input(len(data), False)
+            return b""
         if self._is_excess:
             self._refuse_excess()
         elif data.startswith(HTTP_REQUESTS):
@@ -128,6 +132,10 @@ class TcpProtocol(ClientConnection, Protocol):
             self._close(NO_TLS)
         else:
             self._is_client, self._first_bytes = True, b""
+            if data.startswith(HELLO):
+                self._json = speak_json(self.client, line)
+                self._track_input(0, True)
+                return data.partition(b"\n")[2]
             return data
         return b""
 
@@ -209,8 +217,9 @@ class TcpProtocol(ClientConnection, Protocol):
         """Send what is buffered and the reason, then close."""
         if self._is_ending:
             return
-        if self.client.close_reason is not None:
-            self.write(ERROR % self.client.close_reason)
+        reason = self.client.close_reason
+        if reason is not None:
+            self.write(ERROR % reason if self._json is None else self._json.farewell(reason))
         self._is_ending, self._is_client = True, False
         self._policy.forget(self)
         self._framer.clear()

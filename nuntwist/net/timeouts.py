@@ -35,6 +35,8 @@ EXPIRED_AT_ONCE: Final = 64
 """Connections that expire in one turn: thousands that came together would hold up all others."""
 PING_SECONDS: Final = 25.0
 """The time between two pings to a WebSocket. Proxies close what is silent for 60 s."""
+PONG_SECONDS: Final = 10.0
+"""The time in which a client of the JSON dialect has to answer a ping."""
 LINGER_SECONDS: Final = 1.0
 """How long a connection is read after the node has closed its own side."""
 CLOSING_SECONDS: Final = 15.0

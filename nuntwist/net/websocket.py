@@ -27,7 +27,7 @@ from twisted.python.failure import Failure
 
 from nuntwist.addresses import peer_name
 from nuntwist.engine.pipeline import Pipeline
-from nuntwist.jsonrpc.encoding import JsonEncoding
+from nuntwist.jsonrpc.encoding import JsonEncoding, speak_json
 from nuntwist.language.framing import is_plain, parts_of, split_commands
 from nuntwist.language.replies import FRAMES, frame
 from nuntwist.net.connection import ClientConnection
@@ -45,13 +45,16 @@ _FINAL_TEXT = 0x81
 _MASKED = 0x80
 LONGEST_SMALL: Final = 125
 """Bytes of the longest frame that says its length in its second byte."""
+LONGEST_TAKEN: Final = 1 << 10
+"""Bytes of the longest frame that is parsed here."""
 AT_ONCE: Final = 16 << 10
 """Bytes of frames parsed at once: up to 2,700 frames, some 2 ms."""
 
 
-def read_small_frames(data: bytes) -> tuple[list[bytes], int]:
+def read_small_frames(data: bytes, limit: int = LONGEST_TAKEN) -> tuple[list[bytes], int]:
     """Parse small text frames at the beginning, ``AT_ONCE`` bytes at most.
 
+    :param limit: bytes of a message; Autobahn refuses longer ones.
     :return: their unmasked payloads, and how many bytes of ``data`` they took.
     """
     at, end = 0, len(data)
@@ -63,11 +66,17 @@ def read_small_frames(data: bytes) -> tuple[list[bytes], int]:
     while at + HEAD <= end and data[at] == _FINAL_TEXT:
         size = data[at + 1] - _MASKED
         start = at + HEAD
+        if not 0 <= size <= LONGEST_SMALL:
+            # Most messages of the JSON dialect say their length in two more bytes.
+            size = data[at + 2] << 8 | data[at + 3] if size == LONGEST_SMALL + 1 else 0
+            start += 2
+            if not LONGEST_SMALL < size <= LONGEST_TAKEN or size > limit:
+                break
         stop = start + size
-        if size < 0 or size > LONGEST_SMALL or stop > end:
+        if stop > end:
             break
         masked.append(data[start:stop])
-        masks.append((data[at + 2 : start] * (size // 4 + 1))[:size])
+        masks.append((data[start - 4 : start] * (size // 4 + 1))[:size])
         sizes.append(size)
         at = stop
     if not sizes:
@@ -141,7 +150,6 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
 
     factory: WebSocketFactory
     current_frame: Any
-    _json: JsonEncoding | None
     http_request_data: bytes
     current_frame_masker: Any
     inside_message: bool
@@ -163,7 +171,7 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
         self._peer_close: tuple[int, bytes] | None = None
         self._forwarded: str | None = None
         self._origin: str | None = None
-        self._is_json, self._json = False, None
+        self._is_json = False
         super().connectionMade()
         set_socket_options(self.transport)
         self._policy.handshakes.start(self)
@@ -236,10 +244,9 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
         self._policy.pings.start(self)
         self.factory.clients.add(self)
         peer = self._forwarded or peer_name(self.transport)
-        pipeline = self.factory.pipeline
+        client = self._open_session(self.factory.pipeline, FRAMES, peer)
         if self._is_json:
-            self._json = JsonEncoding(frame, pipeline.changes.flush)
-        self._open_session(pipeline, self._json or FRAMES, peer)
+            self._json = speak_json(client, frame)
 
     # -- input ---------------------------------------------------------------------------------
 
@@ -283,7 +290,7 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
             else:
                 used = 0
                 if self._between_messages():
-                    texts, used = read_small_frames(data)
+                    texts, used = read_small_frames(data, self.factory.pipeline.limits.line)
                     if used:
                         self._has_ended = True
                         self._run(texts)
@@ -384,10 +391,8 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
                 except UnicodeDecodeError:
                     self._fail_connection(INVALID_PAYLOAD, "text is not valid UTF-8")
                     return
-            encoding.expect(text)
-        # A message that is no object is none of the classic language either.
-        lines = [text if text[:1] == b"{" else b"{" + text for text in texts]
-        self._receive(self.client, (lines, False))
+        assert self.client is not None
+        self._receive(self.client, encoding.expect(self.client, texts))
 
     def onMessage(self, payload: bytes, isBinary: bool) -> None:
         """A message that came through Autobahn."""
@@ -421,11 +426,18 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
         elif self._is_alive:
             self._is_alive = False
             self.transport.write(PING)
+            if self._json is not None:
+                self._policy.pongs.start(self)
         else:
             self._policy.report("idle_closed", self.client.peer)
             self.sendCloseFrame(GOING_AWAY, SILENT)
             return
         self._policy.pings.start(self)
+
+    def pong_is_due(self) -> None:
+        """Close a page that has not answered: its ephemeral keys wait for that."""
+        if not self._is_alive:
+            self.ping()
 
     # -- closing -------------------------------------------------------------------------------
 
@@ -495,6 +507,8 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
         farewell = b"the node is stopping"
         if self.client is not None and self.client.close_reason is not None:
             farewell = self.client.close_reason
+            if self._json is not None:
+                self.write(self._json.farewell(farewell))
         # With 1001 clients reconnect, which is useless after they were signed out.
         self.sendCloseFrame(POLICY_VIOLATION if farewell == SIGNED_OUT else GOING_AWAY, farewell)
 

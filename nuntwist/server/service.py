@@ -473,6 +473,7 @@ def _limits(config: NodeConfig) -> Limits:
         output_limit=max(OUTPUT_LIMIT, 4 * config.max_line),
         output_total=config.client_memory,
         watch_total=config.client_memory,
+        presence_grace=config.presence_grace,
         replay=config.max_oplog_bytes // 4,
         partitions=config.s3_number_of_partitions,
         quota=Quota(config.max_databases, config.max_keys, config.max_database_size),

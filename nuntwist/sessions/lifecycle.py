@@ -22,7 +22,6 @@ from collections.abc import Callable, Iterator
 from nuntwist.counters import Counters
 from nuntwist.database.database import CONNECTIONS_KEY, Database, local_entry
 from nuntwist.database.versions import version_of
-from nuntwist.language.replies import CHANGES
 from nuntwist.sessions import subscriptions
 from nuntwist.sessions.output import Delivery
 from nuntwist.sessions.session import (
@@ -30,6 +29,7 @@ from nuntwist.sessions.session import (
     FULL_SYNC,
     REPLACED,
     SIGNED_OUT,
+    Audience,
     Client,
     WatchCounter,
 )
@@ -116,12 +116,13 @@ class Connections:
         ended: dict[Client, None] = {}
         for key, encodings in database.watchers.items():
             for encoding, clients in encodings.items():
-                if encoding is CHANGES or key.endswith(b"*"):
+                if isinstance(encoding, Audience) or key.endswith(b"*"):
                     ended.update(clients)
         for client in ended:
             subscriptions.unsubscribe_all(client, database)
             if client.page is not None or client.paused:
                 # Nothing may follow, such as the position of an unfinished watch.
+                client.revoked = True
                 client.outlet.abort("full sync")
                 continue
             client.ending, client.close_reason = True, client.close_reason or FULL_SYNC
@@ -205,10 +206,10 @@ def select(client: Client, database: Database, user: bytes | None, notify: Notif
 def deselect(client: Client, notify: Notify) -> None:
     """Leave the selected database, if there is one."""
     database, client.database, client.user = client.database, None, None
-    if database is None:
+    if database is None or client not in database.selected:
         return
     database.drop_arbiter(client)
-    database.selected.pop(client, None)
+    del database.selected[client]
     if database not in client.watching:
         drop_token(client, database)
     _count(database, notify)

@@ -11,9 +11,10 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeAlias
 
-from nuntwist.database.database import ALL_USERS
+from nuntwist.database.database import ALL_USERS, SERVER_PREFIXES
 from nuntwist.database.permissions import Permissions
 
 if TYPE_CHECKING:
@@ -121,6 +122,39 @@ class Page(NamedTuple):
         return self.name + b"@" + self.node
 
 
+@dataclass(frozen=True, slots=True)
+class Audience:
+    """What a session of the JSON dialect may read. Watchers with equal ones share their messages.
+
+    :ivar wrap: puts a message into a frame or line of the transport.
+    :ivar scope: names the database and the rights.
+    :ivar permissions: None if all plain keys may be read.
+    """
+
+    wrap: Callable[[bytes], bytes]
+    scope: bytes = b""
+    admin: bool = False
+    permissions: Permissions | None = field(default=None, compare=False)
+
+    def sees(self, key: bytes, is_named: bool) -> bool:
+        """Whether a key may be read.
+
+        :param is_named: whether the client has asked for this key. One that a pattern finds needs
+            the right to be listed, too.
+        """
+        if key[:2] == b"$$":
+            return self.admin and not key.startswith(SERVER_PREFIXES)
+        listed = self.permissions
+        return listed is None or (listed.allow(b"r", key) and (is_named or listed.lists(key)))
+
+    def reaches(self, pattern: bytes) -> bool:
+        """Whether a key may be read, or any key of a pattern."""
+        listed, prefix = self.permissions, pattern[:-1]
+        if listed is None or pattern[:2] == b"$$" or not pattern.endswith(b"*"):
+            return self.sees(pattern, True)
+        return listed.reaches(b"r", prefix) and (listed.lists_all or listed.reaches(b"l", prefix))
+
+
 class SignedToken:
     """A valid signed token, by which a session has access to a database.
 
@@ -171,6 +205,7 @@ class Client:
     :ivar user: the user it was selected as; None with the database's own token.
     :ivar admin: whether ``auth`` has succeeded.
     :ivar page: the names of a session of the JSON dialect; None for a classic one.
+    :ivar audience: what such a session may read; it changes only while nothing is watched.
     :ivar has_left: whether its client has closed the connection in order.
     :ivar watching: the watched keys, by database.
     :ivar watched_as: the user as which it watches keys, by database; None with the database's own
@@ -209,6 +244,7 @@ class Client:
         "__weakref__",
         "admin",
         "answers",
+        "audience",
         "backlog",
         "close_reason",
         "closed",
@@ -259,6 +295,7 @@ class Client:
         self.user: bytes | None = None
         self.admin = False
         self.page: Page | None = None
+        self.audience: Audience | None = None
         self.has_left = False
         self.watching: dict[Database, set[bytes]] = {}
         self.watched_as: dict[Database, bytes | None] = {}

@@ -17,15 +17,15 @@ left.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final, Protocol, TypeAlias
+from typing import Any, Final, Protocol, TypeAlias
 
 from twisted.logger import Logger
 
 from nuntwist.counters import Counters
-from nuntwist.database.database import Database, is_secret
+from nuntwist.database.database import ALL_USERS, Database, is_secret
 from nuntwist.errors import CommandError
-from nuntwist.language.replies import CHANGES, HIDDEN, EventEncoding
-from nuntwist.sessions.session import Client, Event
+from nuntwist.language.replies import HIDDEN
+from nuntwist.sessions.session import Audience, Client, Event
 from nuntwist.values import INDEX, KEY, VALUE, VERSION, Op
 
 AT_ONCE: Final = 1_000
@@ -54,7 +54,7 @@ def subscribe(client: Client, database: Database, key: bytes, limit: int) -> Non
         if key.endswith(b"*"):
             lengths = database.pattern_lengths
             lengths[len(key)] = lengths.get(len(key), 0) + 1
-    database.watchers[key].setdefault(client.encoding.group, {})[client] = None
+    database.watchers[key].setdefault(client.audience or client.encoding, {})[client] = None
     if client.subscription_memory is not None:
         client.subscription_memory.add(client, key)
 
@@ -75,7 +75,7 @@ def unsubscribe(client: Client, database: Database, key: bytes) -> None:
         if signed is not None:
             signed.stop()
     encodings = database.watchers[key]
-    group = client.encoding.group
+    group = client.audience or client.encoding
     clients = encodings[group]
     del clients[client]
     if not clients:
@@ -115,10 +115,10 @@ class Changes(Protocol):
     :ivar noted: changes that were not told yet.
     """
 
-    noted: list[tuple[Database, Op, dict[Client, None]]]
+    noted: list[tuple[Audience, dict[Client, None], Op]]
 
-    def note(self, database: Database, op: Op, clients: dict[Client, None]) -> None:
-        """A key has changed."""
+    def before_answer(self, client: Client) -> None:
+        """Send a watcher the changes of the request that is about to be answered."""
 
     def flush(self) -> None:
         """Tell all sessions what has changed."""
@@ -127,8 +127,8 @@ class Changes(Protocol):
         """A message was published."""
 
 
-Watchers: TypeAlias = dict[EventEncoding, dict[Client, None]]
-"""The watchers of a key or pattern, by the encoding of their events."""
+Watchers: TypeAlias = dict[Any, dict[Client, None]]
+"""The watchers of a key or pattern, by the encoding of their events or by their audience."""
 
 
 def watchers_of(database: Database, key: bytes) -> list[Watchers]:
@@ -150,15 +150,12 @@ def watchers_of(database: Database, key: bytes) -> list[Watchers]:
 
 
 def may_read(client: Client, database: Database, key: bytes) -> bool:
-    """Whether a watcher of a pattern may be told of a key."""
-    if client.admin:
-        return True
-    if key.startswith(b"$$"):
-        return False
-    own = client.own_list(database)
-    if own is not None:
-        return own.allow(b"r", key)
-    return database.permits(watches_as(client, database), b"r", key)
+    """Whether a classic watcher of a pattern may be told of a key: read it, and list it."""
+    if client.admin or key.startswith(b"$$"):
+        return client.admin
+    user = watches_as(client, database)
+    listed = client.own_list(database) or database.permissions.get(user or ALL_USERS)
+    return user is None if listed is None else listed.allow(b"r", key) and listed.lists(key)
 
 
 def notify(
@@ -185,13 +182,16 @@ def notify(
     key, value, index = op[KEY], op[VALUE], op[INDEX]
     if value is not None and is_secret(key):
         value = HIDDEN
-    for encoding, clients in [item for encodings in found for item in encodings.items()]:
-        if encoding is CHANGES:
-            changes.note(database, op, clients)
+    own = database.watchers.get(key)
+    for named, encoding, clients in [(one is own, *item) for one in found for item in one.items()]:
+        if type(encoding) is Audience:
+            if encoding.sees(key, named):
+                changes.noted.append((encoding, clients, op))
             continue
         if is_checked:
             # A session may watch a key by several patterns, some of whose keys it may not read.
-            clients = {c: None for c in clients if c not in told and may_read(c, database, key)}
+            if not named:
+                clients = {c: None for c in clients if c not in told and may_read(c, database, key)}
             told.update(clients)
         if value is None:
             event = encoding.removed(key)
@@ -228,22 +228,23 @@ class SubscriptionMemory:
 
     def add(self, client: Client, key: bytes) -> None:
         """A session watches one more key."""
-        size = EACH + len(key)
-        self.total += size
         self.count += 1
-        self.watchers += not client.watched_bytes
-        client.watched_bytes += size
-        if client.watched_bytes > USUAL:
-            self._large[client] = None
+        self.watchers += client.watch_count == 1
+        self.charge(client, EACH + len(key))
 
     def take(self, client: Client, key: bytes) -> None:
         """A session has stopped watching a key."""
-        size = EACH + len(key)
-        self.total -= size
         self.count -= 1
-        client.watched_bytes -= size
-        self.watchers -= not client.watched_bytes
-        if client.watched_bytes <= USUAL:
+        self.watchers -= not client.watch_count
+        self.charge(client, -EACH - len(key))
+
+    def charge(self, client: Client, size: int) -> None:
+        """The subscriptions of a session take so many bytes more, or fewer."""
+        self.total += size
+        client.watched_bytes += size
+        if client.watched_bytes > USUAL:
+            self._large[client] = None
+        else:
             self._large.pop(client, None)
 
     def make_room(self) -> bool:
@@ -253,21 +254,28 @@ class SubscriptionMemory:
         """
         if self.total <= self._limit:
             return True
+        left = self.total
         for client in sorted(self._large, key=lambda one: one.watched_bytes, reverse=True):
-            self._log.warn(
-                "closed {peer}: its {count} watches take {size} bytes, and all together may take"
-                " {limit}; see what it watches, or raise NUN_CLIENT_MEMORY",
-                peer=client.peer,
-                count=client.watch_count,
-                size=client.watched_bytes,
-                limit=self._limit,
-            )
-            self._counters.watches_closed += 1
-            client.revoked = True
-            client.backlog.clear()
-            for database in tuple(client.watching):
-                unsubscribe_all(client, database)
-            client.outlet.abort("watches")
-            if self.total <= self._limit:
+            # The keys that were collected for it are released when its connection has ended.
+            left -= client.watched_bytes
+            if not client.revoked:
+                self._close(client)
+            if left <= self._limit:
                 return True
         return False
+
+    def _close(self, client: Client) -> None:
+        self._log.warn(
+            "closed {peer}: its {count} watches take {size} bytes, and all together may take"
+            " {limit}; see what it watches, or raise NUN_CLIENT_MEMORY",
+            peer=client.peer,
+            count=client.watch_count,
+            size=client.watched_bytes,
+            limit=self._limit,
+        )
+        self._counters.watches_closed += 1
+        client.revoked = True
+        client.backlog.clear()
+        for database in tuple(client.watching):
+            unsubscribe_all(client, database)
+        client.outlet.abort("watches")

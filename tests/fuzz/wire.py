@@ -87,7 +87,7 @@ def frames(data: bytes) -> None:
     with nothing_fails():
         wanted = _frames(whole)
         assert _frames(cut(data)) == wanted
-        with put(websocket, read_small_frames=lambda data: ([], 0)):
+        with put(websocket, read_small_frames=lambda data, limit: ([], 0)):
             assert _frames(whole) == wanted
 
 
@@ -117,11 +117,15 @@ def small_frames(data: bytes) -> None:
 
 
 def _slowly(data: bytes) -> tuple[list[bytes], int]:
-    """RFC 6455, 5.2: whole, final, text, masked, under 126 bytes."""
+    """RFC 6455, 5.2: whole, final, text, masked, up to 1 KiB with the shortest length."""
     texts, at = [], 0
-    while len(data) - at >= 2 and data[at] == 0x81 and 0x80 <= data[at + 1] <= 0x80 + 125:
-        mask, start = data[at + 2 : at + 6], at + 6
-        stop = start + data[at + 1] - 0x80
+    while len(data) - at >= 2 and data[at] == 0x81 and 0x80 <= data[at + 1] <= 0x80 + 126:
+        size, start = data[at + 1] - 0x80, at + 6
+        if size == 126:
+            size, start = int.from_bytes(data[at + 2 : at + 4], "big"), at + 8
+            if not 126 <= size <= 1024:
+                break
+        mask, stop = data[start - 4 : start], start + size
         if len(data) < stop:
             break
         texts.append(bytes(byte ^ mask[i & 3] for i, byte in enumerate(data[start:stop])))

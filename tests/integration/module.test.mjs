@@ -282,3 +282,23 @@ test("text with half a character", async () => {
   await page.set("half", { "\ud83d": "a\ud83d \\ud83d 👍" });
   assert.deepEqual(await page.get("half"), { "\ufffd": "a\ufffd \\ud83d 👍" });
 });
+
+test("a write that waits can be aborted", async () => {
+  const page = open(), control = new AbortController();
+  const aborted = page.set("aborted", 1, { signal: control.signal });
+  control.abort();
+  await assert.rejects(aborted, { name: "AbortError" });
+  assert.equal(await page.increment("aborted", 5, { signal: AbortSignal.timeout(20_000) }), 5);
+});
+
+test("a transaction that takes several messages is shown whole", async () => {
+  const page = open(), sizes = [];
+  page.watch("whole/*", (keys) => sizes.push(keys.size));
+  await online(page);
+  await open().transaction([1, 2, 3, 4, 5, 6].map((n) => ({ key: `whole/${n}`, value: "x".repeat(99_000) })));
+  await until(() => sizes.includes(6));
+  assert.deepEqual(sizes, [0, 6]);
+  const last = follow(open(), "whole/*", { last: 5 });
+  await until(() => last.calls);
+  assert.equal(Object.keys(last.keys).length, 5);
+});

@@ -207,6 +207,12 @@ class NodeSet:
             self.processes[place].start()
             self.started(place)
 
+    def keep_http_ports(self) -> list[str]:
+        """Let each node have the same HTTP port at each start; gives their addresses for pages."""
+        for process, port in zip(self.processes, free_ports(len(self.processes)), strict=True):
+            process.variables["NUN_HTTP_ADDR"] = f"127.0.0.1:{port}"
+        return [f"http://{one.variables['NUN_HTTP_ADDR']}/" for one in self.processes]
+
     def start_at_once(self) -> None:
         """Start all nodes at the same time."""
         for process in self.processes:

@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import Any
 
 from nuntwist.net.peer import PeerProtocol
+from nuntwist.testing.simulation.clients.pages import UPGRADE
 from tests.integration.certificates import Authority
 from tests.integration.harness import (
     BINARY,
@@ -172,11 +173,16 @@ def answered(data: bytes) -> Callable[[Connect], None]:
 
 
 POST = b"POST / HTTP/1.1\r\nHost: node\r\n"
+JSON_LINES = b"""\
+{"id":1,"method":"login","params":{"database":"data","token":"tok","session":"s"}}
+{"id":2,"method":"watch","params":{"patterns":["*"]}}
+"""
 CASES: dict[str, dict[str, Callable[[Connect], None]]] = {
     "TCP": {
         "idle": lines_idle,
         "unfinished line": lines_unfinished,
         "watching": lines_watching,
+        "JSON": unanswered(b"hello v1\n" + JSON_LINES),
         "reset": lines_reset,
         "command under way": lines_hashing,
         "HTTP": lines_of_http,
@@ -200,6 +206,9 @@ CASES: dict[str, dict[str, Callable[[Connect], None]]] = {
         "page": answered(b"GET / HTTP/1.1\r\nHost: node\r\n\r\n"),
         "commands": answered(POST + b"Content-Length: 15\r\n\r\nuse-db data tok"),
         "command under way": unanswered(POST + b"Content-Length: 14\r\n\r\nauth one wrong"),
+        "key": answered(b"GET /v1/db/data/keys/key?token=tok HTTP/1.1\r\nHost: n\r\n\r\n"),
+        "events": unanswered(b"GET /v1/db/data/events?watch=*&token=tok HTTP/1.1\r\n\r\n"),
+        "JSON": unanswered(UPGRADE + b"".join(map(frame, JSON_LINES.splitlines()))),
         "unfinished head": unanswered(POST),
         "unfinished body": unanswered(POST + b"Content-Length: 200000\r\n\r\n" + b"x" * PART),
         "unfinished chunk": unanswered(POST + b"Transfer-Encoding: chunked\r\n\r\nFFFF\r\nx"),

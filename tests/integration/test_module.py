@@ -6,10 +6,13 @@ import os
 import shutil
 import subprocess
 from pathlib import Path
+from subprocess import PIPE
+from typing import Any
 
 import pytest
 
 from tests.integration.harness import Process
+from tests.integration.replica_set import Nodes
 
 NODE = shutil.which("node")
 SECRET = "a-secret-of-signed-tokens-0123456789"
@@ -17,12 +20,16 @@ OPTION = "--experimental-websocket"
 """Node 20 needs it; later versions have a WebSocket."""
 
 
-def test_the_module_over_connections_that_fail(tmp_path: Path) -> None:
+@pytest.fixture(autouse=True)
+def needs_node() -> None:
     if (
         NODE is None
         or subprocess.run([NODE, OPTION, "-e", "WebSocket"], capture_output=True).returncode
     ):
         pytest.skip("there is no Node with a WebSocket (version 20 or later)")
+
+
+def test_the_module_over_connections_that_fail(tmp_path: Path) -> None:
     with Process(tmp_path / "node") as node:
         node.create("board", "board-token")
         node.create("limited", "limited-token")
@@ -38,3 +45,31 @@ def test_the_module_over_connections_that_fail(tmp_path: Path) -> None:
             timeout=120,
         )
         assert done.returncode == 0, done.stdout
+
+
+def test_two_hundred_pages_through_a_kill_and_a_rolling_restart(tmp_path: Path) -> None:
+    """No write fails, is lost or runs twice, and each page ends with the last state."""
+    with Nodes(tmp_path, NUN_WRITE_CONCERN="majority") as nodes:
+        urls = nodes.keep_http_ports()
+        primary = nodes.form()
+        nodes.admin(primary, "create-db board board-token").close()
+        nodes.wait_until_equal()
+        command = [str(NODE), OPTION, str(Path(__file__).with_name("crowd.mjs")), *urls]
+        crowd: Any = subprocess.Popen(command, stdin=PIPE, stdout=PIPE, bufsize=0)
+
+        def all_write() -> None:
+            crowd.stdin.write(b"written\n")
+            assert crowd.stdout.readline() == b"written\n"
+
+        try:
+            all_write()
+            nodes.kill(nodes.primary())
+            all_write()
+            for process in nodes.processes:
+                nodes.mend()
+                process.stop()
+                all_write()
+            crowd.communicate(timeout=120)
+            assert crowd.returncode == 0
+        finally:
+            crowd.kill()

@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from tests.integration.harness import Process
+from tests.integration.replica_set import Nodes
 from tests.integration.test_browser import browser as browser  # a fixture
 from tests.integration.test_browser import expect
 from tests.integration.test_browser import pytestmark as pytestmark
@@ -125,6 +126,36 @@ def test_the_board(browser: Any, node: Process) -> None:
     expect(same).to_have_count(0)
     one.close()
     expect(two.locator(".pointer")).to_have_count(0)
+
+
+def test_three_windows_on_three_nodes(browser: Any, tmp_path: Path) -> None:
+    """The primary is killed: its window is offline until it returns, and the others go on."""
+    settings = {"NUN_PUBLIC_DIR": str(ROOT / "examples"), "NUN_WRITE_CONCERN": "majority"}
+    with Nodes(tmp_path, 3, **settings) as nodes:
+        nodes.keep_http_ports()
+        nodes.admin(nodes.form(), "create-db board board-token").close()
+        nodes.wait_until_equal()
+        pages = [open_page(browser, process, "board.html") for process in nodes.processes]
+
+        def add_cards() -> None:
+            for page in pages:
+                page.get_by_label("A new card").fill("milk")
+                page.get_by_label("A new card").press("Enter")
+
+        def expect_cards(counts: list[int]) -> None:
+            for page, count in zip(pages, counts, strict=True):
+                expect(page.locator("main li")).to_have_count(count, timeout=60_000)
+
+        add_cards()
+        expect_cards([3, 3, 3])
+        killed = nodes.primary()
+        nodes.kill(killed)
+        add_cards()
+        expect_cards([3 if place == killed else 5 for place in range(3)])
+        nodes.start(killed)
+        expect_cards([6, 6, 6])
+        for page in pages:
+            page.context.close()
 
 
 def test_the_chat_shows_the_last_messages(browser: Any, node: Process) -> None:

@@ -70,6 +70,7 @@ def test_every_setting_reaches_its_field() -> None:
         "NUN_MAX_OP_LOG_SIZE": "2MiB",
         "NUN_DURABILITY": "disk",
         "NUN_DECLUTTER_INTERVAL": "1.5",
+        "NUN_PRESENCE_GRACE": "2.5",
         "NUN_MAX_LINE": "2k",
         "NUN_MAX_BODY": "3 KiB",
         "NUN_CLIENT_MEMORY": "7MB",

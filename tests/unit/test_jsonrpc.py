@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import json
 from typing import Any
 
 import pytest
 
+from nuntwist.database.limits import Limits, Quota
+from nuntwist.engine import expiry, retries
 from nuntwist.testing import MemoryNode
+from tests.unit.test_backup import backup, restore
 
 
 @pytest.fixture
@@ -91,7 +95,7 @@ def test_a_client_resumes_from_its_position(node: MemoryNode) -> None:
 
 
 @pytest.mark.parametrize(
-    "since", ["9-1", "1-999999999", "x", "-", "1-", "99999999999999999999999-1"]
+    "since", ["9-1-0", "1-1-0", "1-999999999-0", "x", "-", "1-", "99999999999999999999999-1"]
 )
 def test_an_unknown_position_gets_the_whole_state(node: MemoryNode, since: str) -> None:
     node.page("board").call("set", key="k", value=1)
@@ -104,7 +108,7 @@ def test_an_unknown_position_gets_the_whole_state(node: MemoryNode, since: str) 
 
 def test_a_client_that_knows_more_is_told_nothing_older(node: MemoryNode) -> None:
     writer, ahead = node.page("board"), node.page("board")
-    ahead.send('{"id":9,"method":"watch","params":{"patterns":["k"],"since":"1-99"}}')
+    ahead.send('{"id":9,"method":"watch","params":{"patterns":["k"],"since":"1-99-0"}}')
     writer.call("set", key="k", value=1)
     assert ahead.changes() == []
     node.clock.advance(3.0)
@@ -191,7 +195,7 @@ def test_keys_expire(node: MemoryNode) -> None:
     page.call("set", key="kept", value=1, ttl_ms=500)
     page.call("set", key="kept", value=2)
     version = page.call("increment", key="short")["version"]
-    page.call("set", key="short", value=3, if_version=version)
+    page.call("set", key="short", value=3, if_version=version, keep_ttl=True)
     page.changes()
     node.clock.advance(0.4)
     assert page.changes() == []
@@ -249,7 +253,7 @@ def test_permissions(node: MemoryNode) -> None:
     )
     ann, page = node.page("board", "secret", user="ann"), node.page("board")
     assert kind(ann.call("get", key="other/1")) == "forbidden"
-    assert ann.call("get", pattern="other/*")["entries"] == []
+    assert kind(ann.call("get", pattern="other/*")) == "forbidden"
     assert kind(ann.call("watch", patterns=["other/1"])) == "forbidden"
     assert kind(ann.call("watch", patterns=["other/*"])) == "forbidden"
     ann.call("watch", patterns=["*"])
@@ -283,7 +287,9 @@ def test_get_with_a_pattern(node: MemoryNode) -> None:
     [
         ("", -32700),
         ("{", -32700),
-        ("[]", -32700),
+        ("[]", -32600),
+        ("{}", -32600),
+        ('{"id":[],"method":"set","params":{"key":"k","value":1}}', -32600),
         ('{"id":1}', -32600),
         ('{"id":1,"method":"fly"}', -32601),
         ('{"id":1,"method":"get","params":{}}', -32602),
@@ -326,4 +332,79 @@ def test_commands_of_the_classic_language(node: MemoryNode) -> None:
 def test_classic_clients_do_not_speak_it(node: MemoryNode) -> None:
     line = node.tcp()
     line.ask("use-db board tok")
-    assert line.ask('{"method":"get","params":{"key":"k"}}') == "error unknown command: { \n"
+    text = '{"method":"get","params":{"key":"k"}}'
+    assert line.ask(text) == f"error unknown command: {text} \n"
+
+
+@pytest.mark.parametrize("text", ["use-db board tok", "watch k", "keys", "set k a\nb"])
+def test_commands_that_would_break_the_dialect_are_refused(node: MemoryNode, text: str) -> None:
+    assert kind(node.page("board").call("command", text=text)) == "invalid"
+
+
+@pytest.mark.parametrize("size", [1, 1000])
+def test_over_tcp_after_hello(node: MemoryNode, size: int) -> None:
+    line = node.tcp()
+    data = (
+        b'hello v1\r\n{"id":1,"method":"login","params":{"database":"board","token":"tok"}}\n'
+        b'get k\n{"id":3,"method":"set","params":{"key":"k","value":"\xff"}}\n{"id":"\xff"}\n'
+        b' {"id":5,"method":"watch","params":{"patterns":["k"]}}\r\n'
+    )
+    for at in range(0, len(data), size):
+        line.deliver(data[at : at + size])
+    node.admin("use-db board tok", "set k 1", "drop-db board")
+    *answers, changed, ended = map(json.loads, line.received().splitlines())
+    assert [one["id"] for one in answers if "result" in one] == [1, 5]
+    assert (len(answers), changed["method"], ended["method"]) == (5, "changes", "ended")
+
+
+def test_a_login_says_whether_writes_of_its_session_are_known(node: MemoryNode) -> None:
+    first, login = node.page(), {"database": "board", "token": "tok", "session": "secret"}
+    assert first.call("login", **login)["resumed"] is False
+    first.call("set", key="k", value=1, once=1)
+    assert node.page().call("login", **login)["resumed"] is True
+    assert first.protocol.client.closed
+
+
+def test_a_first_write_of_a_dropped_session_is_not_repeated(
+    node: MemoryNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(retries, "MOST", 2)
+    for name in "abc":
+        node.page("board", session=name).call("increment", key="n", once=1)
+    repeated = {"key": "n", "once": 1, "again": True}
+    assert kind(node.page("board", session="a").call("increment", **repeated)) == "outcome_unknown"
+    node.clock.advance(2_000.0)
+    assert node.page("board", session="d").call("increment", **repeated)["value"] == 4
+
+
+def test_sessions_and_lifetimes_use_no_quota() -> None:
+    node = MemoryNode(limits=Limits(quota=Quota(keys=4)))
+    node.admin("create-db board tok")
+    for name in "abc":
+        page = node.page("board", session=name)
+        assert "version" in page.call("set", key=name, value=1, once=1, ephemeral=True)
+    assert kind(page.call("set", key="d", value=1)) == "too_large"
+
+
+def test_a_session_keeps_nothing_of_past_requests(node: MemoryNode) -> None:
+    page = node.page("board")
+    for _ in range(3 * expiry.SPARE):
+        page.call("set", key="k", value=1, ttl_ms=10**9)
+    assert len(page.protocol.client.encoding.answered) < 100
+    assert len(node.node.expiry._heap) <= 2 * expiry.SPARE
+
+
+def test_lifetimes_through_classic_writes_and_a_restore(node: MemoryNode) -> None:
+    page = node.page("board", session="secret")
+    page.call("set", key="present", value=1, ephemeral=True)
+    for key in ("untouched", "counted", "set", "anew"):
+        page.call("set", key=key, value=1, ttl_ms=20_000)
+    node.admin("use-db board tok", "increment counted", "set set 2", "remove anew", "set anew 1")
+    other = MemoryNode()
+    restore(other.admin(), backup(node, "board"))
+    assert len(other.page("board").call("get", pattern="*")["entries"]) == 5
+    page.close()
+    for one in (node, other):
+        one.clock.advance(30.0)
+        left = one.page("board").call("get", pattern="*")["entries"]
+        assert [entry["key"] for entry in left] == ["anew", "set"]

@@ -8,7 +8,9 @@ from typing import Any
 
 import pytest
 
+from nuntwist.net.limits import PolicySettings
 from nuntwist.testing import Connection, MemoryNode
+from nuntwist.testing.simulation.clients.pages import UPGRADE
 
 BEARER = b"Authorization: Bearer tok"
 
@@ -110,10 +112,16 @@ def test_a_body_is_one_value(api: Api, body: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("method", "path"), [("GET", "nothing"), ("POST", "keys/k"), ("PUT", "keys"), ("GET", "")]
+    ("method", "path", "status"),
+    [
+        *(("GET", "nothing", 404), ("GET", "", 404), ("POST", "keys/k", 405), ("PUT", "keys", 405)),
+        *(("GET", "events", 400), ("GET", "events?watch=a%20b", 400), ("HEAD", "events", 405)),
+        *(("DELETE", "keys/%ff", 400), ("GET", "keys?limit=0", 400), ("GET", "keys/$$token", 403)),
+    ],
 )
-def test_other_paths(api: Api, method: str, path: str) -> None:
-    assert api(method, path)[0] == 404
+def test_bad_requests(api: Api, method: str, path: str, status: int) -> None:
+    assert api(method, path)[0] == status
+    assert api.node.node.counters.connections == 0
 
 
 def test_events(api: Api) -> None:
@@ -150,7 +158,7 @@ def test_events(api: Api) -> None:
 
 
 def test_events_need_a_login(api: Api) -> None:
-    assert api("GET", "events", "", "Authorization: Bearer wrong")[0] == 401
+    assert api("GET", "events?watch=k", "", "Authorization: Bearer wrong")[0] == 401
 
 
 def test_pages_of_other_origins(api: Api) -> None:
@@ -160,3 +168,65 @@ def test_pages_of_other_origins(api: Api) -> None:
     assert api.header("access-control-allow-origin") == "http://localhost:5173"
     assert api("OPTIONS", "keys", "", "Origin: http://localhost:3013")[0] == 204
     assert "patch" in api.header("access-control-allow-methods")
+
+
+def stream_of(node: MemoryNode, token: bytes = b"tok", header: bytes = b"X: y") -> Connection:
+    """Ask for events as an EventSource does."""
+    stream = Connection(node, node.site)
+    stream.deliver(
+        b"GET /v1/db/board/events?watch=k&token=%b HTTP/1.0\r\nAccept: text/event-stream\r\n"
+        b"%b\r\n\r\n" % (token, header)
+    )
+    return stream
+
+
+def test_a_browser_is_told_of_a_bad_token_once(node: MemoryNode) -> None:
+    text = stream_of(node, b"wrong").taken()
+    assert text.startswith(b"HTTP/1.0 200")
+    assert b'event: refused\nid: refused\ndata: {"title":"Unauthorized"' in text
+    assert b" 204 " in stream_of(node, b"wrong", b"Last-Event-ID: refused").taken()
+
+
+def test_a_quiet_stream_is_sent_its_position(api: Api) -> None:
+    stream = stream_of(api.node)
+    for _ in range(2):
+        api("PUT", "keys/other", "1")
+        stream.taken()
+        api.node.clock.advance(25.0)
+        assert stream.taken().decode() == f"id: {api('GET', 'keys')[1]['position']}\n\n"
+
+
+@pytest.mark.parametrize(
+    "command", ["drop-db board", "set-permissions all r x", "set-token close n"]
+)
+def test_a_stream_ends_with_its_watch(node: MemoryNode, command: str) -> None:
+    stream = stream_of(node)
+    node.admin("use-db board tok", command).close()
+    assert b"event: ended\n" in stream.taken()
+    assert (stream.closed, node.node.counters.connections) == (True, 0)
+
+
+def test_a_conflict_tells_the_current_value(api: Api) -> None:
+    api("PUT", "keys/k", "1")
+    problem = api("PUT", "keys/k", "2", BEARER.decode(), "If-None-Match: *")[1]
+    assert problem["value"] == 1
+    assert (
+        api("PUT", "keys/k", "2", BEARER.decode(), f'If-Match: W/"{problem["version"]}"')[0] == 200
+    )
+
+
+def test_a_used_connection_can_become_a_websocket(node: MemoryNode) -> None:
+    connection = Connection(node, node.site)
+    connection.deliver(b"GET /healthz HTTP/1.1\r\nHost: n\r\n\r\n")
+    connection.deliver(UPGRADE)
+    assert b"HTTP/1.1 101" in connection.taken()
+
+
+def test_requests_count_for_the_rate_of_their_connection() -> None:
+    node = MemoryNode(policy=PolicySettings(rate=2))
+    node.admin("create-db board tok")
+    connection = Connection(node, node.site)
+    connection.deliver(b"GET /v1/db/board/keys?token=tok HTTP/1.1\r\nHost: n\r\n\r\n" * 6)
+    assert connection.taken().count(b"200 OK") == 2
+    node.clock.advance(3.0)
+    assert connection.taken().count(b"200 OK") == 4

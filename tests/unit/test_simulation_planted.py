@@ -37,9 +37,12 @@ from nuntwist.engine.retries import Retries
 from nuntwist.errors import CommandError
 from nuntwist.files import MemoryFiles
 from nuntwist.interfaces import IOplog, Received
+from nuntwist.jsonrpc.changes import Changes
+from nuntwist.jsonrpc.history import History, index_in
 from nuntwist.language.replies import OK
 from nuntwist.net.tcp import TcpProtocol
 from nuntwist.oplog import removal
+from nuntwist.sessions.session import Audience
 from nuntwist.testing.simulation.plan import PLANS, Plan
 from nuntwist.testing.simulation.run import Run, simulate
 from nuntwist.values import NO_EPOCH, SET, Epoch, Position
@@ -347,6 +350,33 @@ def trust_restored_files(patch: Patch) -> None:
     patch.setattr(MemoryFiles, "born", lambda self, name: 0)
 
 
+def ignore_the_position(patch: Patch) -> None:
+    """A page that returns is taken to be current."""
+    patch.setattr(History, "find", lambda self, _, since: self._journal.index if since else None)
+
+
+def compare_no_epochs(patch: Patch) -> None:
+    """A position counts although it is from a part of the log that was cut."""
+    patch.setattr(History, "find", lambda self, _, since: index_in(since))
+
+
+def send_a_page_twice(patch: Patch) -> None:
+    """A message with changes is sent again after the next one."""
+    usual, last = Changes._write, dict[Any, bytes]()
+
+    def write(self: Changes, clients: Any, text: bytes) -> None:
+        for client in clients:
+            usual(self, (client,), text + last.get(client, b""))
+            last[client] = text
+
+    patch.setattr(Changes, "_write", write)
+
+
+def show_all_keys(patch: Patch) -> None:
+    """The rights of a page are not checked."""
+    patch.setattr(Audience, "sees", lambda self, key, is_named: True)
+
+
 def leave_a_timer(patch: Patch) -> None:
     """Something is scheduled, and never taken back."""
     usual = Run._read_all
@@ -367,6 +397,7 @@ def plan(*faults: str, base: str = "usual", **more: Any) -> Plan:
 ISOLATE = plan("isolate")
 DISPUTES = plan("isolate", "crash", base="arbiters", rest=15.0)
 LACKS = "primary of epoch .* lacks the write"
+WRONG_PICTURE = "page .* (sees other values|was sent .* after)"
 PARTED = "not alike: logs end at"
 
 CASES: Final[list[tuple[Callable[[Patch], None], str, Plan, int]]] = [
@@ -404,6 +435,10 @@ CASES: Final[list[tuple[Callable[[Patch], None], str, Plan, int]]] = [
     ),
     (forget_the_version_before, "takes the place of a later one", DISPUTES, 1),
     (trust_restored_files, f"{LACKS}|has two primaries", PLANS["restored"], 1),
+    (ignore_the_position, "sees other values", plan(base="pages", seconds=3.0), 1),
+    (compare_no_epochs, WRONG_PICTURE, plan("isolate", base="pages-primary"), 1),
+    (send_a_page_twice, WRONG_PICTURE, plan(base="pages", seconds=1.0), 1),
+    (show_all_keys, "sees other values", plan(base="pages", seconds=1.0), 1),
     (leave_a_timer, "delayed calls are left", plan(seconds=0.5), 1),
 ]
 """The fault, what the simulation says, the plan, and a seed from which on it is soon found."""

@@ -404,7 +404,7 @@ class Counting:
         client_frame(b"", PONG),
         client_frame(b"", PING),
         part(b"", TEXT, False) + part(b"", CONTINUATION, True),
-        client_frame(b"x" * 126),
+        client_frame(b"x" * (websocket.LONGEST_TAKEN + 1)),
     ],
 )
 def test_a_flood_of_odd_frames_is_eaten_a_few_a_turn(

@@ -84,7 +84,7 @@ class Executor:
             client = clients.get(identity)
             if client is None:
                 client = clients[identity] = self._client(sender, identity)
-            request = pipeline.dispatcher.parse(text)
+            request = pipeline.dispatcher.parse(text, client.page is not None)
             if isinstance(request, Reply):
                 replies.append(request)
             elif not is_forwarded(request):

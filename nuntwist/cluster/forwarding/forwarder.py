@@ -198,7 +198,7 @@ class Forwarder:
         """
         now, parse = self._seconds(), self._pipeline.dispatcher.parse
         while at < len(lines):
-            request, text = parse(lines[at]), lines[at]
+            request, text = parse(lines[at], client.page is not None), lines[at]
             blocking = None if isinstance(request, Reply) else self._kind(client, request)
             if blocking is None or (forwards.count and (blocking or forwards.alone)):
                 break

@@ -204,7 +204,7 @@ class CommandRequest:
         self._respond(503, reason.encode() + b"\n")
 
 
-_FOR_PAGES: Final = re.compile(rb"GET /(?:[^ ?]*/)?v1/ws[ ?]")
+_FOR_PAGES: Final = re.compile(rb"GET /(?!v1/db/)(?:[^ ?]*/)?v1/ws[ ?]")
 """A WebSocket connection of the JSON dialect, which may come to this port."""
 PIECE: Final = 2048
 """Bytes given to Twisted's parser at once: a chunk of a body takes it some 10 µs, and may have six
@@ -275,7 +275,9 @@ class HttpConnection(HTTPChannel):
     def dataReceived(self, data: bytes) -> None:
         if self.is_closing:
             return
-        if not self._has_begun and _FOR_PAGES.match(data) and self.site.frames is not None:
+        # A proxy may ask for the upgrade on a connection that it has used before.
+        is_idle = not (self.requests or self._input or self._buffer)
+        if is_idle and _FOR_PAGES.match(data) and self.site.frames is not None:
             self._hand_over(self.site.frames.buildProtocol(None), data)
             return
         if not self._has_begun and data.startswith(TLS_RECORD):
@@ -434,7 +436,7 @@ class HttpResource(Resource):
             rendered: int = other.render(request)
             return rendered
         method = request.method
-        if request.path.startswith(b"/v1/"):
+        if request.path.startswith(b"/v1/") and request.path not in MODULES:
             return self._render_rest(request)
         if method in (b"GET", b"HEAD"):
             if request.path in MODULES:
@@ -468,7 +470,10 @@ class HttpResource(Resource):
             request.setHeader(b"access-control-expose-headers", b"etag")
         if request.method == b"OPTIONS":
             return answer(request, 204, b"", REST_PREFLIGHT)
-        return self.rest.render(request, admitted[1])
+        request.setHeader(b"cache-control", b"no-cache")
+        request.setHeader(b"x-content-type-options", b"nosniff")
+        self.rest.render(request, *admitted)
+        return NOT_DONE_YET
 
     def _take_commands(self, request: Request) -> int:
         """Run the commands of a POST, or tell a browser that a page may send some (a preflight)."""

@@ -76,6 +76,7 @@ COUNTED: Final = {
     "command_errors": ("command_errors", "Commands that were answered with an error."),
     "snapshots_taken": ("snapshots", "Rounds of snapshots that succeeded."),
     "snapshots_failed": ("snapshot_failures", "Rounds of snapshots that failed."),
+    "messages_dropped": ("messages_dropped", "Published messages not sent to a slow reader."),
     "slowed": ("rate_limited", "Times that a connection had to wait (NUN_COMMAND_RATE)."),
     "quota_refusals": ("quota_refusals", "Writes and new databases refused because of a quota."),
     "failed_logins": ("failed_logins", "Logins with a wrong name, password or token."),

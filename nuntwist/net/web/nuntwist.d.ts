@@ -3,18 +3,20 @@ export type Options = {
     if_exists?: boolean;
     ttl_ms?: number;
     ephemeral?: boolean;
+    keep_ttl?: boolean;
+    signal?: AbortSignal;
 };
 export type Operation = {
     op?: "set" | "merge" | "increment" | "remove" | "check";
     key: string;
     value?: any;
     by?: number;
-} & Options;
+} & Omit<Options, "signal">;
 export type Settings = {
     database: string;
     token?: string;
     user?: string;
-    url?: string;
+    url?: string | string[];
     getToken?: () => string | Promise<string>;
 };
 export type Status = "connecting" | "online" | "offline" | "refused" | "closed";
@@ -68,13 +70,17 @@ export declare class Database {
         [name: string]: any;
     }, options?: Options): Promise<string>;
     /** Add to a whole number; gives the sum.
-     * @param {string} key @param {number} [by] @returns {Promise<number>} */
-    increment(key: string, by?: number): Promise<number>;
+     * @param {string} key @param {number} [by] @param {Options} [options] @returns {Promise<number>} */
+    increment(key: string, by?: number, options?: Options): Promise<number>;
     /** Remove a key. @param {string} key @param {Options} [options] */
     remove(key: string, options?: Options): Promise<void>;
     /** Do several operations, or none of them.
-     * @param {Operation[]} operations @returns {Promise<{versions: string[], values: any[]}>} */
-    transaction(operations: Operation[]): Promise<{
+     * @param {Operation[]} operations @param {{signal?: AbortSignal}} [options]
+     * @returns {Promise<{version: string, versions: string[], values: any[]}>} */
+    transaction(operations: Operation[], options?: {
+        signal?: AbortSignal;
+    }): Promise<{
+        version: string;
         versions: string[];
         values: any[];
     }>;

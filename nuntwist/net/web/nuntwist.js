@@ -2,10 +2,11 @@
 // docs/pages.md explains it. It has no dependencies, and runs in browsers, Node and Deno.
 
 /**
- * @typedef {{if_version?: string, if_exists?: boolean, ttl_ms?: number, ephemeral?: boolean}} Options
+ * @typedef {{if_version?: string, if_exists?: boolean, ttl_ms?: number, ephemeral?: boolean,
+ *   keep_ttl?: boolean, signal?: AbortSignal}} Options
  * @typedef {{op?: "set" | "merge" | "increment" | "remove" | "check", key: string, value?: any,
- *   by?: number} & Options} Operation
- * @typedef {{database: string, token?: string, user?: string, url?: string,
+ *   by?: number} & Omit<Options, "signal">} Operation
+ * @typedef {{database: string, token?: string, user?: string, url?: string | string[],
  *   getToken?: () => string | Promise<string>}} Settings
  * @typedef {"connecting" | "online" | "offline" | "refused" | "closed"} Status
  */
@@ -79,6 +80,7 @@ export class Database {
   /** Why there will be no further connection. @type {Error | undefined} */
   #ended;
   #failures = 0;
+  #attempts = 0;
   /** @type {any} */
   #retry;
   /** @type {any} */
@@ -107,6 +109,8 @@ export class Database {
   /** @type {Set<{pattern: string, tell: Function}>} */
   #listeners = new Set();
   #hasFrame = false;
+  /** Whether changes without a position have come: a part of a transaction may be missing. */
+  #isPartial = false;
 
   /** Ephemeral keys of this page. @type {Map<string, {value: any} & Options>} */
   #ephemeral = new Map();
@@ -133,11 +137,14 @@ export class Database {
   #open() {
     clearTimeout(this.#retry);
     this.#retry = undefined;
-    const url = new URL("v1/ws", new URL(this.#settings.url ?? "/", import.meta.url));
+    // A bundler puts the module elsewhere; then the node is at the root of the site.
+    const isServed = /^(?!.*node_modules).*\/nuntwist\.js$/.test(import.meta.url);
+    const nodes = [this.#settings.url ?? (isServed ? "." : "/")].flat();
+    const url = new URL(nodes[this.#attempts++ % nodes.length].replace(/\/?$/, "/v1/ws"), import.meta.url);
     const socket = (this.#socket = new WebSocket(url.href.replace(/^http/, "ws")));
     socket.onopen = () => this.#login(socket);
     socket.onmessage = (event) => socket === this.#socket && this.#receive(JSON.parse(event.data));
-    socket.onclose = () => socket === this.#socket && this.#lost();
+    socket.onclose = socket.onerror = () => socket === this.#socket && this.#lost();
     this.#heard();
   }
 
@@ -155,7 +162,8 @@ export class Database {
   #check() {
     clearTimeout(this.#silence);
     this.#silence = setTimeout(() => this.#lost(), ANSWER_MS);
-    this.#socket?.send('{"id":0,"method":"command","params":{"text":"ping"}}');
+    // The answer has the position, which would grow old while other keys change.
+    this.#ask("watch", { patterns: [] }).then(({ position }) => this.#change({ position, changes: [] }), () => {});
   }
 
   /** @param {WebSocket} socket */
@@ -184,7 +192,7 @@ export class Database {
     for (const [key, { value, ...options }] of this.#ephemeral) {
       this.#ask("set", { key, value: this.#known.get(key)?.value ?? value, ...options }).catch(() => {});
     }
-    for (const request of this.#requests.values()) this.#send(request);
+    this.#sendWaiting();
     const patterns = [...this.#patterns.keys()];
     const known = patterns.filter((one) => this.#patterns.get(one)?.isKnown);
     const others = patterns.filter((one) => !known.includes(one));
@@ -211,6 +219,8 @@ export class Database {
     const socket = this.#socket;
     this.#socket = undefined;
     this.#ready = false;
+    // Keys beyond the position may be from a part of the log that a failover cuts off.
+    if (this.#isPartial) this.#position = "";
     this.#asked.clear();
     this.#arriving.clear();
     socket?.close(code);
@@ -231,6 +241,7 @@ export class Database {
     clearTimeout(this.#retry);
     this.#disconnect(1000);
     this.#watches.clear();
+    this.#tell();
     for (const { reject } of this.#requests.values()) reject(error);
     this.#requests.clear();
     this.#set(status);
@@ -264,9 +275,9 @@ export class Database {
   }
 
   /** Ask until there is an answer, over any connection.
-   * @param {string} method @param {any} params @param {{signal?: AbortSignal}} [options]
+   * @param {string} method @param {any} params with its `signal`
    * @returns {Promise<any>} */
-  #call(method, params, { signal } = {}) {
+  #call(method, { signal, ...params }) {
     return new Promise((resolve, reject) => {
       signal?.throwIfAborted();
       if (this.#ended) throw this.#ended;
@@ -274,10 +285,20 @@ export class Database {
       // A copy: the page may change the value while it waits.
       const request = { id, method, params: JSON.parse(encode(params)), resolve, reject, sent: 0 };
       if (method !== "get") request.params.once = ++this.#lastWrite;
-      signal?.addEventListener("abort", () => this.#requests.delete(id) && reject(signal.reason));
+      signal?.addEventListener("abort", () => {
+        if (this.#requests.delete(id)) reject(signal.reason);
+        this.#sendWaiting();
+      });
       this.#requests.set(id, request);
-      if (this.#ready) this.#send(request);
+      this.#sendWaiting();
     });
+  }
+
+  /** Send the requests that wait, in order, as far as the server keeps their answers. */
+  #sendWaiting() {
+    for (const request of this.#requests.values()) {
+      if (!this.#ready || (request.socket !== this.#socket && !this.#send(request))) return;
+    }
   }
 
   /** @param {any} request */
@@ -285,8 +306,9 @@ export class Database {
     const { id, method, params, sent } = request;
     const { once } = params;
     let lowest = once;
-    for (const one of this.#requests.values()) if ((lowest = one.params.once)) break;
-    if (once >= lowest + UNANSWERED) return; // It is sent after the next answers.
+    if (once) for (const one of this.#requests.values()) if ((lowest = one.params.once)) break;
+    if (once >= lowest + UNANSWERED) return false;
+    request.socket = this.#socket;
     try {
       if (once && sent && sent < Date.now() - UNSURE_MS) {
         const message = "it may have been done: the connection was lost for too long";
@@ -299,6 +321,7 @@ export class Database {
       this.#requests.delete(id);
       request.reject(error);
     }
+    return true;
   }
 
   /** @param {any} message */
@@ -306,8 +329,8 @@ export class Database {
     this.#heard();
     if (method === "changes") return this.#change(params);
     if (method === "message") return this.#hear(params);
-    // The rights have changed, or the token has expired: log in again.
-    if (method === "ended") return this.#lost();
+    // The rights have changed, the token has expired, or the node has no primary: begin again.
+    if (method === "ended" || error?.data.retry) return this.#lost();
     if (method === "event" && params.event === "token-expiring" && this.#socket && this.#settings.getToken) {
       // If this fails, the token expires.
       return void this.#sendToken(this.#socket).catch(() => {});
@@ -318,12 +341,7 @@ export class Database {
     if (this.#asked.delete(id)) return settle();
     this.#requests.delete(id);
     this.#answered.push(settle);
-    for (const one of this.#requests.values()) {
-      if (!one.sent) {
-        this.#send(one);
-        break;
-      }
-    }
+    this.#sendWaiting();
     // The watches are told first; of many answers that come together, once.
     if (this.#requests.size) this.#tellSoon();
     else this.#tell();
@@ -334,7 +352,7 @@ export class Database {
   /** The value of a key; undefined if there is none.
    * @param {string} key @param {{signal?: AbortSignal}} [options] @returns {Promise<any>} */
   async get(key, options) {
-    return (await this.#call("get", { key }, options)).value;
+    return (await this.#call("get", { key, ...options })).value;
   }
 
   /** Set a key; gives its version.
@@ -342,7 +360,7 @@ export class Database {
   async set(key, value, options) {
     const { version } = await this.#call("set", { key, value, ...options });
     // After a reconnect the page writes its ephemeral keys again.
-    if (options?.ephemeral) this.#ephemeral.set(key, { value, ...options, if_version: undefined });
+    if (options?.ephemeral) this.#ephemeral.set(key, { value, ...options, if_version: undefined, signal: undefined });
     else this.#ephemeral.delete(key);
     return version;
   }
@@ -355,9 +373,9 @@ export class Database {
   }
 
   /** Add to a whole number; gives the sum.
-   * @param {string} key @param {number} [by] @returns {Promise<number>} */
-  async increment(key, by = 1) {
-    return (await this.#call("increment", { key, by })).value;
+   * @param {string} key @param {number} [by] @param {Options} [options] @returns {Promise<number>} */
+  async increment(key, by = 1, options) {
+    return (await this.#call("increment", { key, by, ...options })).value;
   }
 
   /** Remove a key. @param {string} key @param {Options} [options] */
@@ -367,9 +385,10 @@ export class Database {
   }
 
   /** Do several operations, or none of them.
-   * @param {Operation[]} operations @returns {Promise<{versions: string[], values: any[]}>} */
-  transaction(operations) {
-    return this.#call("transaction", { operations });
+   * @param {Operation[]} operations @param {{signal?: AbortSignal}} [options]
+   * @returns {Promise<{version: string, versions: string[], values: any[]}>} */
+  transaction(operations, options) {
+    return this.#call("transaction", { operations, ...options });
   }
 
   /** Change a value by a function, again if another page was faster. It gets undefined for a missing
@@ -393,14 +412,14 @@ export class Database {
       const next = await change(structuredClone(value));
       const condition = version ? { if_version: version } : { if_exists: false };
       try {
-        if (next !== undefined) await this.#call("set", { key, value: next, ...condition });
+        if (next !== undefined) await this.#call("set", { key, value: next, keep_ttl: true, ...condition });
         else if (version) await this.remove(key, condition);
         const own = this.#ephemeral.get(key);
         if (own) own.value = next;
         return next;
       } catch (/** @type {any} */ error) {
         if (error.kind !== "conflict") throw error;
-        known = error.data;
+        known = error.data.version ? error.data : await this.#call("get", { key });
       }
     }
   }
@@ -512,11 +531,16 @@ export class Database {
     const state = { patterns, keys: new Set() };
     this.#arriving.add(state);
     try {
-      if (!since && last < Infinity && pattern.endsWith("*")) {
+      if (!since && patterns.length === 1 && last < Infinity && pattern.endsWith("*")) {
         const found = await this.#ask("get", { pattern, limit: last, reverse: true });
-        for (const one of found.entries) this.#put(one);
-        entries[0].first = found.entries.length < last ? "" : found.entries.at(-1).key;
-        since = found.position;
+        // If they do not fit into one answer, the whole state is loaded.
+        if (!found.more || found.entries.length === last) {
+          for (const one of found.entries) this.#put(one);
+          const first = (entries[0].first = found.more ? found.entries.at(-1).key : "");
+          const earlier = [...this.#known.keys()].filter((key) => key < first);
+          this.#forget(patterns, new Set([...earlier, ...found.entries.map((/** @type {any} */ one) => one.key)]));
+          since = found.position;
+        }
       }
       const { position, reset } = await this.#ask("watch", { patterns, since });
       if (reset) this.#forget(patterns, state.keys);
@@ -525,10 +549,14 @@ export class Database {
         if (reset) entry.first = "";
       }
       this.#position = position;
+      this.#isPartial = false;
     } catch (error) {
+      // The position will go on without them.
+      for (const entry of entries) entry.isKnown = false;
       if (patterns.length === 1) console.error(`nuntwist: no watch of ${pattern}:`, error);
       // One of them may not be read any more.
-      else await Promise.all(patterns.map((one) => this.#fetch([one])));
+      else await Promise.all(patterns.map((one) => this.#patterns.has(one) && this.#fetch([one])));
+      this.#isPartial = false;
     }
     this.#arriving.delete(state);
     this.#tell();
@@ -540,7 +568,8 @@ export class Database {
       for (const { keys } of this.#arriving) keys.add(change.key);
       if (change.removed || this.#known.get(change.key)?.version !== change.version) this.#put(change);
     }
-    if (position && !this.#arriving.size) this.#position = position;
+    this.#isPartial = !position || this.#arriving.size > 0;
+    if (position && !this.#isPartial) this.#position = position;
     this.#tellSoon();
   }
 
@@ -563,6 +592,7 @@ export class Database {
   /** Call the watches whose keys have changed, and then settle the promises of this page. */
   #tell() {
     this.#hasFrame = false;
+    if (this.#isPartial && this.#watches.size) return;
     const arriving = new Set([...this.#arriving].flatMap(({ patterns }) => patterns));
     for (const watch of this.#watches) {
       const { pattern, changed } = watch;
@@ -572,7 +602,8 @@ export class Database {
       watch.isTold = true;
       safely(() => watch.tell(changed));
     }
-    for (const settle of this.#answered.splice(0)) settle();
+    // After a reconnect the change of a write comes with the state.
+    if (!arriving.size) for (const settle of this.#answered.splice(0)) settle();
   }
 
   /** @param {{key: string, value: any, from: string}} params */

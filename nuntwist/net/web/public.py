@@ -25,14 +25,15 @@ Headers = tuple[tuple[bytes, bytes], ...]
 MODULES: Final = {
     b"/nuntwist.js": "text/javascript; charset=utf-8",
     b"/nuntwist.d.ts": "text/plain; charset=utf-8",
+    b"/v1/openapi.json": "application/json",
 }
-"""The paths of the module and of its types."""
+"""The paths of the module, of its types, and of the description of the routes."""
 
 
 @functools.cache
 def module_response(path: bytes) -> tuple[bytes, tuple[tuple[bytes, bytes], ...]]:
     """The body and the headers of one of :data:`MODULES`; pages of any origin may load it."""
-    text = files("nuntwist.net.web").joinpath(path.decode()[1:]).read_bytes()
+    text = files("nuntwist.net.web").joinpath(path.decode().rpartition("/")[2]).read_bytes()
     headers = (
         (b"content-type", MODULES[path].encode()),
         (b"cache-control", b"no-cache"),

@@ -19,6 +19,7 @@ NETWORK_FAULTS: Final = ("one-way", "isolate", "bridge", "slow", "drop", "no-lin
 USUAL_FAULTS: Final = (*NETWORK_FAULTS, "pause", "crash", "stop", "clock", "disk-full")
 """Faults that may happen to nodes at any time."""
 PAGE_FAULTS: Final = (*USUAL_FAULTS, "isolate", "snapshot", "crash-in-sync")
+CROWD_FAULTS: Final = ("isolate", "crash")
 CHANGES: Final = ("join", "leave", "replace")
 """Changes of the members."""
 START_FAULTS: Final = (*NETWORK_FAULTS, "pause", "crash")
@@ -40,6 +41,7 @@ class Plan:
     :ivar conflict_writers: clients that cause conflicts in a database of their own, which
         ``arbiters`` decide.
     :ivar pages: clients of the JSON dialect.
+    :ivar crowd: further pages, in rooms.
     :ivar reads: whether clients also read, with linearizable reads.
     """
 
@@ -48,6 +50,7 @@ class Plan:
     writers: int = 4
     watchers: int = 2
     pages: int = 0
+    crowd: int = 0
     conflict_writers: int = 0
     arbiters: int = 0
     keys: int = 4
@@ -109,6 +112,17 @@ PLANS: Final[Mapping[str, Plan]] = MappingProxyType(
             config=_settings(write_concern="primary"),
             reads=False,
             faults=PAGE_FAULTS,
+        ),
+        # A thousand pages with 3,000 writes a second; a seed takes about a minute.
+        "crowd": Plan(*(3, 0, 1, 0), pages=1, crowd=1_000, seconds=6.0, faults=CROWD_FAULTS),
+        "crowd-primary": Plan(
+            *(3, 0, 1, 0),
+            pages=1,
+            crowd=1_000,
+            seconds=6.0,
+            config=_settings(write_concern="primary"),
+            reads=False,
+            faults=CROWD_FAULTS,
         ),
         # Arbiters on any node, some of which do not answer, and clients that cause conflicts.
         "arbiters": Plan(

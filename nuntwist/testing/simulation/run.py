@@ -30,6 +30,7 @@ from nuntwist.testing.simulation.adversary import FAULTS, Adversary
 from nuntwist.testing.simulation.clients.client import DATABASE, TOKEN
 from nuntwist.testing.simulation.clients.conflicts import CONFLICT_DATABASE
 from nuntwist.testing.simulation.clients.group import ClientGroup
+from nuntwist.testing.simulation.clients.pages import GUEST
 from nuntwist.testing.simulation.clients.requests import ask
 from nuntwist.testing.simulation.cluster import CLIENTS, Cluster
 from nuntwist.testing.simulation.conflict_checks import count_decided
@@ -129,6 +130,9 @@ class Run:
         if plan.conflict_writers:
             create = f"create-db {CONFLICT_DATABASE} {TOKEN} arbiter"
             self._ask_primary(f"auth {USER} {PASSWORD}", create)
+        if plan.pages:
+            login = f"auth {USER} {PASSWORD}", f"use-db {DATABASE} {TOKEN}"
+            self._ask_primary(*login, "write-concern majority", *GUEST)
         self._until(self._has_database, "the database is not everywhere")
         self.cluster.invariants.states.database = self._database_id()
         self.clients.start()

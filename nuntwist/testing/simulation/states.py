@@ -41,7 +41,8 @@ class States:
             key = op[KEY].decode()
             is_here = op[DATABASE] == self.database and op[KIND] in (SET, REMOVE)
             if is_here and not key.startswith("$"):
-                content = {one: held for one, held in content.items() if one != key}
+                content = content.copy()
+                content.pop(key, None)
                 if op[VALUE] is not None:
                     content[key] = version_of(op).decode(), json.loads(to_json(op[VALUE]))
             self._at[f"{record.epoch.number}-{op[INDEX]}"] = content
@@ -49,4 +50,4 @@ class States:
 
     def at(self, position: str) -> Picture | None:
         """The content at a position; None if no log had it."""
-        return self._at.get(position)
+        return self._at.get("-".join(position.split("-")[:2]))

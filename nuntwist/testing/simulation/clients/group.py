@@ -12,7 +12,7 @@ from collections.abc import Callable
 from nuntwist.testing.linearizability.history import History
 from nuntwist.testing.simulation.clients.client import Client, ClientContext
 from nuntwist.testing.simulation.clients.conflicts import Arbiter, ConflictWriter
-from nuntwist.testing.simulation.clients.pages import Page
+from nuntwist.testing.simulation.clients.pages import Page, RoomPage
 from nuntwist.testing.simulation.clients.writers import Watcher, Writer
 from nuntwist.testing.simulation.cluster import CLIENTS, Cluster
 from nuntwist.testing.simulation.node import address_of, pages_address_of
@@ -54,7 +54,8 @@ class ClientGroup:
         ]
         states = cluster.invariants.states
         self.pages += [
-            Page(self._context(pages_address_of), states, plan.keeps_all) for _ in range(plan.pages)
+            kind(self._context(pages_address_of), states, plan.keeps_all)
+            for kind in [Page] * plan.pages + [RoomPage] * plan.crowd
         ]
         for client in (*self._clients, *self._arbiters, *self.pages):
             client.start()

@@ -41,6 +41,8 @@ UPGRADE: Final = (
 )
 PATTERNS: Final = (["*"], ["pair/*", "count/*"], ["big/*", "online/*", "card/1"], ["*", "card/*"])
 """What a page watches, one of these."""
+GUEST: Final = ("create-user guest t", "set-permissions guest wix *|r pair/*,count/*,card/*")
+"""Every third page is this user, which may not read all keys."""
 REPEATED: Final = ("unavailable", "outcome_unknown")
 """Errors after which a write is sent again, with its number."""
 TEXT, CLOSE, PING, PONG = 1, 8, 9, 10
@@ -122,11 +124,19 @@ class Page(Client):
     :ivar gone: the sessions of closed pages.
     """
 
+    shows_presence = True
+    writes_a_second = 10.0
+
     def __init__(self, context: ClientContext, states: States, keeps_all: bool) -> None:
         super().__init__(context)
         self._states = states
         self._keeps_all = keeps_all
         self._patterns = self.chance.choice(PATTERNS)
+        self._user = "" if self.number % 3 else "guest"
+        self._shown = self._patterns
+        if self._user:
+            self._patterns, self._shown = ["*"], ["pair/*", "count/*", "card/*"]
+        self._pairs = [f"pair/{number}" for number in range(3)]
         self.checked = self.resumed = 0
         self.gone: list[Session] = []
         self._is_writing = True
@@ -152,7 +162,7 @@ class Page(Client):
     def connected(self, socket: Socket) -> None:
         """The WebSocket is open: log in."""
         names = {"client": f"page {self.number}", "session": self.session.name}
-        self._ask("login", "login", database=DATABASE, token=TOKEN, **names)
+        self._ask("login", "login", database=DATABASE, token=TOKEN, user=self._user, **names)
 
     def _ask(self, number: int | str, method: str, **params: Any) -> None:
         connection = self._connection
@@ -193,7 +203,8 @@ class Page(Client):
         session = self.session
         for number in session.writes:
             self._send(number)
-        self._write("set", key=session.presence, value=self.number, ephemeral=True)
+        if self.shows_presence:
+            self._write("set", key=session.presence, value=self.number, ephemeral=True)
         self._ask("watch", "watch", patterns=self._patterns, since=self.position)
 
     # -- what it sees --------------------------------------------------------------------------
@@ -233,10 +244,10 @@ class Page(Client):
 
     def part_of(self, content: Picture) -> Picture:
         """The part of a content that it watches."""
-        if "*" in self._patterns:
+        if "*" in self._shown:
             return content
-        exact = set(self._patterns)
-        prefixes = tuple(one[:-1] for one in self._patterns if one.endswith("*"))
+        exact = set(self._shown)
+        prefixes = tuple(one[:-1] for one in self._shown if one.endswith("*"))
         return {k: held for k, held in content.items() if k in exact or k.startswith(prefixes)}
 
     def _fail(self, what: str) -> None:
@@ -246,7 +257,7 @@ class Page(Client):
 
     def ready(self) -> None:
         """Do something after a short time."""
-        self._wait(self.chance.expovariate(10.0), self._act)
+        self._wait(self.chance.expovariate(self.writes_a_second), self._act)
 
     def _act(self) -> None:
         chance, session = self.chance, self.session
@@ -329,8 +340,8 @@ class Page(Client):
 
     def _transact(self) -> None:
         operations: list[dict[str, Any]]
-        pair, value = self.chance.randrange(3), [self.session.name, self.session.last]
-        keys = [f"pair/{pair}{letter}" for letter in "ab"]
+        pair, value = self.chance.choice(self._pairs), [self.session.name, self.session.last]
+        keys = [pair + letter for letter in "ab"]
         if self.chance.random() < 0.2:
             operations = [{"op": "remove", "key": key} for key in keys]
         else:
@@ -387,7 +398,7 @@ class Page(Client):
         for session in self.gone:
             if session.presence in content:
                 return f"{session.presence} is there, and its page is gone"
-        if self.session.presence not in content:
+        if self.shows_presence and self.session.presence not in content:
             return f"{self.session.presence} is missing"
         return None
 
@@ -400,6 +411,19 @@ class Page(Client):
                 least = session.increments
             if not least <= value <= session.increments:
                 self._fail(f"{session.counter} is {value}, after {session.increments} increments")
+
+
+class RoomPage(Page):
+    """One of a crowd: it watches and writes only the keys of its room, which is one of 100."""
+
+    shows_presence = False
+    writes_a_second = 3.0
+    _kinds = (Page._transact,)
+
+    def __init__(self, context: ClientContext, states: States, keeps_all: bool) -> None:
+        super().__init__(context, states, keeps_all)
+        self._pairs = [f"pair/{self.number % 100}/"]
+        self._patterns = self._shown = [self._pairs[0] + "*"]
 
 
 def _index(version: str) -> int:

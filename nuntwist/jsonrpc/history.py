@@ -1,0 +1,213 @@
+"""Positions, and the keys that a client lacks: all of its patterns, or those changed since.
+
+A position reads ``EPOCH-INDEX-CHECK``. The check covers the winner of the epoch, the database and
+the rights of the session, so a position from another log or from other rights is not recognised.
+
+Changed keys are found in the log, so a write pays nothing for them. The log is read once for all
+clients, in blocks. A block keeps the sorted names of its keys; a pattern is a binary search in it.
+"""
+
+from __future__ import annotations
+
+import re
+from bisect import bisect_left
+from collections.abc import Generator, Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Final, TypeAlias
+from zlib import crc32
+
+from nuntwist.database.database import CONNECTIONS_KEY, Database
+from nuntwist.engine.journal import Journal
+from nuntwist.errors import CorruptData
+from nuntwist.sessions.session import Audience
+from nuntwist.values import ADMIN_ID, DATABASE, INDEX, KEY, KIND, REMOVE, SET, VALUE, Epoch
+
+MOST_READ: Final = 100_000
+"""Log entries that a client may have missed; after more it gets the whole state."""
+BLOCK: Final = 512
+"""Log entries of a block."""
+STEP_BYTES: Final = 1 << 20
+"""Bytes of values after which a step stops reading the log."""
+STEP_KEYS: Final = 1_000
+"""Keys that are compared with a pattern in one step."""
+KEPT_BYTES: Final = 32 << 20
+"""Memory of all blocks; above it they are dropped, and read again when needed."""
+_EACH: Final = 200
+"""Bytes of a key in a block, beside its name."""
+_POSITION: Final = re.compile(r"[0-9]{1,19}-([0-9]{1,19})-[0-9a-f]{1,8}")
+
+Keys: TypeAlias = Iterator[Sequence[bytes]]
+"""Names of keys, in steps of about a millisecond of work."""
+
+
+def position_of(journal: Journal, audience: Audience, index: int) -> bytes:
+    """The position of an applied entry, as a session is told it."""
+    epoch = journal.oplog.epoch_at(index) or journal.epoch
+    check = crc32(b"%d %b" % (epoch.node, audience.scope))
+    return b"%d-%d-%x" % (epoch.number, index, check)
+
+
+def index_in(position: str) -> int | None:
+    """The index that a position names; None if the text is no position."""
+    found = _POSITION.fullmatch(position)
+    return None if found is None else int(found[1])
+
+
+class Patterns:
+    """Some keys and patterns, and the rights with which they are read.
+
+    :ivar exact: the keys among them.
+    :ivar prefixes: of the patterns.
+    """
+
+    def __init__(self, patterns: Sequence[bytes], audience: Audience) -> None:
+        self.exact = dict.fromkeys(one for one in patterns if not one.endswith(b"*"))
+        self.prefixes = tuple(one[:-1] for one in patterns if one.endswith(b"*"))
+        self._special = tuple(one for one in self.prefixes if one.startswith(b"$"))
+        self._secure = tuple(one for one in self._special if one.startswith(b"$$"))
+        self._audience = audience
+
+    def choose(self, keys: Sequence[bytes]) -> list[bytes]:
+        """The keys that match and may be read."""
+        exact, prefixes, sees = self.exact, self.prefixes, self._audience.sees
+        return [
+            key
+            for key in keys
+            if (key in exact or (key.startswith(prefixes) and self._reaches(key)))
+            and sees(key, key in exact)
+        ]
+
+    def _reaches(self, key: bytes) -> bool:
+        """A pattern matches a key that begins with ``$`` or ``$$`` only if it begins so, too."""
+        if key[:1] != b"$":
+            return True
+        return key.startswith(self._secure if key[:2] == b"$$" else self._special)
+
+    def all_keys(self, database: Database) -> Keys:
+        """The matching keys of a database. Those that come or go meanwhile may be missing."""
+        if not self.prefixes:
+            yield self.choose([key for key in self.exact if database.value(key) is not None])
+            return
+        size = max(1, STEP_KEYS // (1 + len(self.prefixes) // 50))
+        keys: list[bytes] = []
+        for shard in database.shards:
+            keys += shard
+            while len(keys) >= size:
+                yield self.choose(keys[-size:])
+                del keys[-size:]
+        yield self.choose(keys)
+
+
+@dataclass(slots=True)
+class _Block:
+    """The keys that the log entries from ``after + 1`` to ``last`` have changed.
+
+    :ivar epoch: of the last entry; it differs in a log that has replaced this one.
+    :ivar indexes: the last change, by database and key.
+    :ivar names: the keys of ``indexes``, sorted.
+    """
+
+    after: int
+    last: int
+    epoch: Epoch | None = None
+    indexes: dict[tuple[int, bytes], int] = field(default_factory=dict)
+    names: list[tuple[int, bytes]] = field(default_factory=list)
+
+    def changed(self, number: int, patterns: Patterns, since: int) -> list[bytes]:
+        names, indexes = self.names, self.indexes
+        found = {(number, key): None for key in patterns.exact}
+        for prefix in patterns.prefixes:
+            # No text in UTF-8 has the byte 0xff.
+            end = bisect_left(names, (number, prefix + b"\xff"))
+            found.update(dict.fromkeys(names[bisect_left(names, (number, prefix)) : end]))
+        return [name[1] for name in found if indexes.get(name, 0) > since]
+
+
+class History:
+    """The recent changes of a node's databases."""
+
+    def __init__(self, journal: Journal) -> None:
+        self._journal = journal
+        self._blocks: dict[int, _Block] = {}
+        self._size = 0
+
+    def find(self, audience: Audience, position: str) -> int | None:
+        """The index of a position; None if the client has to get the whole state."""
+        index, journal = index_in(position), self._journal
+        if index is None or not journal.index - MOST_READ <= index <= journal.index:
+            return None
+        is_known = journal.oplog.epoch_at(index) is not None
+        is_same = position_of(journal, audience, index) == position.encode()
+        return index if is_known and is_same else None
+
+    def changes_since(
+        self, database: Database, patterns: Patterns, since: int, until: int
+    ) -> Generator[Sequence[bytes], None, bool]:
+        """Give the matching keys that have changed after an index.
+
+        :param until: the last index that counts; the log must have written it.
+        :return: False if the log does not tell all of them any more.
+        """
+        if database.number == ADMIN_ID:
+            # Its keys also follow from entries that create and drop databases.
+            return False
+        # The number of connections changes without an entry.
+        found, work = {CONNECTIONS_KEY: None}, 0
+        while since < until:
+            block = self._block(since // BLOCK)
+            if block.after > since:
+                return False
+            if block.last > since:
+                keys = block.changed(database.number, patterns, since)
+                found.update(dict.fromkeys(keys))
+                work += len(keys) + len(patterns.exact) + 4 * len(patterns.prefixes)
+                since = block.last
+            else:
+                before = block.last
+                if not self._read(block):
+                    return False
+                is_whole = block.last >= until
+                work += 4 * (block.last - before) if is_whole else STEP_KEYS
+            if work >= STEP_KEYS:
+                work = 0
+                yield ()
+            if len(found) >= STEP_KEYS:
+                yield patterns.choose(list(found))
+                found.clear()
+        yield patterns.choose(list(found))
+        return True
+
+    def _block(self, number: int) -> _Block:
+        oplog, block = self._journal.oplog, self._blocks.get(number)
+        if block is None or block.epoch != oplog.epoch_at(block.last):
+            if self._size > KEPT_BYTES:
+                self._blocks, self._size = {}, 0
+            after = max(number * BLOCK, oplog.first - 1)
+            block = self._blocks[number] = _Block(after, after)
+        return block
+
+    def _read(self, block: _Block) -> bool:
+        """Add the next entries of the log to a block; gives whether there were any."""
+        oplog, before, size = self._journal.oplog, block.last, 0
+        end = min((before // BLOCK + 1) * BLOCK, self._journal.index)
+        try:
+            for ops in oplog.read(before):
+                if ops[0][INDEX] != block.last + 1:
+                    break
+                for op in ops[: end - block.last]:
+                    block.last += 1
+                    size += len(op[VALUE] or b"")
+                    self._size += _EACH + len(op[KEY])
+                    if op[KIND] in (SET, REMOVE):
+                        name = op[DATABASE], op[KEY]
+                        if name not in block.indexes:
+                            block.names.append(name)
+                        block.indexes[name] = block.last
+                if block.last >= end or size > STEP_BYTES:
+                    break
+        except (OSError, CorruptData):
+            # The segment was removed or damaged. The client gets the whole state instead.
+            pass
+        block.names.sort()
+        block.epoch = oplog.epoch_at(block.last)
+        return block.last > before

@@ -1,0 +1,158 @@
+"""Values between the two dialects, the fast path beside the general one, and any parameters."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+from hypothesis import example, given
+from hypothesis import strategies as st
+
+from nuntwist.jsonrpc.parser import METHODS
+from nuntwist.testing import MemoryNode, client_frame
+
+ODD = [
+    "",
+    "a\nb",
+    "a;b;",
+    "<Empty>",
+    "042",
+    "1E400",
+    " 42",
+    "42",
+    "null",
+    '"x"',
+    '"\\ud800"',
+    "\x7f",
+]
+TEXTS = st.sampled_from(ODD) | st.text() | st.text('[]{}",:\\ 019.eE-ntrue')
+VALUES = st.recursive(
+    st.none() | st.booleans() | st.integers() | st.floats(-1e308, 1e308) | TEXTS,
+    lambda inner: st.lists(inner, max_size=3) | st.dictionaries(TEXTS, inner, max_size=3),
+    max_leaves=6,
+)
+SET = '{"id":1,"method":"set","params":{"key":"k","value":%s}}'
+
+
+def board() -> MemoryNode:
+    node = MemoryNode()
+    node.admin("create-db board tok")
+    return node
+
+
+@given(st.lists(VALUES, max_size=5))
+@example(ODD)
+def test_a_value_comes_back_and_is_one_line_for_classic_clients(values: list[Any]) -> None:
+    node = board()
+    page, line = node.page("board"), node.admin("use-db board tok")
+    for value in values:
+        page.call("set", key="k", value=value)
+        assert json.dumps(page.call("get", key="k")["value"]) == json.dumps(value)
+        text, closing, _ = line.ask("get k").split("\n")
+        assert (text != "value <Empty>", closing) == (True, "ok ")
+        if not text.endswith(";"):
+            line.ask("set copy " + text.removeprefix("value "))
+            assert page.call("get", key="copy")["value"] == value
+
+
+@given(TEXTS.filter(lambda text: "\n" not in text and not text.endswith((";", "\r"))))
+@example("[1,\r2]")
+def test_a_classic_text_is_a_string_or_the_value_that_it_spells(text: str) -> None:
+    node = board()
+    node.admin("use-db board tok", f"set k {text}")
+    (answer,) = node.page("board").ask('{"id":1,"method":"get","params":{"key":"k"}}')
+    value = json.loads(answer)["result"]["value"]
+    assert "\r" not in answer
+    assert value == text or (text == text.strip() and value == json.loads(text))
+
+
+EXACT = ["12345678901234567", "0.10000000000000001", "1.50", "1e2", "-0", "1" + "0" * 308]
+EXACT += ["[" * 64 + "]" * 64, '["\\\\","\\"' + "[" * 200 + '"]', "0." + "1" * 400]
+NO_VALUES = ["042", "1E400", "NaN", '"\\ud800"', "[" * 65 + "]" * 65, "-" + "9" * 309, "[" * 5000]
+
+
+@pytest.mark.parametrize("text", EXACT, ids=lambda text: text[:20])
+def test_a_value_is_stored_as_it_was_sent(text: str) -> None:
+    node = board()
+    page = node.page("board")
+    page.send(SET % f" {text} ")
+    assert node.admin("use-db board tok").ask("get k") == f"value {text}\nok \n"
+    assert f'"value":{text},' in page.ask('{"id":1,"method":"get","params":{"key":"k"}}')[0]
+
+
+@pytest.mark.parametrize("text", NO_VALUES, ids=lambda text: text[:20])
+def test_other_texts_are_refused_as_values_and_read_as_strings(text: str) -> None:
+    node = board()
+    node.admin("use-db board tok", f"set k {text}")
+    page = node.page("board")
+    for method in ("set", "merge", "publish"):
+        assert '"kind":"invalid"' in page.ask(SET.replace("set", method) % text)[0]
+    assert page.call("get", key="k")["value"] == text
+
+
+KEYS = st.sampled_from(["a", "b", "é", "a b", "a*", "$a", "", "\xa0", "x" * 5000])
+MORE = st.sampled_from([{}, {}, {}, {"ttl_ms": 5}, {"if_exists": False}])
+
+
+@given(
+    st.lists(st.tuples(st.sampled_from(["set", "set", "remove"]), KEYS, VALUES, MORE), max_size=8)
+)
+def test_the_fast_path_answers_as_the_general_one(writes: list[Any]) -> None:
+    def run(is_fast: bool) -> object:
+        node = board()
+        if not is_fast:
+            node.node.pipeline.fast_messages = lambda pipeline, client, lines, at, stop: at
+        page, watcher = node.page("board"), node.page("board")
+        watcher.call("watch", patterns=["a*"])
+        requests = [
+            {"id": 1 + at, "method": method, "params": {"key": key, "value": value, **more}}
+            for at, (method, key, value, more) in enumerate([("set", "a", 1, {}), *writes])
+        ]
+        frames = [client_frame(json.dumps(one).encode()) for one in requests]
+        for data in (b"".join(frames), *frames):
+            page.deliver(data)
+        assert bool(node.node.counters.sets) == is_fast
+        return page.taken(), watcher.taken(), list(node.oplog.read(0))
+
+    assert run(True) == run(False)
+
+
+@pytest.mark.parametrize("method", METHODS)
+def test_bad_parameters_are_an_error_and_nothing_else(method: str) -> None:
+    good: dict[str, Any] = {
+        "key": "k",
+        "value": {},
+        "patterns": ["k"],
+        "text": "ping",
+        "owner": "o",
+    }
+    good |= {"database": "board", "token": "tok", "operations": [{"key": "k", "value": 1}]}
+    bad = [
+        None,
+        -1,
+        2**70,
+        1.5,
+        "",
+        "a b\n",
+        "$$token",
+        "\ud800",
+        "x" * 5000,
+        [["$$*"]],
+        ["$$*"],
+        {},
+    ]
+    node, fields = board(), METHODS[method].params.__struct_fields__
+    page, refused = node.page("board", session="s"), 0
+    for name in (*fields, "unknown"):
+        for value in bad:
+            params = {one: good[one] for one in fields if one in good} | {name: value}
+            before = node.oplog.last
+            page.send(json.dumps({"id": 1, "method": method, "params": params}))
+            (answer,) = [one for one in page.messages() if "id" in one]
+            if "error" in answer:
+                refused += 1
+                assert answer["error"]["code"] in (-32700, -32602, 400, 401, 403, 404, 409, 413)
+                assert node.oplog.last == before
+    assert refused > len(bad)
+    assert page.call("get", key="none") == {}
