@@ -20,6 +20,7 @@ from benchmarks import (
     memory,
     million,
     oplog_position,
+    pages,
     plot,
     reconnect,
     replication,
@@ -41,6 +42,7 @@ GROUPS = (
     *("durability", "snapshot", "position", "replication", "lag", "failover", "sync"),
     "hostile",
     "reconnect",
+    *pages.GROUPS,
 )
 SETS: dict[str, Callable[[Bench], Iterator[Row]]] = {
     "replication": replication.run,
@@ -136,6 +138,7 @@ def stages(bench: Bench, groups: set[str]) -> Iterator[Iterator[Row]]:
         yield hostile.run(bench)
     if "reconnect" in groups:
         yield reconnect.run(bench)
+    yield from (pages.run(bench, name) for name in pages.GROUPS if name in groups)
     for name, group in SETS.items():
         if name in groups:
             yield group(bench)

@@ -63,6 +63,17 @@ TARGETS = {
     "hostile-memory": Target(Reach.AT_MOST, 500.0),
     "reconnect": Target(Reach.AT_MOST, 10.0),
     "reconnect-signed": Target(Reach.AT_MOST, 10.0),
+    "json-1": Target(Reach.RATIO, 0.6),
+    "json-16": Target(Reach.RATIO, 0.5),
+    "patterns": Target(Reach.AT_MOST, 50.0),
+    "pattern-fanout": Target(Reach.RATIO, 0.85),
+    "pattern-latency": Target(Reach.TIMES, 1.3),
+    "stalled-p99": Target(Reach.TIMES, 1.2),
+    "stalled-memory": Target(Reach.AT_MOST, 2.0),
+    "resume": Target(Reach.AT_MOST, 10.0),
+    "resume-p99": Target(Reach.AT_MOST, 100.0),
+    "state-wait": Target(Reach.AT_MOST, 20.0),
+    "expiry-wait": Target(Reach.AT_MOST, 20.0),
     "hostile-p99": Target(Reach.AT_MOST, 50.0),
 }
 """The figures to reach, by the name of the row; a row without one is for information."""

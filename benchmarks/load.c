@@ -34,6 +34,7 @@ struct channel {
     int record;          /* keep its round trip times */
     int paced;           /* sends at a tick, not at once */
     int waiting;
+    char mark;           /* counts as a newline */
 };
 
 static char buffer[1 << 18];
@@ -45,11 +46,11 @@ static double now(void)
     return t.tv_sec + t.tv_nsec * 1e-9;
 }
 
-static long count_newlines(const char *data, long size)
+static long count_newlines(const char *data, long size, char mark)
 {
     long found = 0;
     for (long i = 0; i < size; i++)
-        found += data[i] == '\n';
+        found += data[i] == mark;
     return found;
 }
 
@@ -86,7 +87,7 @@ static int receive(struct channel *c)
     if (got <= 0)
         return CLOSED;
     c->bytes += got;
-    c->missing -= count_newlines(buffer, got);
+    c->missing -= count_newlines(buffer, got, c->mark);
     return 0;
 }
 

@@ -127,6 +127,7 @@ class _Channel(ctypes.Structure):
         ("record", ctypes.c_int),
         ("paced", ctypes.c_int),
         ("waiting", ctypes.c_int),
+        ("mark", ctypes.c_char),
     )
 
 
@@ -198,6 +199,7 @@ def _table(channels: Sequence[Channel]) -> tuple[ctypes.Array[_Channel], list[ob
         entry.batches = len(ring.batches)
         entry.next = channel.start % max(1, len(ring.batches))
         entry.newlines = ring.newlines
+        entry.mark = ring.mark
         entry.limit = channel.limit
         entry.fd = channel.socket.fileno()
         entry.record = channel.record
@@ -230,6 +232,7 @@ class _State:
         self.socket = channel.socket
         self.batches = channel.ring.batches
         self.newlines = channel.ring.newlines
+        self.mark = channel.ring.mark
         self.limit = channel.limit
         self.record = channel.record
         self.paced = channel.paced
@@ -261,7 +264,7 @@ class _State:
             if not data:
                 raise LoadError("the server closed a connection")
             self.received += len(data)
-            self.missing -= data.count(b"\n")
+            self.missing -= data.count(self.mark)
         if not self.waiting or self.missing > 0:
             return False
         self.waiting = False

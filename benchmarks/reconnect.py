@@ -18,13 +18,13 @@ import jwt
 
 from benchmarks.bench import Bench
 from benchmarks.figures import Row, Side
-from benchmarks.servers import DATABASE, TOKEN, Node, ServerError
+from benchmarks.servers import DATABASE, TOKEN, Node, ServerError, closing_all
 from benchmarks.wire import frame
 
 SECRET = "reconnecting-clients-have-signed-tokens"
 _MASK = b"\x5a\xa5\x0f\xf0"
-_UPGRADE = (
-    b"GET / HTTP/1.1\r\nHost: bench\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
+UPGRADE = (
+    b"GET %b HTTP/1.1\r\nHost: bench\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
     b"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13\r\n\r\n"
 )
 _BACK = b"\x81\x04ok \n" * 2
@@ -46,7 +46,10 @@ def run(bench: Bench) -> Iterator[Row]:
             node.stop(signal.SIGKILL)
             node.start(node.listens)
             began = node.cpu()
-            seconds = come_back(node, [login(number) for number in range(count)])
+            watch = frame(b"watch news", _MASK)
+            requests = [frame(login(number), _MASK) + watch for number in range(count)]
+            with closing_all([]) as sockets:
+                seconds = come_back(node, requests, sockets, b"/", _BACK)
             share = (node.cpu() - began) / seconds
             yield Row(name, f"{count:,} clients back, {title}", "s", Side([seconds], share))
 
@@ -65,9 +68,14 @@ def _with_signed_token(number: int) -> bytes:
     return b"use-db %b jwt %b" % (DATABASE, jwt.encode(claims, SECRET).encode())
 
 
-def come_back(node: Node, logins: list[bytes]) -> float:
+def come_back(
+    node: Node, logins: list[bytes], sockets: list[socket.socket], path: bytes, end: bytes
+) -> float:
     """Connect a client for each login, all at once; gives the seconds until the last is back.
 
+    :param logins: the frames of each.
+    :param sockets: takes the connections, which the caller closes.
+    :param end: the last bytes of the answers.
     :raise ServerError: one was refused, or they were not back in time.
     """
     poller = select.epoll()
@@ -75,7 +83,8 @@ def come_back(node: Node, logins: list[bytes]) -> float:
     begin = time.monotonic()
     try:
         for login in logins:
-            client = _Client(node.web_address, login)
+            client = _Client(node.web_address, login, path, end)
+            sockets.append(client.socket)
             clients[client.socket.fileno()] = client
             poller.register(client.socket, select.EPOLLIN | select.EPOLLOUT)
         missing = len(clients)
@@ -92,8 +101,6 @@ def come_back(node: Node, logins: list[bytes]) -> float:
         return time.monotonic() - begin
     finally:
         poller.close()
-        for client in clients.values():
-            client.socket.close()
 
 
 class _Client:
@@ -102,7 +109,8 @@ class _Client:
     :ivar is_back: whether it is logged in and watches.
     """
 
-    def __init__(self, address: tuple[str, int], login: bytes) -> None:
+    def __init__(self, address: tuple[str, int], login: bytes, path: bytes, end: bytes) -> None:
+        self._path, self._end = path, end
         self.socket = socket.socket()
         self.socket.setblocking(False)
         self.socket.connect_ex(address)
@@ -118,7 +126,7 @@ class _Client:
         :raise ServerError: it was refused.
         """
         if not self._said:
-            self.socket.sendall(_UPGRADE)
+            self.socket.sendall(UPGRADE % self._path)
             self._said = True
             return True
         data = self.socket.recv(4096)
@@ -129,9 +137,9 @@ class _Client:
         if self._login and end:
             if not head.startswith(b"HTTP/1.1 101"):
                 raise ServerError(f"a client that came back got {head[:100]!r}")
-            self.socket.sendall(frame(self._login, _MASK) + frame(b"watch news", _MASK))
+            self.socket.sendall(self._login)
             self._login = b""
         if b"error" in rest:
             raise ServerError(f"a client that came back got {rest[:100]!r}")
-        self.is_back = rest == _BACK
+        self.is_back = rest.endswith(self._end)
         return False

@@ -70,11 +70,14 @@ def _drive(bench: Bench, server: Server, web: bool, ring: Ring) -> float:
     return drive(bench, connect(bench.settings.connections), ring)
 
 
-def drive(bench: Bench, connections: list[socket.socket], ring: Ring) -> float:
-    """Run one turn over connections, which are closed then; give the operations a second."""
+def drive(bench: Bench, connections: list[socket.socket], ring: Ring, part: int = 1) -> float:
+    """Run one turn over connections, which are closed then; give the operations a second.
+
+    :param part: 2 lets all of them begin in the first half of the ring.
+    """
     count = len(connections)
     with closing_all(connections):
-        step = max(1, len(ring.batches) // count)
+        step = max(1, len(ring.batches) // count // part)
         channels = [
             Channel(connection, ring, start=number * step)
             for number, connection in enumerate(connections)

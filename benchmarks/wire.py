@@ -146,12 +146,14 @@ class Ring:
     :ivar depth: commands a batch.
     :ivar newlines: newlines in the answer to a batch.
     :ivar size: bytes in it; 0 where that is not fixed.
+    :ivar mark: the byte that counts as a newline.
     """
 
     batches: Sequence[bytes]
     depth: int
     newlines: int
     size: int
+    mark: bytes = b"\n"
 
 
 def ring(requests: Sequence[Request], depth: int) -> Ring:
