@@ -85,6 +85,12 @@ class WaitingMessages(Part):
 
     def _of_a_set(self) -> str:
         member, terms = self._member, self._member.terms
+        if member.identity.hard_state.formed:
+            return (
+                "this node has lost its data, and waits for the other members of its replica set:"
+                " start them, or check NUN_REPLICATE_ADDR. If all of them are lost for good, stop"
+                " this node, move its data directory away and start it again"
+            )
         unlinked = member.unlinked_peer()
         if unlinked is not None:
             return (

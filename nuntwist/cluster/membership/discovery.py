@@ -13,7 +13,8 @@ the set disappears before the node has taken over any of its state, the node ret
 
 Among several nodes without a set, the one with the most complete log creates it, then the one that
 was started first; the others join. None is created while a configured address accepts connections
-but has no link with this node: that process hangs or refuses it, and may belong to a set.
+but has no link with this node: that process hangs or refuses it, and may belong to a set. A member
+that has lost its state, as by a crash in a full sync, waits for the set that it was in.
 """
 
 from __future__ import annotations
@@ -66,6 +67,9 @@ class Discovery(Part):
         if hello.set_id in (0, member.set_id, member.identity.hard_state.left):
             return
         is_given_up = gives_way(member.hello(), hello)
+        formed = member.identity.hard_state.formed
+        if formed and hello.set_id != formed and is_given_up:
+            is_given_up = None if hello.formed else False
         if is_given_up:
             self._join(hello)
         elif is_given_up is None and node not in self._foreign:
@@ -178,7 +182,8 @@ class Discovery(Part):
                 self._ask()
             return
         self._due = now + member.timing.round
-        if self._is_first() and member.unlinked_peer() is None:
+        is_new = not member.identity.hard_state.formed
+        if is_new and self._is_first() and member.unlinked_peer() is None:
             members = Membership(member.identity.new_id(), {member.me: member.terms.address})
             self._log.info(
                 "no replica set was found: this node creates the set {set_id:016x}",

@@ -1,0 +1,25 @@
+"""A member that is killed in a full sync starts without data, and without its list of members."""
+
+from __future__ import annotations
+
+from nuntwist.cluster.full_sync.install import MARKER
+from tests.unit.quiet_set import QuietSet
+
+
+def test_it_creates_no_set_of_its_own_while_the_others_are_away() -> None:
+    nodes = QuietSet(write_concern="majority")
+    nodes.ask(nodes.form(), "create-db d t", "use-db d t", "set k kept")
+    node = nodes.nodes[2]
+    node.process.run(node.node.replica_set.full_sync)
+    while MARKER not in node.disk.names():
+        assert nodes.clock.seconds() < 10.0
+        nodes.run(0.0002)
+    for one in nodes.running():
+        one.crash()
+    nodes.start(2)
+    nodes.run(10.0)
+    assert nodes.primaries() == []
+    nodes.start(1, 3)
+    nodes.until(nodes.is_formed)
+    nodes.run(1.0)
+    assert nodes.ask(2, "use-db d t", "get k")[-1] == "value kept\nok \n"
