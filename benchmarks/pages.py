@@ -249,9 +249,12 @@ def _return_after_a_kill(bench: Bench, node: Node) -> Iterator[Row]:
     requests = [login(session=str(at)) + watches[at % 20] for at in range(count)]
     with closing_all([]) as sockets:
         come = partial(reconnect.come_back, node, requests, sockets, b"/v1/ws", b'"reset":false}}')
+        began = node.cpu()
         seconds, waits, _ = _beside(bench, node, come)
-    yield Row("resume", f"{count:,} pages back from their positions", "s", Side([seconds]))
+        share = (node.cpu() - began) / seconds
+    yield Row("resume", f"{count:,} pages back from their positions", "s", Side([seconds], share))
     yield Row("resume-p99", "  p99 of other writes", "ms", Side([percentile(waits, 0.99)]))
+    yield Row("resume-wait", "  longest wait of another write", "ms", Side([max(waits)]))
 
 
 def _first_state(bench: Bench, node: Node) -> Iterator[Row]:

@@ -82,16 +82,17 @@ def come_back(
     clients: dict[int, _Client] = {}
     begin = time.monotonic()
     try:
-        for login in logins:
-            client = _Client(node.web_address, login, path, end)
-            sockets.append(client.socket)
-            clients[client.socket.fileno()] = client
-            poller.register(client.socket, select.EPOLLIN | select.EPOLLOUT)
-        missing = len(clients)
+        missing, left = len(logins), logins[::-1]
         while missing:
+            # Each goes on as soon as it can, while others still connect.
+            for _ in range(min(20, len(left))):
+                client = _Client(node.web_address, left.pop(), path, end)
+                sockets.append(client.socket)
+                clients[client.socket.fileno()] = client
+                poller.register(client.socket, select.EPOLLIN | select.EPOLLOUT)
             if time.monotonic() > begin + PATIENCE:
                 raise ServerError(f"{missing} clients are not back after {PATIENCE} s")
-            for number, _ in poller.poll(1.0):
+            for number, _ in poller.poll(0.0 if left else 1.0):
                 client = clients[number]
                 if client.go_on():
                     poller.modify(client.socket, select.EPOLLIN)

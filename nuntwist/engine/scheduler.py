@@ -4,6 +4,9 @@ A turn is one round of the reactor. The first command of a turn schedules a call
 round, when all input has been read; there the batch is committed. When a turn has run for
 ``Limits.turn_seconds``, further commands wait in the backlog of their session until a later turn,
 so the thousands of commands of one connection do not delay the others.
+
+Sessions that have not logged in have a queue of their own, and the two queues go first in
+alternation. So thousands that return after a restart do not delay those that are back already.
 """
 
 from __future__ import annotations
@@ -41,7 +44,9 @@ class Scheduler:
         self._share = share
         self._commit = commit
         self._resume = resume
-        self._line: deque[Client] = deque()
+        self._logged_in: deque[Client] = deque()
+        self._new: deque[Client] = deque()
+        self._queues = [self._logged_in, self._new]
         self._open = False
         self._until = 0.0
 
@@ -60,18 +65,26 @@ class Scheduler:
         """Let a session's backlog be run at the end of this turn, or in a later one."""
         if not client.queued:
             client.queued = True
-            self._line.append(client)
+            is_new = client.database is None and not client.admin
+            (self._new if is_new else self._logged_in).append(client)
         self.open()
 
     def _end(self) -> None:
         self._open = False
         more = self._commit()
-        if self._line:
+        if self._logged_in or self._new:
             self.open()
-        for _ in range(len(self._line)):
+            self._queues.reverse()
+            for queue in self._queues:
+                self._run(queue)
+        elif more:
+            self.open()
+
+    def _run(self, queue: deque[Client]) -> None:
+        for _ in range(len(queue)):
             if self.has_run_out():
                 break
-            client = self._line.popleft()
+            client = queue.popleft()
             client.queued = False
             try:
                 self._resume(client)
@@ -80,5 +93,3 @@ class Scheduler:
                 # forever, and the sessions behind it for their turn.
                 self._log.failure("unexpected error in a command")
                 client.outlet.abort("internal error")
-        if more or self._line:
-            self.open()

@@ -32,7 +32,7 @@ from nuntwist.sessions.session import Audience, Client, Event
 from nuntwist.sessions.subscriptions import watchers_of
 from nuntwist.values import EXPIRED, KEY, REMOVE, VALUE, VERSION, Op
 
-PAGE: Final = 64_000
+PAGE: Final = 32 << 10
 """Bytes of changes that a session which is behind is sent at once, unless one value is longer."""
 BEHIND: Final = 64 << 10
 """Bytes that may wait for a session before it counts as behind."""
@@ -204,11 +204,14 @@ class Changes:
 
     # -- behind ------------------------------------------------------------------------------
 
-    def send(self, client: Client, keys: Keys, ready: Deferred[None]) -> Deferred[bool]:
+    def send(
+        self, client: Client, keys: Keys, ready: Deferred[None], are_few: bool
+    ) -> Deferred[bool]:
         """Send a session the current values of keys of its database, as it reads.
 
         :param keys: removed ones among them are sent as removed.
         :param ready: fires when they may be asked for; changes are collected from now on.
+        :param are_few: whether they are likely to be; then they do not queue behind large states.
         :return: fires with True when the session knows everything up to the current position; with
             False if it has lost its database or its rights.
         """
@@ -216,8 +219,7 @@ class Changes:
         done: Deferred[bool] = Deferred()
         one.source, one.done = keys, done
         one.ready = None if ready.called else ready
-        # Most states are small: they need not queue behind the large ones of others.
-        if is_new and not (ready.called and client.direct and self._page(client, one)):
+        if is_new and not (are_few and ready.called and client.direct and self._page(client, one)):
             self._start(client, one)
         return done
 

@@ -28,7 +28,7 @@ BLOCK: Final = 512
 """Log entries of a block."""
 STEP_BYTES: Final = 1 << 20
 """Bytes of values after which a step stops reading the log."""
-STEP_KEYS: Final = 1_000
+STEP_KEYS: Final = 500
 """Keys that are compared with a pattern in one step."""
 KEPT_BYTES: Final = 32 << 20
 """Memory of all blocks; above it they are dropped, and read again when needed."""

@@ -12,7 +12,7 @@ from nuntwist.engine.dispatch import Outcome
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.errors import CommandError, StorageUnavailable
 from nuntwist.jsonrpc.changes import Changes, encode_entry
-from nuntwist.jsonrpc.history import History, Keys, Patterns, index_in, position_of
+from nuntwist.jsonrpc.history import STEP_KEYS, History, Keys, Patterns, index_in, position_of
 from nuntwist.jsonrpc.parser import Get, Watch
 from nuntwist.jsonrpc.values import key_of, members_of, pattern_of
 from nuntwist.language.replies import OK, Reply
@@ -160,7 +160,8 @@ class Reading:
         written = succeed(None) if since is None else journal.when(lambda: journal.durable >= until)
         # A full sync closes the session.
         written.addErrback(lambda reason: reason.trap(StorageUnavailable))
-        return self._changes.send(client, lacking(), written).addCallback(answer)
+        are_few = since is not None or not patterns.prefixes or database.key_count() < STEP_KEYS
+        return self._changes.send(client, lacking(), written, are_few).addCallback(answer)
 
     def _subscribe(self, client: Client, patterns: list[bytes]) -> None:
         """Subscribe to all patterns, or to none.

@@ -37,6 +37,9 @@ SMALL_READ = 16 << 10
 LARGE_READ = 64 << 10
 ITERATIONS = 4
 """Iterations run in a row while there is something to read."""
+ACCEPTS = 8
+"""Connections that a port accepts in one iteration. Each brings a handshake and a login; if
+thousands came at once after a restart, all other clients would wait for seconds."""
 BULK_READS = 8
 """Connections that send much, of which one iteration reads: some 3 ms of it. Thousands of them,
 each with a piece of a large message, would make an iteration last half a second, and every client
@@ -166,6 +169,11 @@ class FastPort(tcp.Port):
     """A TCP port whose connections are :class:`FastTransport`."""
 
     transport: type[tcp.Server] = FastTransport
+
+    def doRead(self) -> None:
+        """Accept a few connections. Twisted raises their number while more wait."""
+        self.numberAccepts = ACCEPTS
+        super().doRead()
 
 
 def fast_loop(reactor: Any) -> FastLoop | None:

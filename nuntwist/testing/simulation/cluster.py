@@ -43,7 +43,9 @@ class Cluster:
         self.clock = HeapClock()
         self.trace: list[str] = []
         self.events = 0
-        self._most_events = BUSY * (plan.start_seconds + plan.seconds + plan.rest)
+        self._most_events = (
+            BUSY * (1 + plan.crowd // 10) * (plan.start_seconds + plan.seconds + plan.rest)
+        )
         self._traced = traced
         self.network = Network(
             self.clock, self.chance("network"), self.trace_line if traced else None
