@@ -53,6 +53,11 @@ class SecondaryRole(Part):
         if node == member.election.primary and member.links[node] is not self._link:
             self._follow(node)
 
+    def unlinked(self, node: int) -> None:
+        """Release a closed connection to the primary, with its buffers."""
+        if self._link not in self._member.links.values():
+            self._link = None
+
     def _follow(self, primary: int) -> None:
         member = self._member
         member.set_in_sync_with(None)
