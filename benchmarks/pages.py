@@ -162,8 +162,8 @@ def _fan_out(bench: Bench, node: Node) -> Iterator[Row]:
         ours = [Channel(one, change if at else write) for at, one in enumerate(pages)]
         theirs = [Channel(one, published if at else publish) for at, one in enumerate(rest)]
         for is_paced, name, title, unit in (
-            (False, "pattern-fanout", "Fan-out, 1,000 watchers of a pattern", "/s"),
-            (True, "pattern-latency", "  write to last delivery, 100 writes/s", "ms"),
+            (False, "patterns-fanout", "Fan-out, 1,000 watchers of a pattern", "/s"),
+            (True, "patterns-latency", "  write to last delivery, 100 writes/s", "ms"),
         ):
             players: list[Player] = [(node, partial(turn, ours, True, is_paced))]
             if redis is not None:
@@ -190,8 +190,10 @@ def _stalled_reader(bench: Bench, node: Node) -> Iterator[Row]:
         closing_all(node.connect(1)) as (writer,),
     ):
         without, stalled = bench.turns([(node, partial(turn, one)) for one in (False, True)])
-    yield Row("stalled-p99", "p99 of watchers, one stalled beside none", "ms", stalled, without)
-    yield Row("stalled-memory", "  the node grows by", "MB", Side([max(grown)]))
+    yield Row(
+        "patterns-stalled-p99", "p99 of watchers, one stalled beside none", "ms", stalled, without
+    )
+    yield Row("patterns-stalled-memory", "  the node grows by", "MB", Side([max(grown)]))
 
 
 def _delays(writer: socket.socket, pages: list[socket.socket], seconds: float) -> list[float]:
@@ -268,9 +270,11 @@ def _first_state(bench: Bench, node: Node) -> Iterator[Row]:
                 call(page, b"")
 
         seconds, waits, grown = _beside(bench, node, load)
-    yield Row("state", "First state of 100,000 keys, each of 10 pages", "s", Side([seconds / 10]))
-    yield Row("state-memory", "  memory for each", "KB", Side([grown / 10e3]))
-    yield Row("state-wait", "  longest wait of another write", "ms", Side([max(waits)]))
+    yield Row(
+        "resume-first", "First state of 100,000 keys, each of 10 pages", "s", Side([seconds / 10])
+    )
+    yield Row("resume-first-memory", "  memory for each", "KB", Side([grown / 10e3]))
+    yield Row("resume-first-wait", "  longest wait of another write", "ms", Side([max(waits)]))
 
 
 def _expiry(bench: Bench, node: Node) -> Iterator[Row]:
