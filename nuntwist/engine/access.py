@@ -165,7 +165,11 @@ class Access:
     def _end_watches(self, database: Database, user: bytes | None) -> None:
         """End the subscriptions that a user (None: the database's own token) no longer allows."""
         for client in [one for one in database.selected if one.user == user]:
+            before, watches = client.audience, client.watch_count
             self.review_page(client)
+            if client.audience is not before and not watches:
+                # A watch that was refused may be allowed now.
+                self._pipeline.tell(client, b"unwatched \n")
         for client in tuple(database.arbiters):
             if client.user == user:
                 self._recheck_arbiter(database, client)

@@ -38,6 +38,9 @@ BEHIND: Final = 64 << 10
 """Bytes that may wait for a session before it counts as behind."""
 LONGEST_LIVE: Final = 256 << 10
 """Bytes of changed keys and values in one live message; more are sent in pages."""
+LAST_KEYS: Final = 2_500
+LAST_BYTES: Final = 4 << 20
+"""Keys, and bytes of their values, that are sent in one go if pages do not keep up with writes."""
 MOST_KEYS: Final = 25_000
 """Keys that are collected for a session. With more it is closed; it can go on from its position."""
 _EACH: Final = 100
@@ -77,6 +80,7 @@ class _Behind:
     :ivar ready: fires when the source may be read.
     :ivar done: answers that watch.
     :ivar size: bytes that count as memory of its subscriptions.
+    :ivar left: how many keys there were before the last page.
     """
 
     database: Database
@@ -86,6 +90,7 @@ class _Behind:
     ready: Deferred[None] | None = None
     done: Deferred[bool] | None = None
     size: int = 0
+    left: int = MOST_KEYS
 
     def is_for(self, client: Client) -> bool:
         """Whether a session still has that database and those rights."""
@@ -267,11 +272,23 @@ class Changes:
                 yield ready
             elif client.paused or client.held or client.ready:
                 yield self._pipeline.delivery.drained(client)
-            elif self._page(client, one):
+            elif self._step(client, one):
                 return
             else:
                 yield None
         self._end(client, one, False)
+
+    def _step(self, client: Client, one: _Behind) -> bool:
+        """Send a page; or all of them if the last one has gained nothing, because the session
+        would never reach a position. Gives whether it has all."""
+        if one.source is None:
+            before, one.left = one.left, len(one.keys)
+            sizes = (len(one.database.value(key) or b"") + len(key) for key in one.keys)
+            if before <= one.left <= LAST_KEYS and sum(sizes) <= LAST_BYTES:
+                while not self._page(client, one):
+                    pass
+                return True
+        return self._page(client, one)
 
     def _page(self, client: Client, one: _Behind) -> bool:
         """Send the next page; gives whether it was the last one."""

@@ -6,6 +6,7 @@ first. The error texts are those of the classic language; ``_ERRORS`` gives each
 
 from __future__ import annotations
 
+import re
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final
@@ -64,6 +65,7 @@ class _Request(Struct):
     method: Raw = Raw()
 
 
+_FIRST_ID: Final = re.compile(rb'\{(?:"jsonrpc":"2.0",)?"id":([1-9][0-9]{0,15}),')
 _request = json.Decoder(_Request).decode
 
 
@@ -78,7 +80,9 @@ def _id_of(text: bytes) -> bytes | None:
     try:
         request = _request(text)
     except (MsgspecError, ValueError, RecursionError):
-        return b"null"
+        # A value may be too deep to parse, and its sender waits for the answer.
+        first = _FIRST_ID.match(text)
+        return b"null" if first is None else first[1]
     number = bytes(request.id)
     if not number and bytes(request.method)[:1] == b'"':
         return None
@@ -198,7 +202,7 @@ class JsonEncoding:
         """Events of the classic language: of tokens, lost rights and conflicts."""
         word, _, rest = message.decode("utf-8", "replace").rstrip("\n").partition(" ")
         if word == "unwatched":
-            return self.wrap(ended(rest.split(" "), "rights"))
+            return self.wrap(ended(rest.split(), "rights"))
         if word == "token-expired":
             return self.wrap(ended(["*"], "token expired"))
         return self.wrap(notification(b"event", json.encode({"event": word, "text": rest})))

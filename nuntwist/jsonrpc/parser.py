@@ -34,6 +34,7 @@ class Operation(Struct, forbid_unknown_fields=True):
     :ivar ttl_ms: after how many milliseconds the key is removed.
     :ivar ephemeral: whether it is removed when the session ends.
     :ivar keep_ttl: whether ``set`` leaves these two as they are.
+    :ivar renew: whether ``set`` only restores an ephemeral key of this session after a reconnect.
     """
 
     key: str
@@ -45,6 +46,7 @@ class Operation(Struct, forbid_unknown_fields=True):
     ttl_ms: int | None = None
     ephemeral: bool = False
     keep_ttl: bool = False
+    renew: bool = False
 
 
 class Single(Operation):
@@ -183,7 +185,7 @@ METHODS: Final = {
     "increment": Method(WRITE, Single, "key [by]", "version value", "Adds to a whole number."),
     "remove": Method(WRITE, Single, "key", "version", "Removes a key."),
     "transaction": Method(
-        WRITE, Transaction, "operations", "version versions values", "Does all operations or none.",
+        WRITE, Transaction, "operations", "version values", "Does all operations or none.",
     ),
     "publish": Method(PUBLISH, Publish, "key value", "", "Sends a message to watchers of a key."),
     "command": Method(None, _Text, "text", "[messages]", "Runs a classic command."),

@@ -8,12 +8,14 @@ runs once however often it is sent (:mod:`nuntwist.engine.retries`).
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
 from msgspec import Raw, json
 
 from nuntwist.commands.common import depends_on, refuse_over_quota, selected
 from nuntwist.database.database import Database
+from nuntwist.database.lifetimes import Lifetime
 from nuntwist.engine.expiry import Expiry, set_lifetime
 from nuntwist.engine.retries import Retries
 from nuntwist.errors import CommandError
@@ -42,6 +44,8 @@ LONGEST_TTL: Final = 100 * 366 * 86_400_000
 """A hundred years, in milliseconds."""
 UNANSWERED: Final = 64
 """Numbered writes of a session whose answers are kept."""
+KEPT_REFUSAL: Final = 256
+"""Bytes of the current value above which a conflict is kept without it."""
 REPEAT_SECONDS: Final = 1_800.0
 """How long after its first sending a client may repeat a write."""
 _RIGHTS: Final = {"set": b"w", "merge": b"w", "increment": b"i", "remove": b"x", "check": b"r"}
@@ -82,18 +86,23 @@ class Writing:
         kept = retries.find(name)
         if kept is not None and request.once in kept.answers:
             return kept.answers[request.once][0]
-        if kept is None:
-            # It has never written, or was dropped from the table. Then only a new write is safe.
-            earliest = self._wall() - REPEAT_SECONDS
-            if request.again and (answered or retries.has_dropped_since(earliest)):
-                raise CommandError(_UNKNOWN)
-        elif request.once < kept.lowest:
+        lowest = max(answered + 1, request.once + 1 - UNANSWERED)
+        if kept is not None and request.once < kept.lowest:
             raise CommandError(_UNKNOWN)
+        if kept is None and retries.has_dropped_since(self._wall() - REPEAT_SECONDS):
+            # It may have been dropped from the table with this write, or with earlier ones.
+            if request.again:
+                raise CommandError(_UNKNOWN)
+            lowest = request.once
         reply = self._write(client, database, request)
-        # Checks alone need no right to write, so they leave nothing behind.
-        if reply.error is None and any(one.op != "check" for one in operations_of(request)):
-            lowest = max(answered + 1, request.once + 1 - UNANSWERED)
-            retries.keep(name, request.once, lowest, (reply,))
+        # A refusal is kept, too: repeated after later writes, it might succeed out of order. A
+        # session without the right to write leaves nothing behind.
+        writes = [one for one in operations_of(request) if one.op != "check"]
+        if any(client.may(_RIGHTS[one.op], one.key.encode()) for one in writes):
+            is_long = reply.error is not None and len(reply.messages[0]) > KEPT_REFUSAL
+            retries.keep(
+                name, request.once, lowest, (Reply((), reply.error) if is_long else reply,)
+            )
         return reply
 
     # -- operations ----------------------------------------------------------------------------
@@ -105,7 +114,7 @@ class Writing:
         keys = [key_of(one.key) for one in operations]
         if len(set(keys)) < len(keys):
             raise CommandError(b"invalid: a transaction may have one operation a key")
-        changes = []
+        changes, merged = [], 0
         for place, (key, one) in enumerate(zip(keys, operations, strict=True)):
             where = b"" if one is request else b'"index":%d' % place
             entry = depends_on(client, database.find(key))
@@ -113,8 +122,12 @@ class Writing:
                 entry = None
             try:
                 self._check_key(client, key, one)
-                if not _is_met(one, entry):
+                is_taken = one.renew and entry and not _is_own(client, database.lifetimes.of(entry))
+                if is_taken or not _is_met(one, entry):
                     return _conflict(entry if client.may(b"r", key) else None, where)
+                merged += len(entry[VALUE] or b"") if entry and one.op == "merge" else 0
+                if merged > self._limits.line:
+                    raise CommandError(b"too_large: the values to merge into are too long")
                 changes.append((key, one, entry, self._new_value(one, entry)))
             except CommandError as error:
                 return Reply((b"{%b}" % where,), error.message)
@@ -126,7 +139,9 @@ class Writing:
     def _check_key(self, client: Client, key: bytes, one: Operation) -> None:
         if key.startswith(b"$"):
             raise CommandError(b"forbidden: keys that begin with $ belong to the server")
-        if not client.may(_RIGHTS[one.op], key):
+        # A lifetime takes the value away, which the right to increment does not allow.
+        ends = one.ephemeral or one.ttl_ms is not None
+        if not client.may(_RIGHTS[one.op], key) or (ends and not client.may(b"w", key)):
             raise CommandError(b"permission denied")
         if len(key) > self._limits.key:
             raise CommandError(b"key too long: the limit is %d bytes" % self._limits.key)
@@ -142,6 +157,8 @@ class Writing:
         if one.op in ("remove", "check"):
             return None
         held = None if entry is None else entry[VALUE]
+        if one.renew and held is not None:
+            return held
         if one.op == "increment":
             return _sum(held, one.by)
         if one.value == EMPTY:
@@ -150,7 +167,8 @@ class Writing:
         if one.op == "merge":
             if held is None:
                 raise CommandError(b"not_found: there is no such key")
-            text = to_text(merge(to_json(held), bytes(one.value)))
+            if bytes(one.value)[:1] == b"{":
+                text = merge(to_json(held), text)
         longest = self._limits.value or self._limits.line
         if len(text) > longest:
             raise CommandError(b"value too long: the limit is %d bytes" % longest)
@@ -177,9 +195,11 @@ class Writing:
         expires, owner = 0, b""
         if one.ttl_ms is not None:
             expires = int(self._wall() * 1000.0) + one.ttl_ms
-        if one.ephemeral and client.page is not None:
+        keeps = one.op != "set" or one.keep_ttl or one.renew
+        # The owner names a node, and the session may have moved to another one.
+        if client.page is not None and (one.ephemeral or (keeps and _is_own(client, lifetime))):
             owner = client.page.owner
-        if lifetime is not None and (one.op != "set" or one.keep_ttl):
+        if lifetime is not None and keeps:
             expires, owner = expires or lifetime.expires, owner or lifetime.owner
         set_lifetime(self._pipeline, database, changed, expires, owner)
         return changed
@@ -216,6 +236,10 @@ def _writable(client: Client) -> Database:
     return database
 
 
+def _is_own(client: Client, lifetime: Lifetime | None) -> bool:
+    return bool(lifetime and client.page and lifetime.owner.startswith(client.page.name + b"@"))
+
+
 def _is_met(one: Operation, entry: Op | None) -> bool:
     if one.if_exists is not None and one.if_exists != (entry is not None):
         return False
@@ -240,17 +264,15 @@ def _sum(held: bytes | None, by: int) -> bytes:
 
 
 def _answer(client: Client, request: Single | Transaction, changed: Sequence[Op | None]) -> Reply:
-    versions, values = [], []
-    for one, op in zip(operations_of(request), changed, strict=True):
-        versions.append(b"null" if op is None else b'"%b"' % version_of(op))
-        # A sum tells the value, so it needs the right to read.
-        is_shown = op is not None and one.op == "increment" and client.may(b"r", op[KEY])
-        values.append((op[VALUE] if op and is_shown else None) or b"null")
+    last = max(filter(None, changed), key=itemgetter(INDEX), default=None)
+    text = b'"version":null' if last is None else b'"version":"%b"' % version_of(last)
+    sums = [
+        (op[VALUE] if op and client.may(b"r", op[KEY]) else None) or b"null"
+        for one, op in zip(operations_of(request), changed, strict=True)
+        if one.op == "increment"
+    ]
     if isinstance(request, Transaction):
-        last = max(filter(None, changed), key=lambda op: op[INDEX], default=None)
-        version = b"null" if last is None else b'"%b"' % version_of(last)
-        text = b'{"version":%b,"versions":[%b],"values":[%b]}'
-        return Reply((text % (version, b",".join(versions), b",".join(values)),))
-    if request.op == "increment":
-        return Reply((b'{"version":%b,"value":%b}' % (versions[0], values[0]),))
-    return Reply((b'{"version":%b}' % versions[0],))
+        text += b',"values":[%b]' % b",".join(sums)
+    elif sums:
+        text += b',"value":' + sums[0]
+    return Reply((b"{%b}" % text,))

@@ -141,8 +141,9 @@ def watchers_of(database: Database, key: bytes) -> list[Watchers]:
     found = [] if own is None else [own]
     if database.pattern_lengths:
         least = 1 + len(key[:2]) - len(key[:2].lstrip(b"$"))
-        for length in database.pattern_lengths:
-            if least <= length <= len(key) + 1:
+        lengths, possible = database.pattern_lengths, range(least, len(key) + 2)
+        for length in lengths if len(lengths) < len(possible) else possible:
+            if length in lengths and length in possible:
                 matching = watchers.get(key[: length - 1] + b"*")
                 if matching is not None and matching is not own:
                     found.append(matching)

@@ -302,3 +302,16 @@ test("a transaction that takes several messages is shown whole", async () => {
   await until(() => last.calls);
   assert.equal(Object.keys(last.keys).length, 5);
 });
+
+test("a reconnect undoes no write to an ephemeral key", async () => {
+  const page = open(), keys = ["changed", "removed", "taken", "lost"].map((name) => "mine/" + name);
+  await page.transaction(keys.map((key) => ({ key, value: "old", ephemeral: true })));
+  const socket = sockets.at(-1), other = open(), seen = follow(other, "mine/*");
+  await other.transaction([{ key: keys[2], value: "theirs" }, { op: "remove", key: keys[3] }]);
+  socket.onmessage = null;
+  const writes = [page.set(keys[0], "new", { ephemeral: true }), page.remove(keys[1])];
+  await until(() => seen.keys && !seen.keys[keys[1]]);
+  socket.cut();
+  await Promise.all(writes);
+  assert.deepEqual(await Promise.all(keys.map((key) => page.get(key))), ["new", undefined, "theirs", "old"]);
+});

@@ -87,7 +87,8 @@ def test_other_texts_are_refused_as_values_and_read_as_strings(text: str) -> Non
     node.admin("use-db board tok", f"set k {text}")
     page = node.page("board")
     for method in ("set", "merge", "publish"):
-        assert '"kind":"invalid"' in page.ask(SET.replace("set", method) % text)[0]
+        answer = json.loads(page.ask(SET.replace("set", method) % text)[0])
+        assert (answer["id"], answer["error"]["data"]["kind"]) == (1, "invalid")
     assert page.call("get", key="k")["value"] == text
 
 

@@ -232,3 +232,24 @@ def test_a_page_that_does_not_answer_a_ping_is_lost_after_ten_seconds() -> None:
     assert node.node.counters.idle_closed == 0
     node.clock.advance(2.0)
     assert [one.protocol.client.closed for one in (silent, alive)] == [True, False]
+
+
+def test_positions_come_although_writes_are_faster_than_pages(node: MemoryNode) -> None:
+    page, writer = watching(node, "*"), node.admin("use-db board tok")
+    writes = b"".join(b"set k%d %b\n" % (number, b"x" * 30_000) for number in range(10))
+
+    def write_each_turn(turns: int) -> None:
+        writer.protocol.dataReceived(writes)
+        if turns:
+            node.clock.callLater(0, write_each_turn, turns - 1)
+
+    write_each_turn(12)
+    node.settle()
+    assert sum('"position"' in text for text in page.received()) > 2
+
+
+def test_a_page_that_was_refused_is_told_of_new_rights(node: MemoryNode) -> None:
+    write(node, "set-permissions all r other")
+    page = watching(node, "k")
+    write(node, "set-permissions all r k")
+    assert [one["params"] for one in page.messages()] == [{"patterns": [], "reason": "rights"}]

@@ -159,7 +159,7 @@ def test_a_transaction_is_done_and_told_as_one(node: MemoryNode) -> None:
         {"op": "check", "key": "c", "if_exists": False},
     ]
     answer = page.call("transaction", operations=operations)
-    assert answer["values"] == [5, None, None]
+    assert answer["values"] == [5]
     watcher.changes()
     twice = [*operations[:2], {"op": "remove", "key": "a"}]
     refused = page.call("transaction", operations=twice)
@@ -182,9 +182,8 @@ def test_a_numbered_write_runs_once(node: MemoryNode) -> None:
     assert again.call("increment", key="n", once=2, answered=1)["value"] == 2
     assert kind(again.call("increment", key="n", once=1)) == "outcome_unknown"
     other = node.page("board", session="other")
-    sent_again = other.call("increment", key="n", once=5, answered=4, again=True)
-    assert kind(sent_again) == "outcome_unknown"
-    assert other.call("increment", key="n", once=5, answered=4)["value"] == 3
+    # No session was dropped, so one that is unknown has not written.
+    assert other.call("increment", key="n", once=5, answered=4, again=True)["value"] == 3
     assert kind(node.page("board").call("increment", key="n", once=1)) == "invalid"
 
 
@@ -373,6 +372,9 @@ def test_a_first_write_of_a_dropped_session_is_not_repeated(
         node.page("board", session=name).call("increment", key="n", once=1)
     repeated = {"key": "n", "once": 1, "again": True}
     assert kind(node.page("board", session="a").call("increment", **repeated)) == "outcome_unknown"
+    page = node.page("board", session="a")
+    page.call("set", key="k", value=1, once=2)
+    assert kind(page.call("increment", **repeated)) == "outcome_unknown"
     node.clock.advance(2_000.0)
     assert node.page("board", session="d").call("increment", **repeated)["value"] == 4
 
@@ -408,3 +410,33 @@ def test_lifetimes_through_classic_writes_and_a_restore(node: MemoryNode) -> Non
         one.clock.advance(30.0)
         left = one.page("board").call("get", pattern="*")["entries"]
         assert [entry["key"] for entry in left] == ["anew", "set"]
+
+
+def test_a_refused_write_stays_refused(node: MemoryNode) -> None:
+    page = node.page("board", session="secret")
+    page.call("set", key="k", value=0)
+    refused = page.call("set", key="k", value=1, if_exists=False, once=1)
+    page.call("remove", key="k", once=2)
+    assert page.call("set", key="k", value=1, if_exists=False, once=1, again=True) == refused
+
+
+def test_the_right_to_increment_gives_no_lifetime(node: MemoryNode) -> None:
+    node.admin("use-db board tok", "set-permissions all ri *")
+    page = node.page("board", session="secret")
+    assert kind(page.call("increment", key="votes", ttl_ms=1)) == "forbidden"
+    assert kind(page.call("increment", key="votes", ephemeral=True)) == "forbidden"
+
+
+def test_a_short_transaction_cannot_merge_into_megabytes(node: MemoryNode) -> None:
+    node.admin("use-db board tok", *(f"set {key} {'x' * 600_000}" for key in "ab"))
+    merges = [{"op": "merge", "key": key, "value": {}} for key in "ab"]
+    assert kind(node.page("board").call("transaction", operations=merges)) == "too_large"
+
+
+def test_a_renewal_overwrites_nothing(node: MemoryNode) -> None:
+    page = node.page("board", session="secret")
+    page.call("set", key="own", value="kept", ephemeral=True)
+    node.page("board", session="other").call("set", key="taken", value="kept", ephemeral=True)
+    for key, value in (("own", "kept"), ("taken", "kept"), ("gone", "old")):
+        answer = page.call("set", key=key, value="old", ephemeral=True, renew=True)
+        assert ("version" in answer, page.call("get", key=key)["value"]) == (key != "taken", value)

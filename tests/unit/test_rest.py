@@ -89,7 +89,7 @@ def test_a_transaction(api: Api) -> None:
     body = '{"operations": [{"op": "increment", "key": "n"}, {"key": "k", "value": "v"}]}'
     kind = "Content-Type: application/json"
     assert api("POST", "transaction", body)[0] == 415
-    assert api("POST", "transaction", body, BEARER.decode(), kind)[1]["values"] == [1, None]
+    assert api("POST", "transaction", body, BEARER.decode(), kind)[1]["values"] == [1]
     assert api("POST", "transaction", "[]", BEARER.decode(), kind)[0] == 400
     assert api("GET", "keys/k")[1] == "v"
 

@@ -74,15 +74,14 @@ export declare class Database {
     increment(key: string, by?: number, options?: Options): Promise<number>;
     /** Remove a key. @param {string} key @param {Options} [options] */
     remove(key: string, options?: Options): Promise<void>;
-    /** Do several operations, or none of them.
+    /** Do several operations, or none of them; gives the sums of its increments.
      * @param {Operation[]} operations @param {{signal?: AbortSignal}} [options]
-     * @returns {Promise<{version: string, versions: string[], values: any[]}>} */
+     * @returns {Promise<{version: string, values: number[]}>} */
     transaction(operations: Operation[], options?: {
         signal?: AbortSignal;
     }): Promise<{
         version: string;
-        versions: string[];
-        values: any[];
+        values: number[];
     }>;
     /** Change a value by a function, again if another page was faster. It gets undefined for a missing
      * key; if it gives undefined, the key is removed. Gives the new value.

@@ -112,8 +112,10 @@ export class Database {
   /** Whether changes without a position have come: a part of a transaction may be missing. */
   #isPartial = false;
 
-  /** Ephemeral keys of this page. @type {Map<string, {value: any} & Options>} */
+  /** Ephemeral keys of this page. @type {Map<string, {value: any, until: number}>} */
   #ephemeral = new Map();
+  /** Those that this connection has yet to renew. @type {Set<string>} */
+  #unrenewed = new Set();
   /** The last update of each key, while it is not done. @type {Map<string, Promise<any>>} */
   #updates = new Map();
   /** Values to publish, by key. @type {Map<string, {value: any} | undefined>} */
@@ -189,9 +191,7 @@ export class Database {
     }
     this.#ready = true;
     // In this order, what was done offline is in the first state that is shown.
-    for (const [key, { value, ...options }] of this.#ephemeral) {
-      this.#ask("set", { key, value: this.#known.get(key)?.value ?? value, ...options }).catch(() => {});
-    }
+    this.#unrenewed = new Set(this.#ephemeral.keys());
     this.#sendWaiting();
     const patterns = [...this.#patterns.keys()];
     const known = patterns.filter((one) => this.#patterns.get(one)?.isKnown);
@@ -200,6 +200,7 @@ export class Database {
       known.length && this.#fetch(known, this.#position),
       ...others.map((one) => this.#fetch([one])),
     ]);
+    if (socket !== this.#socket) return;
     this.#failures = 0;
     this.#set("online");
   }
@@ -296,6 +297,7 @@ export class Database {
 
   /** Send the requests that wait, in order, as far as the server keeps their answers. */
   #sendWaiting() {
+    if (this.#ready && this.#unrenewed.size) this.#renew();
     for (const request of this.#requests.values()) {
       if (!this.#ready || (request.socket !== this.#socket && !this.#send(request))) return;
     }
@@ -340,11 +342,38 @@ export class Database {
     const settle = () => (error ? request.reject(new NuntwistError(error)) : request.resolve(result));
     if (this.#asked.delete(id)) return settle();
     this.#requests.delete(id);
+    if (!error) this.#remember(request, result);
     this.#answered.push(settle);
     this.#sendWaiting();
     // The watches are told first; of many answers that come together, once.
     if (this.#requests.size) this.#tellSoon();
     else this.#tell();
+  }
+
+  // -- ephemeral keys ------------------------------------------------------------------------
+
+  /** Record what a write has done to the ephemeral keys. @param {any} request @param {any} result */
+  #remember({ method, params }, result) {
+    const sums = [...(result.values ?? [result.value])];
+    for (const { op = "set", key, value, ephemeral, keep_ttl, ttl_ms } of params.operations ?? [{ ...params, op: method }]) {
+      if (op === "remove" || (op === "set" && !keep_ttl)) this.#ephemeral.delete(key);
+      const own = this.#ephemeral.get(key);
+      const next = op === "increment" ? sums.shift() : op === "merge" ? { ...own?.value, ...value } : value;
+      if (next === undefined || !(own || ephemeral)) continue;
+      this.#ephemeral.set(key, { value: next, until: ttl_ms ? Date.now() + ttl_ms : own?.until ?? 0 });
+    }
+  }
+
+  /** Restore ephemeral keys after a reconnect, each when the writes to it are answered. */
+  #renew() {
+    const open = [...this.#requests.values()].flatMap(({ params }) => params.operations ?? params);
+    for (const key of this.#unrenewed) {
+      if (open.some((one) => one.key === key)) continue;
+      this.#unrenewed.delete(key);
+      const own = this.#ephemeral.get(key), ttl_ms = own?.until ? own.until - Date.now() : undefined;
+      // It is refused if its time is over, or another session has written it.
+      if (own) this.#ask("set", { key, value: own.value, ttl_ms, ephemeral: true, renew: true }).catch(() => this.#ephemeral.delete(key));
+    }
   }
 
   // -- reading and writing -------------------------------------------------------------------
@@ -358,11 +387,7 @@ export class Database {
   /** Set a key; gives its version.
    * @param {string} key @param {any} value @param {Options} [options] @returns {Promise<string>} */
   async set(key, value, options) {
-    const { version } = await this.#call("set", { key, value, ...options });
-    // After a reconnect the page writes its ephemeral keys again.
-    if (options?.ephemeral) this.#ephemeral.set(key, { value, ...options, if_version: undefined, signal: undefined });
-    else this.#ephemeral.delete(key);
-    return version;
+    return (await this.#call("set", { key, value, ...options })).version;
   }
 
   /** Set members of an object, and leave the others; gives its version.
@@ -381,12 +406,11 @@ export class Database {
   /** Remove a key. @param {string} key @param {Options} [options] */
   async remove(key, options) {
     await this.#call("remove", { key, ...options });
-    this.#ephemeral.delete(key);
   }
 
-  /** Do several operations, or none of them.
+  /** Do several operations, or none of them; gives the sums of its increments.
    * @param {Operation[]} operations @param {{signal?: AbortSignal}} [options]
-   * @returns {Promise<{version: string, versions: string[], values: any[]}>} */
+   * @returns {Promise<{version: string, values: number[]}>} */
   transaction(operations, options) {
     return this.#call("transaction", { operations, ...options });
   }
@@ -414,8 +438,6 @@ export class Database {
       try {
         if (next !== undefined) await this.#call("set", { key, value: next, keep_ttl: true, ...condition });
         else if (version) await this.remove(key, condition);
-        const own = this.#ephemeral.get(key);
-        if (own) own.value = next;
         return next;
       } catch (/** @type {any} */ error) {
         if (error.kind !== "conflict") throw error;
@@ -542,7 +564,8 @@ export class Database {
           since = found.position;
         }
       }
-      const { position, reset } = await this.#ask("watch", { patterns, since });
+      const { position, reset } = await this.#ask("watch", { patterns: patterns.filter((one) => this.#patterns.has(one)), since });
+      if (!this.#patterns.has(pattern)) this.#forget(patterns);
       if (reset) this.#forget(patterns, state.keys);
       for (const entry of entries) {
         entry.isKnown = true;

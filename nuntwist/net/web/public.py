@@ -34,6 +34,9 @@ MODULES: Final = {
 def module_response(path: bytes) -> tuple[bytes, tuple[tuple[bytes, bytes], ...]]:
     """The body and the headers of one of :data:`MODULES`; pages of any origin may load it."""
     text = files("nuntwist.net.web").joinpath(path.decode().rpartition("/")[2]).read_bytes()
+    if path.endswith(b".js"):
+        # Its documentation is a third of its size, and is in the file of types.
+        text = re.sub(rb"(?s)/\*\* ?.*?\*/", lambda found: b"\n" * found[0].count(b"\n"), text)
     headers = (
         (b"content-type", MODULES[path].encode()),
         (b"cache-control", b"no-cache"),
