@@ -350,6 +350,13 @@ def trust_restored_files(patch: Patch) -> None:
     patch.setattr(MemoryFiles, "born", lambda self, name: 0)
 
 
+def revive_the_lease(patch: Patch) -> None:
+    """A member that has forgotten its vote keeps a deposed primary in its place."""
+    patch.setattr(
+        Bully, "set_doubtful", lambda self, nodes, _: setattr(self, "doubtful", set(nodes))
+    )
+
+
 def ignore_the_position(patch: Patch) -> None:
     """A page that returns is taken to be current."""
     patch.setattr(History, "find", lambda self, _, since: self._journal.index if since else None)
@@ -435,6 +442,7 @@ CASES: Final[list[tuple[Callable[[Patch], None], str, Plan, int]]] = [
     ),
     (forget_the_version_before, "takes the place of a later one", DISPUTES, 1),
     (trust_restored_files, f"{LACKS}|has two primaries", PLANS["restored"], 1),
+    (revive_the_lease, LACKS, PLANS["restored"], 168),
     (ignore_the_position, "sees other values", plan(base="pages", seconds=3.0), 1),
     (compare_no_epochs, WRONG_PICTURE, plan("isolate", base="pages-primary"), 1),
     (send_a_page_twice, WRONG_PICTURE, plan(base="pages", seconds=1.0), 1),

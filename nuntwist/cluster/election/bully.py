@@ -222,6 +222,16 @@ class Bully:
         if self.state is State.ELECTED:
             self._compare(now)
 
+    def set_doubtful(self, nodes: Collection[int], now: float) -> None:
+        """The members whose log may be incomplete have changed.
+
+        One that was restored may also have forgotten its vote for a later primary, so its answers
+        must not revive a lease that has ended. A primary without a lease is elected anew instead.
+        """
+        before, self.doubtful = self.doubtful, set(nodes)
+        if (self.doubtful - before) & self.members and now >= self.lease():
+            self._fire(Event.CUT_OFF, now)
+
     def force(self, now: float) -> None:
         """Start an election. A secondary asks its primary to step down."""
         if self.state is State.PRIMARY:

@@ -117,7 +117,9 @@ class BullyElection:
         member, machine, now = self._member, self.machine, self._member.clock.seconds()
         machine.appended(member.last)
         machine.reluctant = member.reluctant
-        machine.learners, machine.doubtful = set(member.learners), set(member.doubtful)
+        machine.learners = set(member.learners)
+        if member.doubtful != machine.doubtful:
+            machine.set_doubtful(member.doubtful, now)
         if member.members != machine.members:
             machine.reconfigure(member.members, now)
         connected = set(member.connected)

@@ -24,6 +24,7 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
 from nuntwist.cluster.election.states import State
+from nuntwist.cluster.replication.leadership import Leadership
 from nuntwist.database.view import checksum
 from nuntwist.oplog.record import split
 from nuntwist.testing.simulation.acknowledged_writes import AcknowledgedWrites, Violation
@@ -57,6 +58,7 @@ class Invariants:
         self._turns: dict[int, tuple[State, int]] = {}
         # The hashes of committed records, and the last operation that each node has applied.
         self._committed: set[bytes] = set()
+        self._leaderships: dict[int, Leadership | None] = {}
         self._applied: dict[int, int] = {}
 
     def check(self, node: SimulatedNode) -> None:
@@ -89,6 +91,9 @@ class Invariants:
                 f"on node {node.place}, {journal.visible} is visible, {journal.index} applied,"
                 f" {journal.committed} committed, and {last} the end of the log"
             )
+        # A primary that removes itself commits that and steps down in one event.
+        leadership = leadership or self._leaderships.get(node.place)
+        self._leaderships[node.place] = node.member.leadership
         if leadership is not None:
             at = bisect_right(known, leadership.commits.index, key=itemgetter(0))
             while at and known[at - 1][1] not in self._committed:
@@ -183,6 +188,7 @@ class Invariants:
         self._logs.pop(node.place, None)
         self._ends.pop(node.place, None)
         self._turns.pop(node.place, None)
+        self._leaderships.pop(node.place, None)
         self._applied.pop(node.place, None)
 
     # -- end of a run ------------------------------------------------------------------------
