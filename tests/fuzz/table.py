@@ -12,6 +12,7 @@ _ROWS: Final = (
     Target("tcp", "lines over TCP, to a whole node", wire.tcp, None, 1 << 13),
     Target("admin", "commands of an admin, to a whole node", oplog.admin, None, 1 << 12),
     Target("websocket", "frames over WebSocket, to a whole node", wire.frames, None, 1 << 13),
+    Target("messages", "the JSON dialect, to a whole node", wire.messages, None, 1 << 12),
     Target("upgrade", "the request for an upgrade", wire.handshake, None, 1 << 15),
     Target("http", "HTTP requests, to a whole node", wire.http, None, 1 << 15),
     Target("small-frames", "small WebSocket frames, in bulk", wire.small_frames),

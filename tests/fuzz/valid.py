@@ -249,6 +249,14 @@ def valid() -> dict[str, list[bytes]]:
         "split": [b"get a; get b ;\r\n;set k a\nb", b"keys"],
         "command": [line for lines in _LINES for line in lines.split(b"\n") if line]
         + [b"resolve 7 shop k 3 some value", b"rp 1 set-safe k -1 v", b"snapshot false a|b;"],
+        "messages": [
+            b'{"id":1,"method":"watch","params":{"patterns":["*"],"since":"1-2-a"}}\n'
+            b'{"id":2,"method":"set","params":{"key":"k","value":{"a":[1]},"ttl_ms":5,"once":1}}\n'
+            b'{"id":3,"method":"merge","params":{"key":"k","value":{"a":null,"b":"\\u00e9"}}}',
+            b'{"id":1,"method":"set","params":{"key":"k","value":"text"}}\n'
+            b'{"method":"transaction","params":{"operations":[{"op":"increment","key":"n"}]}}\n'
+            b'{"id":"x","method":"get","params":{"pattern":"*","limit":2}}',
+        ],
         "number": [b"12", b"-9223372036854775808", b"+7"],
         "concern": [b"majority", b"primary 500", b"3 3600000"],
         "permissions": [b"rw some*,other|i count|r *\nsome-key", b"l -|x *b,c\nab"],

@@ -7,6 +7,7 @@ whose judge is Autobahn with no help.
 
 from __future__ import annotations
 
+import json
 import re
 from typing import Any
 
@@ -61,6 +62,20 @@ def tcp(data: bytes) -> None:
         assert _lines(cut(data)) == wanted
         with _general():
             assert _lines([data] if data else []) == wanted
+
+
+def messages(data: bytes) -> None:
+    """Messages of the JSON dialect, a line each: answers are JSON, and the session goes on."""
+    with nothing_fails():
+        node = _node()
+        client = node.tcp()
+        client.ask(
+            'hello v1\n{"method":"login","params":{"database":"d","token":"t","session":"s"}}'
+        )
+        client.deliver(data + b'\n{"id":"last","method":"command","params":{"text":"ping"}}\n')
+        node.clock.advance(3600)
+        sent = [json.loads(line) for line in client.received().split("\n")[:-1]]
+        assert "last" in [one.get("id") for one in sent]
 
 
 def _frames(pieces: list[bytes]) -> object:
