@@ -1,5 +1,5 @@
 """Ends the access of sessions: when users, tokens or permissions change, and when a signed token
-expires.
+expires. The rights for a command are checked in :mod:`nuntwist.engine.dispatch`.
 
 A change of rights applies to existing sessions at once, and on each node of a set, when it applies
 the operation. A session whose permissions shrink loses the subscriptions that are no longer

@@ -17,6 +17,9 @@ Life cycle of a log (:class:`~nuntwist.oplog.segments.FileOplog`):
 5. ``cut`` removes the end of the log on a node that has operations which the rest of its set does
    not have. The removed operations are kept in a file.
 
+*A full disk* is handled in ``segments``: the log reserves room ahead, and sets ``refusal`` when it
+cannot. New writes are then refused before they are decided.
+
 The engine calls the log through the interface :class:`nuntwist.interfaces.IOplog`.
 
 Read the modules in this order:

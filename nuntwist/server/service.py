@@ -351,6 +351,9 @@ class NodeService(Service):
                 if what == "HTTP" and number is not None:
                     for origins in (self._frames.origins, answers.origins):
                         origins.own_ports.add(number)
+                    is_local = listening_name(port).startswith(("127.0.0.1:", "0.0.0.0:"))
+                    if is_local and endpoint.startswith("tcp"):
+                        self._log.info("open http://127.0.0.1:{port}/", port=number)
 
     def startService(self) -> None:
         """Start the timers, and handle signals."""

@@ -35,6 +35,7 @@ def node(browser: Any, tmp_path: Path) -> Iterator[Process]:
     variables = {**dict(zip(names, ports, strict=True)), "NUN_PUBLIC_DIR": str(public)}
     with Process(tmp_path / "node", variables=variables) as node:
         node.create("board", "board-token")
+        node.create("examples", "examples-token")
         yield node
         for context in browser.contexts:
             context.close()
@@ -82,6 +83,9 @@ def test_a_live_board(browser: Any, node: Process) -> None:
 
 def test_a_board_from_the_command_line(browser: Any, node: Process) -> None:
     """The lines of the README: one writes, the other is told of each change."""
+    (limit,) = re.findall(r'nun-db exec "(.*)"', README)
+    node.admin(*limit.split("; "))
+    assert f"open http://{node.variables['NUN_HTTP_ADDR']}/" in node.log
     page = open_page(browser, node, "readme.html", "Ann")
     address = node.variables["NUN_HTTP_ADDR"]
     put, events = [shlex.split(line.replace("127.0.0.1:3013", address)) for line in CURL]
@@ -133,7 +137,7 @@ def test_three_windows_on_three_nodes(browser: Any, tmp_path: Path) -> None:
     settings = {"NUN_PUBLIC_DIR": str(ROOT / "examples"), "NUN_WRITE_CONCERN": "majority"}
     with Nodes(tmp_path, 3, **settings) as nodes:
         nodes.keep_http_ports()
-        nodes.admin(nodes.form(), "create-db board board-token").close()
+        nodes.admin(nodes.form(), "create-db examples examples-token").close()
         nodes.wait_until_equal()
         pages = [open_page(browser, process, "board.html") for process in nodes.processes]
 
@@ -191,7 +195,7 @@ def test_the_poll(browser: Any, node: Process) -> None:
 
 
 def test_an_example_tells_how_to_make_its_database(browser: Any, node: Process) -> None:
-    node.admin("drop-db board")
+    node.admin("drop-db examples")
     for file in ("board", "chat", "dashboard", "poll"):
         page = open_page(browser, node, f"{file}.html")
-        expect(page.locator("[role=status]")).to_contain_text("nun-db create-db -d board -t board-")
+        expect(page.locator("[role=status]")).to_contain_text("nun-db create-db -d examples")
