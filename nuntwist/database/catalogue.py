@@ -95,14 +95,19 @@ class Catalogue:
 
     def restore(self, number: int, name: bytes, strategy: bytes) -> Database:
         """Create an empty database by the header of a snapshot."""
-        database = self.by_id[number] = Database(number, name, strategy)
-        database.on_arbiters = self._tell_arbiters
-        database.on_conflicts = self._tell_conflicts
-        database.on_lifetime = self._tell_lifetime
+        database = Database(number, name, strategy)
+        self.adopt(database)
         database.usage = self.quota.usage()
         if not name.startswith(STAGED):
             self.by_name[name] = database
         return database
+
+    def adopt(self, database: Database) -> None:
+        """Add a database by its id. It reports its arbiters, conflicts and lifetimes here."""
+        self.by_id[database.number] = database
+        database.on_arbiters = self._tell_arbiters
+        database.on_conflicts = self._tell_conflicts
+        database.on_lifetime = self._tell_lifetime
 
     def _tell_lifetime(self, database: Database, key: bytes, lifetime: Lifetime) -> None:
         self.on_lifetime(database, key, lifetime)

@@ -133,3 +133,29 @@ def test_watches_of_patterns_and_of_pages_end() -> None:
     assert lines.closed
     assert page.changes() == []
     assert page.closed
+
+
+def synced() -> MemoryNode:
+    """A node that has the database ``d`` from a full sync alone."""
+    there, here = MemoryNode(), MemoryNode()
+    there.admin("create-db d t arbiter", "use-db d t", "set-safe k 5 old")
+    coming = copy_of(there)
+    here.oplog.replace(coming.position)
+    swap_of(here).run(coming)
+    return here
+
+
+def test_arbiters_serve_a_database_that_came_with_a_full_sync() -> None:
+    node = synced()
+    arbiter = node.admin("use-db d t", "arbiter")
+    node.admin("use-db d t", "set-safe k 1 new")
+    assert " d 6 k old new" in arbiter.received()
+
+
+def test_keys_expire_in_a_database_that_came_with_a_full_sync() -> None:
+    node = synced()
+    node.page("d", "t").call("set", key="short", value=1, ttl_ms=1000)
+    reader = node.admin("use-db d t")
+    assert reader.ask("get short") == "value 1\nok \n"
+    node.clock.advance(2.0)
+    assert reader.ask("get short") == "value <Empty>\nok \n"

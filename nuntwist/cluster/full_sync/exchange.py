@@ -77,6 +77,8 @@ class StateSwap:
             if is_same(catalogue.admin, coming.admin, old, new_by_id.get(number))
         ]
         catalogue.by_id = new_by_id | {number: old_by_id[number] for number in stays}
+        for number in new_by_id.keys() - stays:
+            catalogue.adopt(new_by_id[number])
         for number in stays:
             database, content = old_by_id[number], new_by_id[number]
             database.exchange(content)
