@@ -164,7 +164,7 @@ class Catalogue:
             if not self.is_listed(database.number, name):
                 self._list(name, database.number, 0)
         for database in self.by_id.values():
-            database.sort_conflicts()
+            database.sort_by_age()
 
     def _list(self, name: bytes, index: int, stamp: int) -> None:
         self.admin.store((NAMED, 0, index, stamp, SET, ADMIN_ID, name))

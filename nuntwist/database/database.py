@@ -296,8 +296,8 @@ class Database:
             shard.clear()
             yield None
 
-    def sort_conflicts(self) -> None:
-        """Sort open conflicts and sessions by age, because a snapshot does not keep their order."""
+    def sort_by_age(self) -> None:
+        """Sort sessions and open conflicts, because a snapshot does not keep their order."""
         self.sessions = dict.fromkeys(sorted(self.sessions, key=self._age))
         for pending in self.conflicts.values():
             pending.sort(key=self._age)

@@ -76,7 +76,7 @@ class StateMachine:
             gone = catalogue.name_staged(op)
             restored = catalogue.by_id.get(op[DATABASE])
             if restored is not None:
-                restored.sort_conflicts()
+                restored.sort_by_age()
             self._remove(gone, replaced=True)
             self._notify_listed(op)
         elif kind == CHECK_STATE:

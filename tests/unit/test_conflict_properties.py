@@ -322,14 +322,14 @@ def forget_the_version_before(patch: Patch) -> None:
 
 def lose_one_of_a_chain_at_a_restart(patch: Patch) -> None:
     """The last of several conflicts of a key is not found again."""
-    usual = Database.sort_conflicts
+    usual = Database.sort_by_age
 
     def mend(self: Database) -> None:
         usual(self)
         for pending in self.conflicts.values():
             del pending[1:]
 
-    patch.setattr(Database, "sort_conflicts", mend)
+    patch.setattr(Database, "sort_by_age", mend)
 
 
 def forget_the_order_at_a_restart(patch: Patch) -> None:
@@ -339,7 +339,7 @@ def forget_the_order_at_a_restart(patch: Patch) -> None:
         for pending in self.conflicts.values():
             pending.sort(key=lambda name: name[::-1])
 
-    patch.setattr(Database, "sort_conflicts", mend)
+    patch.setattr(Database, "sort_by_age", mend)
 
 
 def send_to_anybody(patch: Patch) -> None:

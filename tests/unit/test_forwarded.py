@@ -7,6 +7,7 @@ import binascii
 import pytest
 
 from nuntwist.archives.format import Reader
+from nuntwist.cluster.election.kinds import FIXED
 from nuntwist.cluster.forwarding.executor import Executor
 from nuntwist.cluster.forwarding.forwarder import NOT_KEPT
 from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward, Outcome
@@ -199,3 +200,31 @@ def test_an_answer_of_another_epoch_or_of_another_node_does_not_count(three: Mem
     three.run(0.0)
     assert client.received() == ""
     assert answers(three, client, "get n") == "ok \nvalue 1\nok \n"
+
+
+def test_the_sessions_used_last_stay_after_a_restart(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(retries, "MOST", 20)
+    files = MemoryFiles()
+    first = Primary(files)
+    opened = [first.open() for _ in range(20)]
+    snapshot(first.node)
+    files.restart()
+    second = Primary(files, opened[-1])
+    for _ in range(10):
+        second.open()
+    table = retries.Retries(second.node.node.pipeline, second.node.node.catalogue.admin)
+    assert [one for one in opened if table.find(one)] == opened[10:]
+
+
+def test_a_session_that_cannot_be_opened_is_opened_with_the_next_write() -> None:
+    nodes = MemorySet(kind=FIXED, fixed=1)
+    nodes.run(2.0)
+    nodes.nodes[1].admin("create-db d t")
+    nodes.run(0.1)
+    nodes.disks[1].room = 0
+    nodes.nodes[1].admin("use-db d t", "set last 1")
+    client = at(nodes, 2)
+    assert "No space left on device" in answers(nodes, client, "set k 1")
+    nodes.disks[1].room = None
+    nodes.run(2.0)
+    assert answers(nodes, client, "set k 1") == "ok \n"

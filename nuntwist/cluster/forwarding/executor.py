@@ -63,7 +63,10 @@ class Executor:
         if session == 0:
             try:
                 session = self._retries.open()
-            except CommandError:
+            except CommandError as error:
+                # A primary that hands over stays silent: the request is sent to the next one.
+                if journal.not_primary is None:
+                    answer(0, 0, (failure(error.message),))
                 return
             answer(session, journal.index, ())
             return
