@@ -9,7 +9,7 @@ to read its fields::
     op[VALUE]     the new value of the key; None if the key is removed
     op[VERSION]   the version of the value (-2: a conflict on the key waits for the arbiter)
     op[INDEX]     its place in the log, from 1 without gaps; 0 if it was never in the log
-    op[STAMP]     when it was decided, by the hybrid clock below; the OPID of the protocol
+    op[STAMP]     when it was decided, by the hybrid clock below; a batch may share one
     op[KIND]      SET, REMOVE, CREATE_DATABASE, DROP_DATABASE, NAME_DATABASE, BEGIN_EPOCH,
                   CHECK_STATE, PUBLISH
     op[DATABASE]  the id of the database (the index of the operation that created it; ADMIN_ID)
@@ -106,11 +106,7 @@ class StampClock:
         return int(self._wall() * 1000.0) << _COUNTER_BITS
 
     def catch_up(self) -> int:
-        """Move to wall time if that is ahead; give the last stamp.
-
-        The fast path calls this once for each chunk of input, adds one for each operation, and
-        stores the last stamp in ``last``: so a stamp costs an addition.
-        """
+        """Move to wall time if that is ahead; give the last stamp."""
         now = int(self._wall() * 1000.0) << _COUNTER_BITS
         if now > self.last:
             self.last = now

@@ -20,16 +20,19 @@ the general path then takes that line:
 - the key is not in conflict resolution, no view of the database is open, and no listing would
   have to be told of a new key.
 
-``single`` takes chunks of one line, under the same conditions.
+``single`` takes chunks of one line, under the same conditions. ``apply_sets`` is the same for a
+secondary, which gets these commands as operations of its primary.
 """
 
 from __future__ import annotations
 
+from collections import deque
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Protocol
 
 from nuntwist.database.database import MASK
 from nuntwist.language.replies import EMPTY, FRAMES, LINES
-from nuntwist.values import ADMIN_ID, INDEX, KEY, SET, VALUE, VERSION, Op
+from nuntwist.values import ADMIN_ID, DATABASE, INDEX, KEY, SET, VALUE, VERSION, Op
 
 if TYPE_CHECKING:
     from nuntwist.counters import Counters
@@ -41,7 +44,7 @@ if TYPE_CHECKING:
 
 GET = b"get "
 SET_WORD = b"set"
-(SPACE,) = b" "
+SPACE, DOLLAR = b" $"
 
 LONGEST_SMALL_FRAME = 125 - len(b"value \n")
 """The longest value whose ``value`` message fits a frame with a head of two bytes."""
@@ -167,7 +170,7 @@ def _set(pipeline: Core, client: Client, database: Database, lines: list[bytes])
         if usage is not None and not usage.free_keys():
             return False
     ops, stamps = journal.ops, journal.stamps
-    stamps.last = stamp = (stamps.last if ops else stamps.catch_up()) + 1
+    stamp = stamps.last if ops else stamps.next()
     journal.index = database.last_index = client.needed = index = journal.index + 1
     shard[key] = op = (value, version, index, stamp, SET, database.number, key)
     if usage is not None:
@@ -292,7 +295,7 @@ def _sets(
             if version < 0 or listed or new > free or len(key) > longest:
                 break
         index += 1
-        stamp = (stamp or journal.stamps.catch_up()) + 1
+        stamp = stamp or journal.stamp()
         op = (value, version, index, stamp, SET, number, key)
         shard[key] = op
         add_op(op)
@@ -309,7 +312,6 @@ def _sets(
     if index > before:
         add(ok * (at - answered))
         journal.index = database.last_index = client.needed = index
-        journal.stamps.last = stamp
         if usage is not None:
             usage.note_all(replaced, journal.ops[before - index :])
     client.room = room
@@ -332,3 +334,27 @@ def _fitting(
                 stop = place
                 break
     return (stop, stop) if usage is None else (usage.free_keys(), usage.fits(lines, at, stop))
+
+
+def apply_sets(journal: Journal, by_id: Mapping[int, Database], ops: deque[Op], last: int) -> None:
+    """Apply and remove the first operations of a queue, as long as they set plain keys of one
+    database that are not watched here.
+
+    :param ops: at least one; the first follows on the last one applied.
+    :param last: the last index to apply.
+    """
+    database = by_id.get(ops[0][DATABASE])
+    if database is None or database.scans or database.pattern_lengths or database.usage is not None:
+        return
+    shards, watchers, number = database.shards, database.watchers, database.number
+    applied = 0
+    while ops:
+        _, _, index, _, kind, of_database, key = ops[0]
+        if index > last or kind != SET or of_database != number:
+            break
+        if not key or key[0] == DOLLAR or key in watchers:
+            break
+        shards[hash(key) & MASK][key] = ops.popleft()
+        applied = index
+    if applied:
+        journal.index = database.last_index = applied

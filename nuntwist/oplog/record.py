@@ -186,7 +186,7 @@ def decode(head: Head, body: bytes, name: str, offset: int) -> list[Op]:
     ops: list[Op] = []
     add = ops.append
     unpack = _OP_READ.unpack_from
-    at, index = 0, head.first
+    at, shared = 0, 0
     try:
         for index in range(head.first, head.first + head.operations):
             kind, key_size, value_size, database, stamp, version = unpack(body, at)
@@ -198,7 +198,10 @@ def decode(head: Head, body: bytes, name: str, offset: int) -> list[Op]:
                 kind, at = _with_fields(kind, body, at, name, offset)
             if kind == REMOVE:
                 value = None
-            add((value, version, index, stamp, kind, database, body[start:middle]))
+            if stamp != shared:
+                # Equal stamps are one object, which saves 32 bytes a key.
+                shared = stamp
+            add((value, version, index, shared, kind, database, body[start:middle]))
     except struct.error:
         raise CorruptData(name, offset, "a record ends within an operation") from None
     if at != len(body):

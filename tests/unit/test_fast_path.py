@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from nuntwist.engine import fast_path
 from nuntwist.testing import MemoryNode, client_frame
+from nuntwist.values import STAMP
 
 KEYS = st.sampled_from(["a", "b", "name", "é", "$connections", "$$token", "", "x" * 200])
 VALUES = st.one_of(
@@ -144,3 +145,10 @@ def test_reads_are_on_it_where_writes_are_refused(taken: list[int]) -> None:
     client.send("get a\nget b\nset a 2\nget a")
     assert taken == [2, 1]
     assert client.received() == ("value 1\nok \nvalue <Empty>\nok \nerror not now \nvalue 1\nok \n")
+
+
+def test_plain_writes_of_a_batch_share_one_stamp() -> None:
+    node = MemoryNode()
+    node.admin("create-db d t", "use-db d t", "set a 1\nset b 2", "set c 3")
+    a, b, c = [op[STAMP] for ops in node.oplog.read(1) for op in ops]
+    assert a == b < c

@@ -7,10 +7,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from nuntwist.database.database import SHARDS
+from nuntwist.database.view import View
 from nuntwist.errors import StorageUnavailable
 from nuntwist.oplog.record import split
 from nuntwist.server.replicas import replica_of
 from nuntwist.testing import LineConnection, MemoryNode
+from nuntwist.values import VALUE
 from tests.unit.test_recovery import state
 
 
@@ -72,6 +75,20 @@ def test_a_watcher_here_is_told_at_once(pair: Pair) -> None:
     pair.admin.send("remove k")
     pair.secondary.settle()
     assert watcher.received() == "changed k 1\nchanged-version k 0 1\nremoved k\n"
+
+
+def test_a_batch_reaches_watchers_of_patterns_and_keeps_views_as_they_were(pair: Pair) -> None:
+    pair.admin.send("set a1 old")
+    node = pair.secondary.node
+    view = View(node.catalogue.by_name[b"d"], node.pipeline.journal.index)
+    pair.admin.send("set b 1\nset a1 new")
+    assert b"old" in [op[VALUE] for shard in range(SHARDS) for op in view.read(shard)]
+    view.close()
+    watcher = pair.on_the_secondary()
+    watcher.ask("watch a*")
+    pair.admin.send("set b 2\nset a2 x\nset c 3")
+    pair.secondary.settle()
+    assert watcher.received() == "changed a2 x\nchanged-version a2 0 x\n"
 
 
 def test_databases_come_and_go_for_those_who_are_here(pair: Pair) -> None:

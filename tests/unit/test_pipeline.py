@@ -85,7 +85,9 @@ def test_indexes_are_dense_and_stamps_rise(node: MemoryNode, oplog: LateOplog) -
     client.send("set a 1\nincrement n\nset b 2\nremove a\nset a 2")
     ops = [op for batch in oplog.read(0) for op in batch]
     assert [op[INDEX] for op in ops] == list(range(1, len(ops) + 1))
-    assert [op[3] for op in ops] == sorted({op[3] for op in ops})
+    created, set_a, increment, set_b, remove, again = [op[3] for op in ops]
+    # A plain write shares the stamp of the operation before it in its batch.
+    assert created < set_a < increment == set_b < remove == again
 
 
 # -- a log that refuses writes ---------------------------------------------------------------------

@@ -20,6 +20,7 @@ from nuntwist.counters import NodeInfo
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.clock_skew import ForeignStamps
 from nuntwist.database.database import MEMBERS_KEY
+from nuntwist.engine import fast_path
 from nuntwist.engine.apply import StateMachine
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.errors import NeedsFullSync, StorageUnavailable
@@ -212,7 +213,9 @@ class Replica:
         ops = list(chain.from_iterable(record.ops for record in records))
         oplog.append_records(records)
         self._foreign_stamps.observe(ops[-1][STAMP], ops)
-        self._note_members(ops)
+        # A search of the bytes costs much less than one of the operations.
+        if any(MEMBERS_KEY in record.data for record in records):
+            self._note_members(ops)
         if len(self._waiting) + len(ops) > KEPT:
             # They are read from the log again.
             self._waiting.clear()
@@ -229,6 +232,10 @@ class Replica:
         """Apply the entries of the log up to an index."""
         journal, waiting = self._journal, self._waiting
         while journal.index < last:
+            if waiting and waiting[0][INDEX] == journal.index + 1:
+                fast_path.apply_sets(journal, self._catalogue.by_id, waiting, last)
+                if journal.index == last:
+                    return
             if waiting and waiting[0][INDEX] <= journal.index + 1:
                 self._apply_one(waiting.popleft())
             elif not self._apply_from_log(last):
