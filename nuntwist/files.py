@@ -13,7 +13,7 @@ import io
 import os
 import struct
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
+from contextlib import closing, contextmanager, suppress
 from typing import BinaryIO, Final, TypeAlias
 
 from nuntwist.errors import StartError
@@ -21,6 +21,9 @@ from nuntwist.errors import StartError
 LOCK_NAME = "lock"
 RESERVE_NAME: Final = "reserve"
 """The file that takes the reserved disk space."""
+SPARE_NAME: Final = "spare"
+"""The file that takes one block, for :meth:`DiskFiles.spare_block`."""
+
 RESERVE: Final = 64 << 20
 """Bytes of disk space that are reserved; at most what a sixteenth of the disk holds."""
 IN_MEMORY_RESERVE: Final = 1 << 16
@@ -46,6 +49,7 @@ Handle: TypeAlias = "DiskHandle | MemoryHandle"
 
 _STATX: Final = getattr(ctypes.CDLL(None), "statx", None)
 """The system call that gives the creation time of a file; ``os.stat`` on Linux does not."""
+_BLOCK: Final = 4096
 _AT_FDCWD: Final = -100
 _STATX_BTIME: Final = 0x800
 _STATX_SIZE: Final = 256
@@ -132,7 +136,7 @@ class DiskFiles:
         return sorted(
             entry.name
             for entry in os.scandir(self._directory)
-            if entry.is_file() and entry.name not in (LOCK_NAME, RESERVE_NAME)
+            if entry.is_file() and entry.name not in (LOCK_NAME, RESERVE_NAME, SPARE_NAME)
         )
 
     def size(self, name: str) -> int:
@@ -207,6 +211,19 @@ class DiskFiles:
         except OSError:
             return False
         return True
+
+    @contextmanager
+    def spare_block(self) -> Iterator[None]:
+        """Free a block for a while, so that a small file can be replaced on a full disk. The block
+        of the old file is the spare one after that."""
+        path = self._path(SPARE_NAME)
+        with suppress(OSError):
+            os.remove(path)
+        try:
+            yield
+        finally:
+            with suppress(OSError), closing(DiskHandle(path)) as spare:
+                spare.write(bytes(_BLOCK))
 
     def lock(self) -> None:
         """Lock the directory until ``unlock`` or the end of this process.
@@ -511,6 +528,10 @@ class MemoryFiles:
         if reserved and self.room is not None:
             self.room += IN_MEMORY_RESERVE
         return reserved
+
+    @contextmanager
+    def spare_block(self) -> Iterator[None]:
+        yield
 
     def lock(self) -> None:
         """Lock the directory until ``unlock`` or ``restart``."""

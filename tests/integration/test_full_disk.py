@@ -8,11 +8,13 @@ import subprocess
 import threading
 import time
 from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import pytest
 
 from tests.integration.harness import OK, Lines, Process, no_trace_of_trouble, wait_until
+from tests.integration.replica_set import Nodes
 
 SIZE = 16 << 20
 VALUE = "x" * 60_000
@@ -26,13 +28,12 @@ TROUBLE = (
 )
 
 
-@pytest.fixture
-def disk(tmp_path: Path) -> Iterator[Path]:
+@contextmanager
+def small_disk(place: Path) -> Iterator[Path]:
     """A file system of 16 MiB."""
     if os.geteuid() != 0 or shutil.which("mount") is None:
         pytest.skip("mounting a small file system takes root")
-    place = tmp_path / "disk"
-    place.mkdir()
+    place.mkdir(parents=True)
     command = ["mount", "-t", "tmpfs", "-o", f"size={SIZE}", "tmpfs", str(place)]
     mounted = subprocess.run(command, capture_output=True, text=True)
     if mounted.returncode:
@@ -41,6 +42,19 @@ def disk(tmp_path: Path) -> Iterator[Path]:
         yield place
     finally:
         subprocess.run(["umount", "--lazy", str(place)], check=True)
+
+
+@pytest.fixture
+def disk(tmp_path: Path) -> Iterator[Path]:
+    with small_disk(tmp_path / "disk") as place:
+        yield place
+
+
+def fill(disk: Path) -> None:
+    """Take all that is free, as another program would."""
+    with suppress(OSError), open(disk / "ballast", "ab", buffering=0) as file:
+        while True:
+            file.write(bytes(1 << 16))
 
 
 class Persistent(threading.Thread):
@@ -161,3 +175,56 @@ def test_a_full_disk_refuses_writes_and_takes_them_again_by_itself(
             with node.select("d") as client:
                 assert values(client, names_of(client)) == expected
         no_trace_of_trouble(node.log)
+
+
+def writes(node: Process) -> bool:
+    """Whether a node takes a write that needs new blocks."""
+    with node.select("d") as client:
+        return client.ask(f"set large {VALUE}") == [OK]
+
+
+def reads(node: Process) -> bool:
+    with node.select("d") as client:
+        return client.ask("get large") == [f"value {VALUE}\n".encode(), OK]
+
+
+def test_a_node_starts_on_a_full_disk(disk: Path, tmp_path: Path) -> None:
+    with Process(tmp_path / "node", variables={"NUN_DBS_DIR": str(disk / "dbs")}) as node:
+        node.create("d")
+        assert writes(node)
+        # With its reserve, and then without.
+        for _ in range(2):
+            node.kill()
+            fill(disk)
+            node.start()
+            assert reads(node)
+            wait_until(lambda: not writes(node), "a refusal")
+        (disk / "ballast").unlink()
+        wait_until(lambda: writes(node), "writes to go on", WITHIN)
+
+
+def test_a_set_goes_on_with_one_full_disk_and_recovers_from_three(tmp_path: Path) -> None:
+    with ExitStack() as stack:
+        nodes = stack.enter_context(Nodes(tmp_path, NUN_WRITE_CONCERN="majority"))
+        processes = nodes.processes
+        disks = [stack.enter_context(small_disk(one.data)) for one in processes]
+        first = nodes.form()
+        other = processes[first - 1]
+        other.create("d")
+        fill(disks[first])
+        wait_until(lambda: writes(other) and nodes.primary() != first, "another primary", WITHIN)
+
+        for one in disks:
+            fill(one)
+        wait_until(lambda: not writes(other), "a refusal")
+        for one in disks:
+            fill(one)
+        nodes.kill(first)
+        nodes.start(first)
+        assert reads(other)
+        assert not any(map(writes, processes))
+
+        for one in disks:
+            (one / "ballast").unlink()
+        wait_until(lambda: all(map(writes, processes)), "writes on all nodes", WITHIN)
+        assert all(map(reads, processes))

@@ -164,7 +164,9 @@ class Identity:
 
         :raise OSError: it could not be written; the old one stays.
         """
-        write_durably(self._files, FILE_NAME, self._content())
+        # A node must start, and vote, on a full disk too.
+        with self._files.spare_block():
+            write_durably(self._files, FILE_NAME, self._content())
 
     def _content(self) -> Iterator[bytes]:
         """The content of the file; created after the file, because it has the creation time."""
