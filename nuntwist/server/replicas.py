@@ -94,6 +94,7 @@ class ClusterServices:
 
     :param files: of the data directory.
     :param concern: the write concern of the node; its events follow it.
+    :param key: made from the secret of the set.
     :param check_every: seconds between two checks of the state.
     """
 
@@ -103,6 +104,7 @@ class ClusterServices:
         node: Node,
         files: Files,
         concern: Concern,
+        key: bytes,
         check_every: float = CHECK_SECONDS,
     ) -> None:
         Discovery(member)
@@ -117,9 +119,7 @@ class ClusterServices:
         WaitingMessages(member)
         self.comparing = StateCheck(member, node.state, node.pipeline, node.catalogue, check_every)
         self.full_sync.sender.on_sent = self.comparing.forget
-        self.forwards = ForwardingService(
-            member, node.pipeline, node.catalogue, member.timing.round
-        )
+        self.forwards = ForwardingService(member, node.pipeline, node.catalogue, key)
         self.arbiters = ArbitersOfSet(member, node.arbitration)
         member.on_in_sync = self._turned
         concerns, journal = node.pipeline.concerns, node.pipeline.journal
@@ -172,7 +172,9 @@ class Replicas:
         _record_start(config, identity, world)
         self.member = _member(config, node, following, identity, reactor, world)
         concern = Concern(config.write_concern == "majority", TIMEOUT_MS)
-        self._serving = ClusterServices(self.member, node, files, concern, world.check_every)
+        self._serving = ClusterServices(
+            self.member, node, files, concern, world.key, world.check_every
+        )
         self.comparing = self._serving.comparing
         self._connections = _connections(config, self.member, node, reactor, world)
         self.member.on_addresses = self._reach

@@ -244,7 +244,6 @@ def valid() -> dict[str, list[bytes]]:
         "upgrade": [_UPGRADE + client_frame(b"ping"), _UPGRADE.replace(b"13", b"99"), _REQUEST],
         "http": [_REQUEST, _CHUNKED, _REQUEST.replace(b"44", b"4400"), b"HEAD / HTTP/1.0\r\n\r\n"],
         "small-frames": _FRAMES,
-        "host": [b"localhost:3013", b"a-b.example.com", b"[::1]:3013"],
         "lines": [*_LINES, b"x" * 64 + b"\n" + b"y" * 65 + b"\nget k"],
         "split": [b"get a; get b ;\r\n;set k a\nb", b"keys"],
         "command": [line for lines in _LINES for line in lines.split(b"\n") if line]

@@ -159,7 +159,7 @@ class MemorySet:
             kind=self.kind,
         )
         serving = ClusterServices(
-            *(self.members[me], node.node, disk, self.concern),
+            *(self.members[me], node.node, disk, self.concern, KEY),
             self.check_every,
         )
         self.comparing[me] = serving.comparing

@@ -10,7 +10,7 @@ from nuntwist.archives.format import Reader
 from nuntwist.cluster.election.kinds import FIXED
 from nuntwist.cluster.forwarding.executor import Executor
 from nuntwist.cluster.forwarding.forwarder import NOT_KEPT
-from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward, Outcome
+from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward, Outcome, RequestCipher
 from nuntwist.engine import retries
 from nuntwist.files import MemoryFiles
 from nuntwist.language.replies import OK, Reply, failure
@@ -18,7 +18,7 @@ from nuntwist.testing import MemoryNode
 from nuntwist.values import KEY
 from tests.unit.forwarding_set import answers, at, formed, forwarder
 from tests.unit.lost import Threads
-from tests.unit.memory_set import MemorySet
+from tests.unit.memory_set import MemorySet, Pipe
 from tests.unit.test_recovery import killed, snapshot, start, state
 
 CREATED = Reply((b"create-db success\n",))
@@ -228,3 +228,37 @@ def test_a_session_that_cannot_be_opened_is_opened_with_the_next_write() -> None
     nodes.disks[1].room = None
     nodes.run(2.0)
     assert answers(nodes, client, "set k 1") == "ok \n"
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "create-db e {}",
+        "create-user ann {}",
+        "set-token keep {}",
+        "set $$user_ann {}",
+        "rp 1 create-db e {}",
+        "set-signing-keys keep {}",
+    ],
+)
+def test_no_secret_is_forwarded_in_clear_text(
+    three: MemorySet, command: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def write(self: Pipe, data: bytes) -> None:
+        sent.append(data)
+        usual(self, data)
+
+    sent: list[bytes] = []
+    usual, secret = Pipe.write, "a-long-secret-" * 3
+    monkeypatch.setattr(Pipe, "write", write)
+    client = three.nodes[2].admin("use-db d t")
+    heard = answers(three, client, f"set a 1\n{command.format(secret)}\nset b 2")
+    assert heard.count("ok \n") == 3, heard
+    assert secret.encode() not in b"".join(sent)
+
+
+def test_a_request_is_decrypted_with_its_key_only() -> None:
+    request = Forward(1, 2, 3, 3, ((ClientIdentity(None, None, True), b"create-db d t"),))
+    encrypted = RequestCipher(b"one").encrypt(request)
+    assert RequestCipher(b"one").decrypt(encrypted) == request
+    assert RequestCipher(b"other").decrypt(encrypted) is None

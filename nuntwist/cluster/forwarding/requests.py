@@ -2,8 +2,14 @@
 
 from __future__ import annotations
 
+import hmac
 import math
+from collections.abc import Callable
 from typing import Final, NamedTuple
+
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESSIV
+from msgspec import structs
 
 from nuntwist.cluster.transport.frames import Message
 from nuntwist.engine.blocking import is_blocking
@@ -46,12 +52,14 @@ class Forward(Message):
     :ivar request: its number in that session.
     :ivar lowest: the lowest request that is not answered yet.
     :ivar items: the commands, in order, each with its client.
+    :ivar encrypted: whether their texts are; see :class:`RequestCipher`.
     """
 
     session: int
     request: int
     lowest: int
     items: tuple[tuple[ClientIdentity, bytes], ...]
+    encrypted: bool = False
 
 
 class Outcome(Message):
@@ -66,6 +74,37 @@ class Outcome(Message):
     request: int
     index: int
     replies: tuple[Reply, ...]
+
+
+class RequestCipher:
+    """Encrypts commands that may contain a token or a signing secret, so that these do not cross
+    the network between nodes in clear text, even without TLS.
+
+    AES-SIV (RFC 5297) needs no nonce, so a request can be sent again safely.
+
+    :param key: made from the secret of the set.
+    """
+
+    def __init__(self, key: bytes) -> None:
+        self._cipher = AESSIV(hmac.digest(key, b"forwarded commands", "sha512"))
+
+    def encrypt(self, message: Forward) -> Forward:
+        """Encrypt a request of one command: those with a secret are blocking, so they go alone."""
+        return _convert(message, self._cipher.encrypt) if len(message.items) == 1 else message
+
+    def decrypt(self, message: Forward) -> Forward | None:
+        """The request in clear text; None if it was changed on its way."""
+        try:
+            return _convert(message, self._cipher.decrypt) if message.encrypted else message
+        except (InvalidTag, ValueError):
+            return None
+
+
+def _convert(message: Forward, convert: Callable[[bytes, list[bytes]], bytes]) -> Forward:
+    # Equal commands in two requests must not look equal.
+    context = [b"%d %d" % (message.session, message.request)]
+    items = tuple((identity, convert(text, context)) for identity, text in message.items)
+    return structs.replace(message, items=items, encrypted=not message.encrypted)
 
 
 def identity_of(client: Client) -> ClientIdentity:

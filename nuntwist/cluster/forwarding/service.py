@@ -4,9 +4,6 @@ Each message carries the *number* of the epoch that the primary serves, and mess
 are ignored: a secondary sends its open requests again to each new primary. It does so when the
 first records of that primary have come. Then the log here is a prefix of the primary's, so an index
 means the same on both. A node that becomes primary runs its own open requests in the same way.
-
-Commands are sent as the clients wrote them, including the tokens of new databases and users. Use
-TLS between the nodes if the network is not trusted.
 """
 
 from __future__ import annotations
@@ -15,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from nuntwist.cluster.forwarding.executor import Executor
 from nuntwist.cluster.forwarding.forwarder import Forwarder
-from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward, Outcome
+from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward, Outcome, RequestCipher
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.language.replies import Reply
@@ -31,15 +28,16 @@ class ForwardingService:
 
     :param member: its handlers are set.
     :param pipeline: its forwarder is set.
-    :param wait: how long a write waits without a primary, in seconds.
+    :param key: made from the secret of the set.
     """
 
     def __init__(
-        self, member: Member, pipeline: Pipeline, catalogue: Catalogue, wait: float
+        self, member: Member, pipeline: Pipeline, catalogue: Catalogue, key: bytes
     ) -> None:
+        self._cipher = RequestCipher(key)
         self._member = member
         self._executor = Executor(pipeline, catalogue)
-        clock = member.clock
+        clock, wait = member.clock, member.timing.round
         self.forwarder = Forwarder(pipeline, clock.callLater, clock.seconds, wait, self._obstacle)
         self._primary: int | None = None
         member.handlers[Forward] = self._run
@@ -58,7 +56,8 @@ class ForwardingService:
         def send(
             session: int, request: int, lowest: int, items: tuple[tuple[ClientIdentity, bytes], ...]
         ) -> None:
-            self._send(primary, Forward(number, session, request, lowest, items))
+            message = Forward(number, session, request, lowest, items)
+            self._send(primary, self._cipher.encrypt(message))
 
         self.forwarder.found(member.address_of(primary) or member.terms.address, send)
 
@@ -94,7 +93,12 @@ class ForwardingService:
         def answer(session: int, index: int, replies: tuple[Reply, ...]) -> None:
             self._send(sender, Outcome(number, session, message.request, index, replies))
 
-        self._executor.run(member.address_of(sender) or f"{sender:016x}", message, answer)
+        request = self._cipher.decrypt(message)
+        if request is None:
+            # It is sent again over the next connection.
+            member.links[sender].close()
+        else:
+            self._executor.run(member.address_of(sender) or f"{sender:016x}", request, answer)
 
     def _answered(self, sender: int, message: Outcome) -> None:
         if sender == self._primary and message.number == self._member.election.number:
