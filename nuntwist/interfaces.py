@@ -5,8 +5,7 @@
 - :class:`IElection`: elects the primary of a set; :class:`IElectionKind` makes one, also as a
   plugin.
 
-Each has at least two implementations and a suite of tests that runs on all of them
-(``tests/unit/conformance_*.py``).
+Each has a suite of tests that an implementation must pass (``tests/unit/conformance_*.py``).
 """
 
 from __future__ import annotations

@@ -28,6 +28,5 @@ Read the modules in this order:
 - ``segment``: one file; ``segments``: the whole log, with its parts ``removal`` (removes old
   segments, and the end), ``epochs`` (which epoch an operation is of), ``base``
   and ``unflushed`` (two small files beside the segments).
-- ``memory``: the same log without files, for tests and for nodes in memory.
 - ``inspect`` and ``repair``: behind ``nun-db oplog``; the node itself does not use them.
 """

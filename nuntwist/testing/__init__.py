@@ -41,7 +41,8 @@ from nuntwist.net.timeouts import Timeout
 from nuntwist.net.web.http import HttpResource, HttpSite
 from nuntwist.net.web.monitoring import Health, Metrics, Monitoring
 from nuntwist.net.websocket import WebSocketFactory, frame_size
-from nuntwist.oplog.memory import MemoryOplog
+from nuntwist.oplog.record import HEAD_SIZE
+from nuntwist.oplog.segments import FileOplog
 from nuntwist.security import ScryptSecrets
 from nuntwist.server.node import Node, StartsPrimary
 from nuntwist.snapshots.storage.disk import DiskStorage
@@ -341,6 +342,19 @@ def client_frame(payload: bytes, opcode: int = 1, mask: bytes = b"\x01\x02\x03\x
     head = frame(payload)[: len(frame(payload)) - len(payload)]
     covered = bytes(byte ^ mask[i & 3] for i, byte in enumerate(payload))
     return bytes((0x80 | opcode, head[1] | 0x80)) + head[2:] + mask + covered
+
+
+class MemoryOplog(FileOplog):
+    """The log of a real node, open, with its files in memory.
+
+    :param segment_bytes: the size of a full segment. By default each record fills one, so even a
+        short log can drop its beginning.
+    """
+
+    def __init__(self, segment_bytes: int = HEAD_SIZE) -> None:
+        super().__init__(MemoryFiles(), 0)
+        self._segment_bytes = segment_bytes
+        self.open()
 
 
 def memory_storage() -> DiskStorage:

@@ -8,7 +8,6 @@ from twisted.internet.defer import Deferred
 from nuntwist.errors import StorageUnavailable
 from nuntwist.files import MemoryFiles
 from nuntwist.interfaces import IOplog, Received
-from nuntwist.oplog.memory import MemoryOplog
 from nuntwist.oplog.record import encode, split
 from nuntwist.oplog.segment import SEGMENT_HEAD
 from nuntwist.values import NO_EPOCH, Epoch, Position
@@ -48,8 +47,6 @@ class RecordsConformance(OplogConformance):
 
     def kept(self, log: IOplog, name: str) -> bytes | None:
         """What a file holds that a log has kept its cut end in."""
-        if isinstance(log, MemoryOplog):
-            return log.kept.get(name)
         content = self.files.contents.get(name)
         return None if content is None else bytes(content)
 

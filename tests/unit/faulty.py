@@ -17,8 +17,8 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from nuntwist.files import MemoryFiles
-from nuntwist.oplog.memory import MemoryOplog
 from nuntwist.oplog.unflushed import NAME
+from nuntwist.testing import MemoryOplog
 
 
 class FaultyFiles(MemoryFiles):
@@ -130,3 +130,10 @@ class LateOplog(MemoryOplog):
         """Make some operations durable; by default all, and those that follow."""
         self._held = None if self._held is None or count is None else self._held + count
         self.progressed()
+
+
+class ShortOplog(MemoryOplog):
+    """Keeps nothing that snapshots cover."""
+
+    def forget(self, index: int, keep: int | None = None) -> Deferred[int]:
+        return super().forget(index, 0)

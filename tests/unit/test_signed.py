@@ -18,7 +18,6 @@ from nuntwist.errors import CommandError
 from nuntwist.files import MemoryFiles
 from nuntwist.language.replies import DENIED, NO_DATABASE, Reply
 from nuntwist.language.replies import OK as OK_REPLY
-from nuntwist.oplog.memory import MemoryOplog
 from nuntwist.oplog.segments import FileOplog
 from nuntwist.sessions.audit import Audit
 from nuntwist.sessions.signed_tokens import LONGEST_TOKEN, MOST_KEYS, check, keys_from
@@ -29,6 +28,7 @@ from nuntwist.testing import (
     FrameConnection,
     LineConnection,
     MemoryNode,
+    MemoryOplog,
     memory_storage,
 )
 from tests.unit.copy_pair import CopyPair, trim

@@ -12,10 +12,10 @@ from twisted.internet.defer import Deferred
 
 from nuntwist.database.limits import Limits
 from nuntwist.files import MemoryFiles
-from nuntwist.oplog.memory import MemoryOplog
 from nuntwist.snapshots.storage.disk import DiskStorage
 from nuntwist.testing import MemoryNode
 from nuntwist.values import KEY, VALUE, VERSION
+from tests.unit.faulty import ShortOplog
 
 State = dict[bytes, dict[bytes, tuple[bytes | None, int]]]
 LIMITS = Limits(partitions=3, one_partition=8)
@@ -41,13 +41,6 @@ class Threads:
             done.errback()
         else:
             done.callback(result)
-
-
-class ShortOplog(MemoryOplog):
-    """Keeps nothing that snapshots cover."""
-
-    def forget(self, index: int, keep: int | None = None) -> Deferred[int]:
-        return super().forget(index, 0)
 
 
 class World:

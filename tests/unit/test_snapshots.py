@@ -16,11 +16,10 @@ from nuntwist.database.limits import Limits
 from nuntwist.errors import StorageUnavailable
 from nuntwist.files import MemoryFiles
 from nuntwist.interfaces import ISnapshotWriter, SnapshotHeader
-from nuntwist.oplog.memory import MemoryOplog
 from nuntwist.oplog.segments import FileOplog
 from nuntwist.snapshots.snapshotter import COMMITTING
 from nuntwist.snapshots.storage.disk import DiskStorage
-from nuntwist.testing import LineConnection, MemoryNode
+from nuntwist.testing import LineConnection, MemoryNode, MemoryOplog
 from nuntwist.values import KEY, VALUE, VERSION, Op
 from tests.unit.conformance_storage import load
 from tests.unit.faulty import Threads

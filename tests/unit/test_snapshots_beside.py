@@ -9,10 +9,9 @@ import pytest
 from twisted.internet.defer import maybeDeferred
 
 from nuntwist.files import MemoryFiles
-from nuntwist.oplog.memory import MemoryOplog
 from nuntwist.server.node import Node
 from nuntwist.snapshots.storage.disk import DiskStorage
-from nuntwist.testing import MemoryNode, memory_storage
+from nuntwist.testing import MemoryNode, MemoryOplog, memory_storage
 from tests.unit.conformance_storage import done, entries, header, load, save, split
 from tests.unit.faulty import Threads
 

@@ -8,18 +8,17 @@ from functools import partial
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from twisted.internet.defer import Deferred
 
 from nuntwist.errors import StartError
 from nuntwist.files import MemoryFiles, Stopped
 from nuntwist.interfaces import IOplog, IStorage
 from nuntwist.oplog.base import NAME as BASE
-from nuntwist.oplog.memory import MemoryOplog
 from nuntwist.oplog.segments import FileOplog
 from nuntwist.server.node import Node
 from nuntwist.snapshots.storage.manifest import encode, manifest_name
-from nuntwist.testing import MemoryNode, memory_storage
+from nuntwist.testing import MemoryNode, MemoryOplog, memory_storage
 from nuntwist.values import KEY, STAMP, VALUE, VERSION
+from tests.unit.faulty import ShortOplog
 
 State = dict[bytes, dict[bytes, tuple[bytes | None, int]]]
 
@@ -135,13 +134,6 @@ def test_a_damaged_note_of_where_the_log_begins_stops_the_start(content: bytes) 
     files.contents[BASE] = bytearray(content)
     with pytest.raises(Exception, match=r"oplog\.base is damaged"):
         MemoryNode(FileOplog(files, 1), storage)
-
-
-class ShortOplog(MemoryOplog):
-    """Keeps nothing that snapshots cover."""
-
-    def forget(self, index: int, keep: int | None = None) -> Deferred[int]:
-        return super().forget(index, 0)
 
 
 STEPS = st.lists(

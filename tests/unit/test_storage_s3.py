@@ -24,11 +24,10 @@ from twisted.internet.defer import Deferred, maybeDeferred, succeed
 
 from nuntwist.errors import CorruptData, StartError, StorageUnavailable
 from nuntwist.files import MemoryFiles, Stopped
-from nuntwist.oplog.memory import MemoryOplog
 from nuntwist.snapshots.storage.disk import DiskStorage
 from nuntwist.snapshots.storage.manifest import decode
 from nuntwist.snapshots.storage.s3 import KNOWN, MANIFEST, BucketCopy, Prefix, connect, reason_of
-from nuntwist.testing import MemoryNode
+from nuntwist.testing import MemoryNode, MemoryOplog
 from tests.unit.conformance_storage import Found, done, entries, header, load, save_parts, split
 
 BUCKET = "snapshots"

@@ -22,17 +22,19 @@ from nuntwist.cluster.replication.receiver import LogReceiver
 from nuntwist.cluster.replication.sender import LogSender, Stage, common_index, last_index
 from nuntwist.errors import CorruptData, NeedsFullSync, StorageUnavailable
 from nuntwist.interfaces import Received
-from nuntwist.oplog.memory import MemoryOplog
 from nuntwist.oplog.record import split
+from nuntwist.testing import MemoryOplog
 from nuntwist.values import INDEX, NO_EPOCH, START, Epoch, Position
 from tests.unit.conformance_oplog import all_of, op, run
 
 NUMBER = 9
 
 
-def log_of(*epochs: tuple[int, int], begins: Position | None = None) -> MemoryOplog:
+def log_of(
+    *epochs: tuple[int, int], begins: Position | None = None, forgets: bool = False
+) -> MemoryOplog:
     """A log: for each epoch its number, and how many operations, each a record."""
-    log = MemoryOplog()
+    log = MemoryOplog() if forgets else MemoryOplog(1 << 30)
     log.open()
     if begins is not None:
         log.begin_after(begins)
@@ -99,7 +101,7 @@ def test_they_part_after_the_last_operation_that_both_have(
 
 
 def test_a_log_that_has_forgotten_its_beginning_cannot_serve_who_needs_it() -> None:
-    log = log_of((1, 5), (2, 5))
+    log = log_of((1, 5), (2, 5), forgets=True)
     log.forget(7, keep=0)
     assert log.first == 8
     assert common_index(log, have(log_of())) is None
@@ -145,7 +147,7 @@ class Machine:
         if self.failing is not None:
             raise self.failing
         whole = split(self.log.records(0, 1 << 30), "x")
-        self.log = MemoryOplog()
+        self.log = MemoryOplog(1 << 30)
         self.log.open()
         for record in whole:
             if record.ops[-1][INDEX] <= index:
@@ -239,7 +241,7 @@ def test_what_is_committed_is_never_taken_off() -> None:
 
 
 def test_who_needs_what_the_log_has_forgotten_needs_a_copy() -> None:
-    log = log_of((1, 9))
+    log = log_of((1, 9), forgets=True)
     log.forget(5, keep=0)
     stream = Stream(log, log_of((1, 2)))
     stream.settle()
@@ -250,7 +252,7 @@ def test_who_needs_what_the_log_has_forgotten_needs_a_copy() -> None:
 
 
 def test_who_is_too_slow_for_a_log_that_forgets_needs_a_copy() -> None:
-    stream = Stream(log_of((1, 20)), log_of(), window=300)
+    stream = Stream(log_of((1, 20), forgets=True), log_of(), window=300)
     stream.step()
     stream.log.forget(15, keep=0)
     stream.settle()
@@ -289,7 +291,7 @@ def test_the_window_is_as_large_as_is_acknowledged_soon(
     delay: float, takes: float, least: int, most: int
 ) -> None:
     """:param delay: of the way there and back, in seconds; :param takes: bytes a second."""
-    log, now = MemoryOplog(), [0.0]
+    log, now = MemoryOplog(1 << 30), [0.0]
     log.open()
     for first in range(1, 40_001, 100):
         log.append(Epoch(NUMBER, 1), run(first, 100))
