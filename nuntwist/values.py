@@ -48,6 +48,18 @@ BEGIN_EPOCH: Final = 6
 CHECK_STATE: Final = 7
 PUBLISH: Final = 8
 
+KIND_NAMES: Final = {
+    SET: "set",
+    REMOVE: "remove",
+    CREATE_DATABASE: "create-database",
+    DROP_DATABASE: "drop-database",
+    NAME_DATABASE: "name-database",
+    BEGIN_EPOCH: "begin-epoch",
+    CHECK_STATE: "check-state",
+    PUBLISH: "publish",
+}
+"""The kinds of operations, as operators are shown them."""
+
 ADMIN_ID: Final = 0
 """The id of the database ``$admin``, which always exists."""
 

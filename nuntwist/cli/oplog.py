@@ -36,13 +36,12 @@ from nuntwist.oplog.inspect import (
 )
 from nuntwist.oplog.segment import segments_in
 from nuntwist.values import (
-    BEGIN_EPOCH,
     CREATE_DATABASE,
     DATABASE,
     DROP_DATABASE,
     KEY,
     KIND,
-    NAME_DATABASE,
+    KIND_NAMES,
     REMOVE,
     SET,
     STAMP,
@@ -53,14 +52,6 @@ from nuntwist.values import (
 )
 
 HIDDEN: Final = b"<hidden>"
-KINDS: Final = {
-    SET: "set",
-    REMOVE: "remove",
-    CREATE_DATABASE: "create-database",
-    DROP_DATABASE: "drop-database",
-    NAME_DATABASE: "name-database",
-    BEGIN_EPOCH: "begin-epoch",
-}
 ASK_REPAIR: Final = "nun-db oplog repair says what can be done."
 REPLAYED_AT_ONCE: Final = 1 << 20
 """Characters of the commands in one request."""
@@ -287,7 +278,7 @@ def _fields(logged: Logged) -> dict[str, bytes | str | int | None]:
     return {
         "index": index,
         "time": _time(stamp),
-        "kind": KINDS[kind],
+        "kind": KIND_NAMES[kind],
         "db": database,
         "key": key,
         "value": None if kind == DROP_DATABASE else value,

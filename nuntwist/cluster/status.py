@@ -16,7 +16,7 @@ from nuntwist.cluster.replication.state_check import StateCheck
 from nuntwist.engine.replica_set import ReplicaView, SetView
 from nuntwist.errors import CommandError
 from nuntwist.interfaces import IOplog
-from nuntwist.values import DATABASE, INDEX, KEY, KIND, REMOVE, STAMP, Op
+from nuntwist.values import DATABASE, INDEX, KEY, KIND, KIND_NAMES, REMOVE, STAMP, Op
 
 MOST_SHOWN: Final = 100
 """How many pending operations are listed."""
@@ -24,14 +24,6 @@ JOIN_SECONDS: Final = 5.0
 """How long an operator waits for a node to join."""
 CHECK_SECONDS: Final = 0.05
 """How often the progress is checked."""
-_KINDS: Final = {
-    1: "set",
-    2: "remove",
-    3: "create-db",
-    4: "drop-db",
-    5: "name-db",
-    6: "begin-epoch",
-}
 
 
 class ClusterStatus:
@@ -193,7 +185,7 @@ class ClusterStatus:
     def _line(self, op: Op) -> str:
         leadership = self._member.leadership
         assert leadership is not None
-        what = _KINDS.get(op[KIND], str(op[KIND]))
+        what = KIND_NAMES.get(op[KIND], str(op[KIND]))
         key = op[KEY].decode(errors="replace")
         # The value is not shown: it may be long, or secret.
         told = f"{what} {self._name_of(op[DATABASE])}" if op[KIND] <= REMOVE else what

@@ -20,7 +20,17 @@ from nuntwist.files import DiskFiles
 from nuntwist.oplog.inspect import Logged
 from nuntwist.oplog.record import encode
 from nuntwist.oplog.segment import SEGMENT_HEAD, segment_name
-from nuntwist.values import CREATE_DATABASE, DROP_DATABASE, NAME_DATABASE, REMOVE, SET, Epoch, Op
+from nuntwist.values import (
+    CHECK_STATE,
+    CREATE_DATABASE,
+    DROP_DATABASE,
+    NAME_DATABASE,
+    PUBLISH,
+    REMOVE,
+    SET,
+    Epoch,
+    Op,
+)
 
 ONE, TWO, THREE = segment_name(1), segment_name(5), segment_name(6)
 EPOCH = Epoch(3, 0xABC)
@@ -442,3 +452,10 @@ def test_a_file_that_was_cut_off_may_be_incomplete_damaged_or_missing(
     assert "is damaged" in outcome.err
     assert run("dump", "divergent-1-1.op").status == 1
     assert run("dump", name, "more").status == 1
+
+
+def test_dump_shows_checks_of_the_state_and_messages(run: Run, directory: Path) -> None:
+    with open(directory / THREE, "ab") as file:
+        file.write(encode(EPOCH, 9, [op(8, CHECK_STATE, b""), op(9, PUBLISH, b"chat", b"hi")]))
+    lines = run("dump").out.splitlines()
+    assert [line.split("\t")[2] for line in lines[-2:]] == ["check-state", "publish"]
