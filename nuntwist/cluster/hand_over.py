@@ -91,10 +91,10 @@ class LogFailover(Part):
         member.parts.append(self)
 
     def begin(self) -> None:
-        """A write to the log has failed on this primary."""
+        """The log of this primary has begun to refuse writes."""
         if not self._loop.running:
             self._since = self._member.clock.seconds()
-            # In a later reactor turn: the refused write is being rolled back now.
+            # In a later reactor turn: this is called while a batch is committed.
             self._loop.start(CHECK_SECONDS, now=False)
 
     def stop(self) -> None:

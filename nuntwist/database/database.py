@@ -331,7 +331,7 @@ class Database:
         try:
             self.permissions[user] = Permissions(value)
         except CommandError:
-            # An invalid list, written without a check by an older version, allows nothing.
+            # An invalid list allows nothing.
             self.permissions[user] = Permissions()
 
     def _note_conflict(self, key: bytes, value: bytes | None) -> None:

@@ -299,14 +299,14 @@ class Pipeline:
         data = client.encoding.event(message)
         client.out.append(data)
         client.needed = max(client.needed, index)
-        # If it tells of an older operation, it is sent even if the batch cannot be logged.
+        # If it tells of an older operation, it is sent even if a failover loses the batch.
         client.events.append(Event(index, data))
         if not client.dirty:
             self.touch(client)
 
     def tell(self, client: Client, message: bytes) -> None:
         """Add a message that answers no command and depends on no operation to a session's output:
-        it is sent even if the batch cannot be logged."""
+        it is sent even if a failover loses the batch."""
         data = client.encoding.event(message)
         client.out.append(data)
         client.events.append(Event(0, data))

@@ -24,7 +24,7 @@ NAME = "oplog.unflushed"
 def mark_unflushed(files: Files) -> None:
     """Record that the last segment could not be flushed.
 
-    An error here is ignored: the failed flush itself is logged, and stops the writes.
+    An error here is ignored: the failed flush itself is logged, and ends the process.
     """
     with suppress(OSError):
         files.create(NAME).close()

@@ -356,7 +356,7 @@ class Forwarder:
         self.start()
 
     def _end_session(self) -> None:
-        """The primary does not know the session any more, so nobody knows which requests ran."""
+        """The primary has dropped the session, so open requests may have run, or not."""
         self._session = 0
         failed: list[_Answer] = []
         for request in self._requests.values():

@@ -13,14 +13,13 @@ For each secondary the primary has a sender, and the secondary has a receiver::
 A secondary that was away catches up in the same way. If the log of the primary no longer reaches
 back far enough, it gets a full sync.
 
-Each ``Append`` carries the commit index of the primary. The log keeps all entries that a secondary
-has not committed, so it can truncate them again when another primary goes on without them.
+Each ``Append`` carries the commit index of the primary. A secondary applies only committed entries,
+so it can truncate the others when another primary goes on without them.
 
 Reading order: ``messages``, ``sender``, ``receiver``, ``commit_index``, ``leadership`` (the primary
-in one epoch), ``primary_role`` and ``secondary_role`` (from one epoch to the next), ``replica`` and
-``apply`` (how entries of the primary reach log and state).
+in one epoch), ``primary_role`` and ``secondary_role`` (from one epoch to the next), ``replica``
+(how entries of the primary reach log and state).
 
 Beside the log: ``read_index`` (linearizable reads), ``arbiters`` (which databases have an arbiter
-on any node), ``state_check`` and ``state_hashing`` (the states of the nodes are compared while they
-run).
+on any node), ``state_check`` (the states of the nodes are compared while they run).
 """

@@ -69,7 +69,6 @@ class Leadership:
         self._seconds = seconds
         self._reachable = reachable
         self.replication_time = 0.0
-        self._wanted: dict[int, int] = {}
         self.commits = CommitIndex(me, self._counted(membership), begins)
         self._changes = MemberChanges(
             membership,
@@ -110,7 +109,6 @@ class Leadership:
         # The first records carry the commit index.
         stream.committed(self.commits.index)
         self.outgoing[node] = stream
-        self._wanted[node] = self._oplog.last.index
         stream.lacks = lambda: self._lacking(node)
         stream.have(have)
 
@@ -177,7 +175,6 @@ class Leadership:
         """The connection to a node is closed."""
         self.outgoing.pop(node, None)
         self._changes.unlinked(node)
-        self._wanted.pop(node, None)
         self.recount()
 
     def recount(self) -> None:
@@ -205,7 +202,7 @@ class Leadership:
         stream = self.outgoing.get(node)
         if node not in self.doubtful or stream is None or stream.stage is not Stage.STREAMING:
             return
-        if stream.durable >= self._wanted[node]:
+        if stream.durable >= stream.target:
             self._send(node, LogRecovered(self.number))
 
     def reconfigured(self, membership: Membership) -> None:
@@ -218,7 +215,7 @@ class Leadership:
         stream = self.outgoing.get(node)
         if stream is None or stream.stage is not Stage.STREAMING or node in self.doubtful:
             return False
-        return stream.durable >= max(self._wanted[node], self._begins)
+        return stream.durable >= max(stream.target, self._begins)
 
     # -- changes of the members --------------------------------------------------------------
 

@@ -260,7 +260,7 @@ class Replica:
             self._state.apply(op)
 
     def be_alone(self) -> None:
-        """The node is in no set any more: nobody else decides what its log contains."""
+        """The node is in no set any more: it alone decides what its log contains."""
         self._apply(self.last.index)
         self._journal.in_set = False
         self._journal.update()

@@ -2,8 +2,8 @@
 
 Each connection to a primary has one receiver (:mod:`nuntwist.cluster.replication.receiver`). A
 receiver stops when the log here refuses records, as on a full disk; a new one is tried every
-second. It stops for good if committed entries would be lost, or after a failed flush, which needs a
-restart. The commit index is kept from one receiver to the next.
+second. It stops for good if committed entries would be lost, or if the data directory is gone.
+The commit index is kept from one receiver to the next.
 """
 
 from __future__ import annotations

@@ -51,7 +51,7 @@ class Stage(Enum):
 
     WAITING = "the secondary has not said what it has"
     STREAMING = "records go out as they are written"
-    LACKING = "the secondary needs a copy of all first"
+    LACKING = "the secondary needs a full sync first"
 
 
 def common_index(log: IOplog, have: LogSummary) -> int | None:
@@ -121,6 +121,8 @@ class LogSender:
     :ivar took: how long their acknowledgement took, in seconds.
     :ivar applied: where the log of the secondary ends.
     :ivar durable: up to where it is on disk there.
+    :ivar target: where the log ended here when the secondary connected. A learner or a doubtful
+        member counts when it has that.
     """
 
     def __init__(
@@ -143,10 +145,11 @@ class LogSender:
         self._bytes = 0
         self._sent = 0
         self._committed = 0
-        self.lacks: Callable[[], object] = _ignore
+        self.lacks: Callable[[], object] = lambda: None
         self.stage = Stage.WAITING
         self.applied = 0
         self.durable = 0
+        self.target: int = log.last.index
 
     @property
     def lag(self) -> int:
@@ -234,10 +237,6 @@ class LogSender:
                 return
             self._send_records(last_index(data), data)
 
-    def end(self) -> None:
-        """Send nothing more, and ignore acknowledgements."""
-        self.stage = Stage.LACKING
-
     def _lack(self) -> None:
         self.stage = Stage.LACKING
         self.lacks()
@@ -257,7 +256,3 @@ class LogSender:
 
     def _position(self, index: int) -> Position:
         return Position(self._log.epoch_at(index) or NO_EPOCH, index)
-
-
-def _ignore() -> None:
-    """The default of ``lacks``."""

@@ -16,13 +16,13 @@ from __future__ import annotations
 import traceback
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any
 
 from twisted.logger import ILogObserver, globalLogPublisher
 from zope.interface import implementer
 
 from nuntwist.testing import PASSWORD, USER
-from nuntwist.testing.linearizability.history import GET_SAFE, SET, History
+from nuntwist.testing.linearizability.history import GET_SAFE, History
 from nuntwist.testing.linearizability.report import Report, Verdict
 from nuntwist.testing.linearizability.search import check
 from nuntwist.testing.simulation.acknowledged_writes import Violation, values_in_tails
@@ -35,12 +35,8 @@ from nuntwist.testing.simulation.clients.requests import ask
 from nuntwist.testing.simulation.cluster import CLIENTS, Cluster
 from nuntwist.testing.simulation.conflict_checks import count_decided
 from nuntwist.testing.simulation.network import SimulatedEndpoint
-from nuntwist.testing.simulation.node import CHECK_SECONDS
 from nuntwist.testing.simulation.plan import Plan
 from nuntwist.testing.simulation.process import Process
-
-LAST_VALUES: Final = 1_000_000_000
-"""Greater than all numbers that clients write."""
 
 
 @dataclass
@@ -277,15 +273,6 @@ class Run:
         if replica_set is not None:
             others = [one for one in replica_set.view().replicas if one.member and not one.is_self]
             self.outcome.compared = min((one.agreed or 0 for one in others), default=0)
-
-    def _write_all(self) -> None:
-        """Write every key, and wait for another comparison of the states."""
-        use = f"use-db {DATABASE} {TOKEN}"
-        for number, key in enumerate(sorted({op.key for op in self.history.operations})):
-            write = self.history.call(0, SET, key, b"%d" % (LAST_VALUES + number))
-            *_, answer = self._ask_primary(use, write.command())
-            self.history.close(write, answer)
-        self.clock.advance(2 * CHECK_SECONDS)
 
     def _read_all(self) -> None:
         keys = sorted({operation.key for operation in self.history.operations})
