@@ -66,10 +66,10 @@ class Counters:
 
     # Writes and replication.
     tails_cut: int = 0  # How often the end of the log was cut off because the set does not have it.
-    operations_undone: int = 0
+    operations_cut: int = 0
     stamps_ahead: int = 0  # Operations of the primary over 10 s ahead of the clock here.
-    copies_taken: int = 0  # Full syncs of this node.
-    told_by_copies: int = 0  # Watched keys that had another value after one.
+    full_syncs: int = 0
+    full_sync_changed_watches: int = 0  # Watched keys that had another value after one.
     states_differed: int = 0  # How often a secondary was found to differ from its primary.
     quota_refusals: int = 0
 

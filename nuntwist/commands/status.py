@@ -22,8 +22,8 @@ from nuntwist.snapshots.snapshotter import Snapshotter
 from nuntwist.values import INDEX, VERSION
 
 _COUNTED: Final = (
-    *("tails_cut", "operations_undone"),
-    *("copies_taken", "told_by_copies", "states_differed", "stamps_ahead"),
+    *("tails_cut", "operations_cut"),
+    *("full_syncs", "full_sync_changed_watches", "states_differed", "stamps_ahead"),
     *("watches_taken", "signed_out", "failed_logins", "delayed_logins", "refused_connections"),
     *("watchers_closed", "watches_closed", "unfinished_closed"),
     *("tokens_expired", "quota_refusals", "refused_logins"),

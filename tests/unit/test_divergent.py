@@ -107,7 +107,7 @@ def test_what_only_the_old_primary_had_is_replaced_there() -> None:
     ]
     assert divergent(parted.set, 1) == [file]
     counters = parted.set.nodes[1].node.counters
-    assert (counters.tails_cut, counters.operations_undone, counters.copies_taken) == (1, 6, 1)
+    assert (counters.tails_cut, counters.operations_cut, counters.full_syncs) == (1, 6, 1)
 
 
 def test_secure_keys_are_replaced_as_well() -> None:
@@ -138,7 +138,7 @@ def test_an_old_primary_that_was_restarted_has_not_applied_them() -> None:
     assert watcher.received() == "changed b 9\nchanged-version b 1 9\n"
     assert divergent(parted.set, 1) == [f"divergent-1-{parted.common + 1}.op"]
     counters = parted.set.nodes[1].node.counters
-    assert (counters.tails_cut, counters.operations_undone, counters.copies_taken) == (1, 6, 0)
+    assert (counters.tails_cut, counters.operations_cut, counters.full_syncs) == (1, 6, 0)
 
 
 def run_random(seed: int, durability: str, restarts: bool) -> None:
@@ -161,7 +161,7 @@ def run_random(seed: int, durability: str, restarts: bool) -> None:
             nodes.delay = chance.choice([0.001, 0.02])
         elif what == "kill" and restarts and not dead:
             node = chance.choice(nodes.ids)
-            undone += nodes.nodes[node].node.counters.operations_undone
+            undone += nodes.nodes[node].node.counters.operations_cut
             nodes.kill(node)
             dead.add(node)
         elif what == "start" and dead:
@@ -192,7 +192,7 @@ def run_random(seed: int, durability: str, restarts: bool) -> None:
         assert incoming is None or incoming.stopped is None, incoming.stopped
     assert_all_alike(nodes)
     cut_off = sum(len(divergent(nodes, me)) for me in nodes.ids)
-    undone += sum(nodes.nodes[me].node.counters.operations_undone for me in nodes.ids)
+    undone += sum(nodes.nodes[me].node.counters.operations_cut for me in nodes.ids)
     assert (cut_off > 0) == (undone > 0)
 
 

@@ -70,7 +70,7 @@ def play(
 @given(
     framed=st.booleans(), one_turn=st.booleans(), chunks=CHUNKS, refused=st.sampled_from([0, 2, 99])
 )
-def test_same_as_the_general_road(
+def test_same_as_the_general_path(
     framed: bool, one_turn: bool, chunks: list[list[str]], refused: int
 ) -> None:
     hot = play(chunks, framed, one_turn, refused)
@@ -84,7 +84,7 @@ def test_same_as_the_general_road(
 
 
 @pytest.mark.parametrize("framed", [False, True])
-def test_a_chunk_of_one_line_has_a_lane_of_its_own(framed: bool) -> None:
+def test_a_chunk_of_one_line_has_a_path_of_its_own(framed: bool) -> None:
     node = MemoryNode()
     node.admin("create-db d t").close()
     client = node.ws() if framed else node.tcp()
@@ -122,7 +122,7 @@ def taken(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     return counts
 
 
-def test_the_hot_road_is_taken(taken: list[int]) -> None:
+def test_the_fast_path_is_taken(taken: list[int]) -> None:
     node = MemoryNode()
     node.admin("create-db d t").close()
     client = node.tcp()

@@ -82,7 +82,7 @@ def test_ordinary_commands_are_plain(data: bytes) -> None:
 @pytest.mark.parametrize(
     "text", [b"get $$token", b"set k v;", b"get k\r", b"get k;\nget k", b"set k \xff"]
 )
-def test_what_the_hot_road_may_not_take_is_not_plain(text: bytes) -> None:
+def test_what_the_fast_path_may_not_take_is_not_plain(text: bytes) -> None:
     assert not is_plain(text)
 
 

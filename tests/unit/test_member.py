@@ -379,10 +379,10 @@ def test_an_old_primary_whose_disk_is_full_is_replaced_later(three: MemorySet) -
     three.heal()
     three.run(3.0)
     counters = three.nodes[1].node.counters
-    assert counters.copies_taken == counters.tails_cut == 0
+    assert counters.full_syncs == counters.tails_cut == 0
     three.disks[1].room = None
     three.run(AGAIN)
-    assert counters.copies_taken == counters.tails_cut == 1
+    assert counters.full_syncs == counters.tails_cut == 1
     assert state(three.nodes[1]) == state(three.nodes[2])
     assert len(three.secondaries()) == 2
 

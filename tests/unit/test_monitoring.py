@@ -11,7 +11,7 @@ from nuntwist.net.limits import PolicySettings
 from nuntwist.net.web.http import HttpSite
 from nuntwist.net.web.monitoring import ELSEWHERE, Health, Metrics, Monitoring
 from nuntwist.testing import Connection, MemoryNode
-from tests.unit.copy_pair import small_pieces
+from tests.unit.full_sync_pair import small_pieces
 from tests.unit.quiet_set import QuietSet
 
 HERE = IPv4Address("TCP", "127.0.0.1", 4000)

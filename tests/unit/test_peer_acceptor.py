@@ -279,7 +279,7 @@ def test_stopping_ends_those_that_were_taken(port: Port, events: list[LogEvent])
     assert done == [None]
     assert (linked.closed, begun.closed, client.closed) == (True, True, False)
     assert port.unlinked_nodes == 1
-    # Who comes now finds no door.
+    # A connection that comes now is refused.
     client.deliver(b"peer 1 2 3\n")
     assert client.taken() == b"error unknown command: peer \n"
     port.doors.stop().addCallback(done.append)

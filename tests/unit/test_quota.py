@@ -301,7 +301,7 @@ def test_every_node_counts_and_the_primary_refuses(copied: bool) -> None:
         database(nodes.nodes[3]).forget(b"k1")
         assert nodes.nodes[3].admin().ask("full-sync") == OK
         nodes.run(2.0)
-        assert nodes.nodes[3].node.counters.copies_taken == 1
+        assert nodes.nodes[3].node.counters.full_syncs == 1
     for me in nodes.ids:
         assert used_by(nodes.nodes[me])[0] == 3, me
     nodes.kill(1)

@@ -14,7 +14,7 @@ from nuntwist.testing.simulation.node import SimulatedNode, address_of
 from nuntwist.testing.simulation.process import Process
 from nuntwist.values import STAMP
 from tests.cases import seeds
-from tests.unit.copy_pair import small_pieces
+from tests.unit.full_sync_pair import small_pieces
 from tests.unit.quiet_set import QuietSet
 
 SLOW = {"election_timeout_ms": 4000}
@@ -435,8 +435,8 @@ def test_an_election_is_held_during_a_copy_of_all(
     set_.until(lambda: sender.count == 1)
     place = {"primary": primary, "secondary": 3 - primary, "receiver": 3}[where]
     assert set_.ask(place, "debug force-election") == ["ok \n"]
-    assert set_.nodes[3].node.counters.copies_taken == 0
+    assert set_.nodes[3].node.counters.full_syncs == 0
     set_.until(lambda: set_.primaries() and set_.nodes[1].member.election.number > 1, 5.0)
     set_.until(set_.is_formed)
-    assert set_.nodes[3].node.counters.copies_taken == 1
+    assert set_.nodes[3].node.counters.full_syncs == 1
     assert set_.ask(3, "use-db d t", "get k399")[-1] == f"value {'x' * 200}\nok \n"

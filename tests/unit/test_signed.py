@@ -31,9 +31,9 @@ from nuntwist.testing import (
     MemoryOplog,
     memory_storage,
 )
-from tests.unit.copy_pair import CopyPair, trim
 from tests.unit.forwarding_set import NO_DATABASE as NOT_SELECTED
 from tests.unit.forwarding_set import answers, at, formed, forwarder, run
+from tests.unit.full_sync_pair import FullSyncPair, trim
 from tests.unit.lost import LateNode
 from tests.unit.memory_set import MemorySet
 
@@ -794,7 +794,7 @@ def test_a_token_does_not_outlive_what_it_was_for(node: MemoryNode) -> None:
 
 
 def test_who_was_signed_out_while_a_node_was_away_is_let_go_by_a_copy() -> None:
-    pair = CopyPair()
+    pair = FullSyncPair()
     pair.fill(50)
     pair.admin.ask("use-db d t")
     pair.admin.ask(f"set-signing-keys keep {SECRET}")

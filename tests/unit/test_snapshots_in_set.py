@@ -149,7 +149,7 @@ def test_what_a_lone_node_has_in_a_snapshot_is_replaced_by_a_copy() -> None:
     nodes.restart(1)
     nodes.run(3.0)
     assert_all_alike(nodes)
-    assert nodes.nodes[1].node.counters.copies_taken == 1
+    assert nodes.nodes[1].node.counters.full_syncs == 1
 
 
 @pytest.mark.parametrize("me", [1, 2])

@@ -111,7 +111,7 @@ class Installer:
             return
         if lost and parted_at is not None:
             self._pipeline.counters.tails_cut += 1
-            self._pipeline.counters.operations_undone += lost
+            self._pipeline.counters.operations_cut += lost
         self.stop()
         placed.callback(None)
         yield self._save()
@@ -161,8 +161,8 @@ class Installer:
         self._pipeline.journal.oplog.replace(position)
         told = self._exchange.run(staged)
         counters = self._pipeline.counters
-        counters.copies_taken += 1
-        counters.told_by_copies += told
+        counters.full_syncs += 1
+        counters.full_sync_changed_watches += told
         _log.info(
             "full sync installed, up to operation {index}; {told} watched keys had another value"
             " before",

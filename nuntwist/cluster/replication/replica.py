@@ -296,7 +296,7 @@ class Replica:
         self._members = [op for op in self._members if op[INDEX] <= index]
         counters = self._pipeline.counters
         counters.tails_cut += 1
-        counters.operations_undone += count
+        counters.operations_cut += count
         self._log.warn(
             "{count} operations after {index} were removed from the log, because the primary does"
             " not have them; nun-db oplog dump {file}, in the data directory, shows them, and"

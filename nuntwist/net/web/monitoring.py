@@ -85,9 +85,12 @@ COUNTED: Final = {
     "tokens_expired": ("expired_tokens", "Signed tokens that expired while they were in use."),
     "watches_taken": ("revoked_watches", "Watches that ended because permissions changed."),
     "tails_cut": ("log_rollbacks", "Times that the end of the log was cut off after a failover."),
-    "operations_undone": ("rolled_back_operations", "Operations that were cut off the log."),
-    "copies_taken": ("full_syncs", "Full syncs that this node has taken from its primary."),
-    "told_by_copies": ("full_sync_changed_watches", "Watched keys that a full sync has changed."),
+    "operations_cut": ("rolled_back_operations", "Operations that were cut off the log."),
+    "full_syncs": ("full_syncs", "Full syncs that this node has taken from its primary."),
+    "full_sync_changed_watches": (
+        "full_sync_changed_watches",
+        "Watched keys that a full sync has changed.",
+    ),
     "states_differed": ("state_mismatches", "Times that the data differed from the primary's."),
     "stamps_ahead": ("clock_skewed_operations", "Operations dated over 10 s ahead of this node."),
 }

@@ -82,7 +82,7 @@ class ClientGroup:
 
     def _cuts(self, place: int) -> int:
         counters = self._cluster.nodes[place - 1].node.counters
-        return counters.tails_cut + counters.copies_taken
+        return counters.tails_cut + counters.full_syncs
 
     @property
     def processes(self) -> list[Process]:

@@ -166,7 +166,7 @@ def test_a_state_that_differs_is_an_alarm_and_a_full_sync_replaces_it(value: byt
     operator.send("full-sync")
     nodes.run(2.0)
     assert operator.received() == "ok \n"
-    assert nodes.nodes[2].node.counters.copies_taken == 1
+    assert nodes.nodes[2].node.counters.full_syncs == 1
     assert not nodes.members[2].identity.hard_state.doubtful
     nodes.nodes[1].node.counters.states_differed = 0
     check(nodes)
@@ -205,7 +205,7 @@ def test_no_value_goes_back_with_a_full_sync(dropped: bool) -> None:
     while threads.busy:
         threads.run_one()
     nodes.run(1.0)
-    assert node.node.counters.copies_taken == 1
+    assert node.node.counters.full_syncs == 1
     events = [line.split() for line in watcher.received().splitlines()]
     values = [int(value) for word, _, value, *_ in events if word == "changed"]
     assert values == sorted(values)

@@ -1,4 +1,4 @@
-"""A copy of all, from a primary to a node whose log parts where the primary's does not reach."""
+"""A full sync, from a primary to a node whose log parts where the primary's does not reach."""
 
 from __future__ import annotations
 
@@ -17,32 +17,32 @@ from nuntwist.database.limits import UNLIMITED
 from nuntwist.errors import CorruptData
 from nuntwist.values import CREATE_DATABASE, Epoch, Position
 from tests.cases import one_measured, sample, seeds
-from tests.unit.copy_pair import NUMBER, CopyPair, own_writes, small_pieces, trim, whole
+from tests.unit.full_sync_pair import NUMBER, FullSyncPair, own_writes, small_pieces, trim, whole
 
 SMALL = 8 << 10
 """A window that a few pieces fill."""
 
 
 @pytest.fixture
-def pair(monkeypatch: pytest.MonkeyPatch) -> CopyPair:
+def pair(monkeypatch: pytest.MonkeyPatch) -> FullSyncPair:
     """A copy of it comes in dozens of pieces."""
     small_pieces(monkeypatch, SMALL)
-    pair = CopyPair()
+    pair = FullSyncPair()
     pair.fill()
     return pair
 
 
-def pieces(pair: CopyPair) -> list[int]:
+def pieces(pair: FullSyncPair) -> list[int]:
     """The sizes of the pieces that have arrived."""
     return [len(message.data) for message in pair.seen if isinstance(message, SyncData)]
 
 
-def begun(pair: CopyPair) -> int:
+def begun(pair: FullSyncPair) -> int:
     """How often a full sync has begun."""
     return sum(isinstance(message, SyncBegin) for message in pair.seen)
 
 
-def until(pair: CopyPair, true: Callable[[], bool]) -> None:
+def until(pair: FullSyncPair, true: Callable[[], bool]) -> None:
     """Let time go by until something is true."""
     for _ in range(10_000):
         if true():
@@ -54,7 +54,7 @@ def until(pair: CopyPair, true: Callable[[], bool]) -> None:
 # -- the whole way ---------------------------------------------------------------------------------
 
 
-def test_a_new_node_gets_all_and_follows_from_there(pair: CopyPair) -> None:
+def test_a_new_node_gets_all_and_follows_from_there(pair: FullSyncPair) -> None:
     pair.connect()
     pair.run()
     assert (pair.placed, pair.kept) == (1, 1)
@@ -69,7 +69,7 @@ def test_a_new_node_gets_all_and_follows_from_there(pair: CopyPair) -> None:
     assert pair.secondary.node.stamps.last >= pair.primary.node.stamps.last
 
 
-def test_a_node_with_a_log_of_its_own_becomes_the_same(pair: CopyPair) -> None:
+def test_a_node_with_a_log_of_its_own_becomes_the_same(pair: FullSyncPair) -> None:
     own_writes(pair)
     before = whole(pair.secondary)
     pair.connect()
@@ -77,7 +77,7 @@ def test_a_node_with_a_log_of_its_own_becomes_the_same(pair: CopyPair) -> None:
     assert whole(pair.secondary) == before
     pair.run()
     assert pair.same()
-    assert pair.secondary.node.counters.copies_taken == 1
+    assert pair.secondary.node.counters.full_syncs == 1
 
 
 @pytest.mark.parametrize("seed", seeds(9))
@@ -86,7 +86,7 @@ def test_clients_go_on_at_both_ends_and_the_link_is_cut(
 ) -> None:
     chance = random.Random(seed)
     small_pieces(monkeypatch, chance.choice([4 << 10, SMALL, 1 << 20]))
-    pair = CopyPair()
+    pair = FullSyncPair()
     pair.fill(chance.choice([50, 300]), chance.choice([10, 300]))
     if seed % 3 == 0:
         own_writes(pair)
@@ -124,7 +124,7 @@ def test_clients_go_on_at_both_ends_and_the_link_is_cut(
     assert MARKER not in pair.files.contents
 
 
-def test_a_restore_that_is_under_way_is_copied(pair: CopyPair) -> None:
+def test_a_restore_that_is_under_way_is_copied(pair: FullSyncPair) -> None:
     pair.primary.node.state.decide(CREATE_DATABASE, None, b"$restoring r", b"newer t")
     trim(pair.primary)
     pair.connect()
@@ -136,7 +136,7 @@ def test_a_restore_that_is_under_way_is_copied(pair: CopyPair) -> None:
 # -- the connection ------------------------------------------------------------------------------
 
 
-def test_after_a_cut_it_begins_again(pair: CopyPair) -> None:
+def test_after_a_cut_it_begins_again(pair: FullSyncPair) -> None:
     own_writes(pair)
     before = whole(pair.secondary)
     pair.connect()
@@ -153,7 +153,7 @@ def test_after_a_cut_it_begins_again(pair: CopyPair) -> None:
 
 
 @pytest.mark.parametrize("at", one_measured(sample(range(1, 50), 12)))
-def test_it_may_be_cut_at_any_message(at: int, pair: CopyPair) -> None:
+def test_it_may_be_cut_at_any_message(at: int, pair: FullSyncPair) -> None:
     pair.cut_at = at
     pair.connect()
     for _ in range(3):
@@ -164,7 +164,7 @@ def test_it_may_be_cut_at_any_message(at: int, pair: CopyPair) -> None:
     assert pair.secondary.oplog.last == pair.primary.oplog.last
 
 
-def test_no_more_is_on_its_way_than_the_window(pair: CopyPair) -> None:
+def test_no_more_is_on_its_way_than_the_window(pair: FullSyncPair) -> None:
     pair.connect()
     until(pair, lambda: len(pieces(pair)) >= 1)
     pair._take = lambda message: None  # type: ignore[method-assign]  # it takes nothing any more
@@ -172,7 +172,7 @@ def test_no_more_is_on_its_way_than_the_window(pair: CopyPair) -> None:
     assert sum(pieces(pair)) == SMALL
 
 
-def test_a_secondary_that_does_not_answer_has_to_begin_again(pair: CopyPair) -> None:
+def test_a_secondary_that_does_not_answer_has_to_begin_again(pair: FullSyncPair) -> None:
     pair.connect()
     until(pair, lambda: len(pieces(pair)) >= 5)
     assert pair.sender.keep_after() == pair.primary.oplog.last.index
@@ -185,7 +185,7 @@ def test_a_secondary_that_does_not_answer_has_to_begin_again(pair: CopyPair) -> 
     assert pair.same()
 
 
-def test_the_log_is_kept_until_the_secondary_follows(pair: CopyPair) -> None:
+def test_the_log_is_kept_until_the_secondary_follows(pair: FullSyncPair) -> None:
     pair.connect()
     until(pair, lambda: len(pieces(pair)) >= 1)
     for number in range(50):
@@ -201,7 +201,7 @@ def test_the_log_is_kept_until_the_secondary_follows(pair: CopyPair) -> None:
     assert pair.clock.seconds() < 1_000
 
 
-def test_a_primary_that_ends_leaves_the_secondary_as_it_was(pair: CopyPair) -> None:
+def test_a_primary_that_ends_leaves_the_secondary_as_it_was(pair: FullSyncPair) -> None:
     own_writes(pair)
     before = whole(pair.secondary)
     pair.connect()
@@ -217,7 +217,7 @@ def test_a_primary_that_ends_leaves_the_secondary_as_it_was(pair: CopyPair) -> N
     assert pair.sender.keep_after() is None
 
 
-def test_messages_of_another_epoch_mean_nothing(pair: CopyPair) -> None:
+def test_messages_of_another_epoch_mean_nothing(pair: FullSyncPair) -> None:
     pair.receiver.follow(NUMBER)
     pair.sender.requested(2, SyncRequest(NUMBER - 1))
     pair.receiver.received(SyncNeeded(NUMBER - 1))
@@ -229,7 +229,7 @@ def test_messages_of_another_epoch_mean_nothing(pair: CopyPair) -> None:
 # -- damage ----------------------------------------------------------------------------------------
 
 
-def test_a_damaged_state_is_not_installed(pair: CopyPair) -> None:
+def test_a_damaged_state_is_not_installed(pair: FullSyncPair) -> None:
     own_writes(pair)
     before = whole(pair.secondary)
     real = pair.receiver.received
@@ -264,7 +264,7 @@ def test_a_state_of_other_databases_than_it_says_is_refused() -> None:
 # -- a log that cannot take it ---------------------------------------------------------------------
 
 
-def test_where_it_cannot_be_put_in_place_it_is_tried_again(pair: CopyPair) -> None:
+def test_where_it_cannot_be_put_in_place_it_is_tried_again(pair: FullSyncPair) -> None:
     own_writes(pair)
     before = whole(pair.secondary)
 
@@ -283,7 +283,7 @@ def test_where_it_cannot_be_put_in_place_it_is_tried_again(pair: CopyPair) -> No
 
 
 def test_a_secondary_for_which_the_log_could_not_wait_gets_a_copy() -> None:
-    pair = CopyPair()
+    pair = FullSyncPair()
     pair.connect()
     pair.admin.send("create-db d t")
     pair.admin.send("use-db d t")
@@ -301,7 +301,7 @@ def test_a_secondary_for_which_the_log_could_not_wait_gets_a_copy() -> None:
     assert pair.same()
 
 
-def test_the_log_does_not_wait_for_copies_for_ever(pair: CopyPair) -> None:
+def test_the_log_does_not_wait_for_copies_for_ever(pair: FullSyncPair) -> None:
     pair.primary.node.limits = dataclasses.replace(pair.primary.node.limits, replay=1 << 10)
     pair.connect()
     until(pair, lambda: len(pieces(pair)) >= 12)

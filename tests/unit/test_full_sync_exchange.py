@@ -12,7 +12,7 @@ from nuntwist.database.database import Database
 from nuntwist.database.limits import UNLIMITED
 from nuntwist.testing import MemoryNode
 from nuntwist.values import ADMIN_ID, REMOVE, SET, Op
-from tests.unit.copy_pair import swap_of
+from tests.unit.full_sync_pair import swap_of
 
 
 def entry(value: bytes | None, version: int = 1) -> Op:

@@ -1,4 +1,4 @@
-"""A copy is put in place: what clients notice, and what a crash leaves."""
+"""A full sync is put in place: what clients notice, and what a crash leaves."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from nuntwist.oplog.segment import SEGMENT_HEAD
 from nuntwist.oplog.segments import FileOplog
 from nuntwist.testing import LineConnection
 from nuntwist.values import Epoch
-from tests.unit.copy_pair import CopyPair, own_writes, trim, whole
+from tests.unit.full_sync_pair import FullSyncPair, own_writes, trim, whole
 from tests.unit.lost import Threads
 
 OWN = "divergent-3-1.op"
@@ -27,15 +27,15 @@ OWN = "divergent-3-1.op"
 
 
 @pytest.fixture
-def pair() -> CopyPair:
+def pair() -> FullSyncPair:
     """The secondary has something of its own."""
-    pair = CopyPair()
+    pair = FullSyncPair()
     pair.fill(30, 10)
     own_writes(pair)
     return pair
 
 
-def client(pair: CopyPair, name: str = "d") -> LineConnection:
+def client(pair: FullSyncPair, name: str = "d") -> LineConnection:
     found = pair.secondary.tcp()
     assert found.ask(f"use-db {name} t") == "ok \n"
     return found
@@ -44,7 +44,7 @@ def client(pair: CopyPair, name: str = "d") -> LineConnection:
 # -- clients ---------------------------------------------------------------------------------------
 
 
-def shared(keys: int = 0, kind: type[CopyPair] = CopyPair) -> CopyPair:
+def shared(keys: int = 0, kind: type[FullSyncPair] = FullSyncPair) -> FullSyncPair:
     """Both have followed the same log for a while, with the database ``s``; then the secondary was
     away for long."""
     pair = kind()
@@ -84,7 +84,7 @@ def test_who_watches_is_told_of_what_changed_and_stays() -> None:
         "changed-version e 0 1",
         "removed b",
     ]
-    assert pair.secondary.node.counters.told_by_copies == 3
+    assert pair.secondary.node.counters.full_sync_changed_watches == 3
     assert watcher.ask("get a") == "value 2\nok \n"
     pair.admin.send("set c 7")
     pair.run(1.0)
@@ -126,7 +126,7 @@ def test_of_a_database_that_is_gone_nothing_is_left() -> None:
 
 
 def test_another_database_of_the_same_id_and_name_is_another_one() -> None:
-    pair = CopyPair()
+    pair = FullSyncPair()
     pair.admin.send("create-db d t")
     trim(pair.primary)
     pair.following.lead(Epoch(3, 2))
@@ -177,7 +177,7 @@ def test_a_long_listing_is_of_what_was_there_when_it_began() -> None:
 # -- the log ---------------------------------------------------------------------------------------
 
 
-def test_what_only_this_node_has_is_kept_in_a_file(pair: CopyPair) -> None:
+def test_what_only_this_node_has_is_kept_in_a_file(pair: FullSyncPair) -> None:
     whole_log = pair.secondary.oplog.records(0, 1 << 20)
     pair.connect()
     pair.run()
@@ -185,7 +185,7 @@ def test_what_only_this_node_has_is_kept_in_a_file(pair: CopyPair) -> None:
     assert pair.same()
 
 
-def test_what_a_snapshot_of_the_set_holds_is_not(pair: CopyPair) -> None:
+def test_what_a_snapshot_of_the_set_holds_is_not(pair: FullSyncPair) -> None:
     pair.following.commit(20)
     tail = pair.secondary.oplog.records(20, 1 << 20)
     pair.connect()
@@ -193,7 +193,7 @@ def test_what_a_snapshot_of_the_set_holds_is_not(pair: CopyPair) -> None:
     assert pair.files.contents["divergent-3-21.op"] == SEGMENT_HEAD + tail
 
 
-def test_where_the_logs_part_is_known_what_comes_after_is(pair: CopyPair) -> None:
+def test_where_the_logs_part_is_known_what_comes_after_is(pair: FullSyncPair) -> None:
     tail = pair.secondary.oplog.records(30, 1 << 20)
     pair.connect()
     pair.receiver.wanted(30)
@@ -212,7 +212,7 @@ def test_nothing_is_kept_of_what_is_committed() -> None:
     assert not [name for name in pair.files.contents if name.startswith("divergent")]
 
 
-class Late(CopyPair):
+class Late(FullSyncPair):
     """The log of the secondary is durable when its threads say so."""
 
     def make_log(self) -> IOplog:
@@ -282,7 +282,7 @@ def test_by_commit_nothing_is_told_before_a_majority_has_it() -> None:
 # -- crashes ---------------------------------------------------------------------------------------
 
 
-def restarted(pair: CopyPair, power_lost: bool) -> bool:
+def restarted(pair: FullSyncPair, power_lost: bool) -> bool:
     """A new process on what the files hold.
 
     :return: whether it begins afresh.
@@ -301,7 +301,7 @@ def restarted(pair: CopyPair, power_lost: bool) -> bool:
 def test_whatever_step_it_ends_in_it_is_all_or_nothing(power_lost: bool) -> None:
     outcomes: list[str] = []
     for stop_at in range(200):
-        pair = CopyPair()
+        pair = FullSyncPair()
         pair.fill(30, 10)
         own_writes(pair)
         with contextlib.suppress(Stopped):
@@ -343,7 +343,7 @@ def test_whatever_step_it_ends_in_it_is_all_or_nothing(power_lost: bool) -> None
 
 @pytest.mark.parametrize("step", ["open", "write", "sync", "rename", "remove", "truncate"])
 def test_a_disk_that_fails_leaves_the_old_state_or_a_log_that_says_so(
-    step: str, pair: CopyPair
+    step: str, pair: FullSyncPair
 ) -> None:
     before = whole(pair.secondary)
     pair.connect()
@@ -362,7 +362,7 @@ def test_a_disk_that_fails_leaves_the_old_state_or_a_log_that_says_so(
     assert (pair.placed, pair.kept) == (1, 1)
 
 
-def test_snapshots_that_fail_are_tried_again_while_it_follows(pair: CopyPair) -> None:
+def test_snapshots_that_fail_are_tried_again_while_it_follows(pair: FullSyncPair) -> None:
     pair.on_placed = lambda: pair.files.failing.update(rename=errno.ENOSPC)
     pair.connect()
     pair.run(1.0)
@@ -380,7 +380,7 @@ def test_snapshots_that_fail_are_tried_again_while_it_follows(pair: CopyPair) ->
     assert pair.same_after_a_restart()
 
 
-def test_a_copy_in_s3_that_fails_holds_up_nothing(pair: CopyPair) -> None:
+def test_a_copy_in_s3_that_fails_holds_up_nothing(pair: FullSyncPair) -> None:
     unreachable = StorageUnavailable("no route")
     pair.secondary.storage.finish_round = lambda: fail(unreachable)  # type: ignore[method-assign]
     pair.connect()
@@ -388,7 +388,7 @@ def test_a_copy_in_s3_that_fails_holds_up_nothing(pair: CopyPair) -> None:
     assert (pair.placed, pair.kept) == (1, 1)
 
 
-def test_a_database_dropped_meanwhile_has_no_snapshot(pair: CopyPair) -> None:
+def test_a_database_dropped_meanwhile_has_no_snapshot(pair: FullSyncPair) -> None:
     held = Threads()
     pair.secondary.storage.in_thread = held  # type: ignore[attr-defined]  # to be between
     pair.connect()
@@ -410,7 +410,7 @@ def test_a_database_dropped_meanwhile_has_no_snapshot(pair: CopyPair) -> None:
     assert pair.same_after_a_restart()
 
 
-def test_the_files_of_what_was_before_are_gone(pair: CopyPair) -> None:
+def test_the_files_of_what_was_before_are_gone(pair: FullSyncPair) -> None:
     done: list[object] = []
     pair.following.commit(pair.secondary.oplog.last.index)
     pair.secondary.node.snapshots.take_changed().addBoth(done.append)
@@ -424,7 +424,7 @@ def test_the_files_of_what_was_before_are_gone(pair: CopyPair) -> None:
     assert pair.same_after_a_restart()
 
 
-def test_snapshots_under_way_end_first(pair: CopyPair) -> None:
+def test_snapshots_under_way_end_first(pair: FullSyncPair) -> None:
     held = Threads()
     pair.secondary.storage.in_thread = held  # type: ignore[attr-defined]  # to be between
     pair.following.commit(pair.secondary.oplog.last.index)
@@ -444,7 +444,7 @@ def test_snapshots_under_way_end_first(pair: CopyPair) -> None:
     assert pair.same()
 
 
-def test_snapshots_that_wait_for_a_majority_are_given_up(pair: CopyPair) -> None:
+def test_snapshots_that_wait_for_a_majority_are_given_up(pair: FullSyncPair) -> None:
     done: list[object] = []
     pair.secondary.node.snapshots.take_changed().addErrback(done.append)
     pair.run(1.0)
@@ -456,7 +456,7 @@ def test_snapshots_that_wait_for_a_majority_are_given_up(pair: CopyPair) -> None
     assert pair.same()
 
 
-def test_a_copy_that_is_not_wanted_any_more_is_not_put_in_place(pair: CopyPair) -> None:
+def test_a_copy_that_is_not_wanted_any_more_is_not_put_in_place(pair: FullSyncPair) -> None:
     before = whole(pair.secondary)
     held = Threads()
     pair.secondary.storage.in_thread = held  # type: ignore[attr-defined]  # to be between

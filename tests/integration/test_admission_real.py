@@ -1,4 +1,4 @@
-"""The door of a real node: who is slow, who comes through a proxy, nodes and certificates."""
+"""Connections to a real node: slow clients, proxies, other nodes and certificates."""
 
 from __future__ import annotations
 

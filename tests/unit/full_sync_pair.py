@@ -84,7 +84,7 @@ def swap_of(node: MemoryNode) -> StateSwap:
     return StateSwap(one.catalogue, one.pipeline, one.foreign_stamps, one.access)
 
 
-def own_writes(pair: CopyPair) -> None:
+def own_writes(pair: FullSyncPair) -> None:
     """The secondary was a primary for a while, and has what nobody else has."""
     pair.following.lead(Epoch(3, 2))
     admin = pair.secondary.admin("create-db d t", "use-db d t")
@@ -95,7 +95,7 @@ def own_writes(pair: CopyPair) -> None:
     pair.following.stand_by("there")
 
 
-class CopyPair:
+class FullSyncPair:
     """See the module.
 
     :ivar messages: how many have arrived, and ``cut_at`` after how many of them the connection
