@@ -210,7 +210,7 @@ def test_input_waits_while_it_is_not_taken(net: Net) -> None:
 @pytest.mark.parametrize("plan", PLANS)
 def test_seeds_pass(plan: str) -> None:
     """So do those of ``test_simulation_planted``; ``make simulate`` runs more."""
-    outcome = simulate(1, replace(PLANS[plan], seconds=4.0))
+    outcome = simulate(1, replace(PLANS[plan], seconds=4.0, crowd=PLANS[plan].crowd // 50))
     assert outcome.failure is None
     assert outcome.operations > 50
 
@@ -228,8 +228,10 @@ def test_a_seed_is_a_run(plan: str) -> None:
 
 
 def test_every_plan_has_its_turn() -> None:
-    assert set(MIX) == set(PLANS)
-    assert {plan_of(seed) for seed in range(len(MIX))} == set(PLANS)
+    # A crowd takes a minute a seed, so it is run by its name.
+    assert {plan_of(seed) for seed in range(len(MIX))} == {
+        name for name, plan in PLANS.items() if not plan.crowd
+    }
     for plan in PLANS.values():
         assert {*plan.faults, *plan.start_faults} <= set(FAULTS)
 
