@@ -1,0 +1,15 @@
+"""One run with pages. Unlike the seeds in ``test_simulation.py`` it is measured for coverage."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from nuntwist.testing.simulation.plan import PLANS
+from nuntwist.testing.simulation.run import Run
+
+
+def test_pages_resume_and_their_pictures_are_compared() -> None:
+    run = Run(1, replace(PLANS["pages"], seconds=4.0))
+    assert run.run().failure is None
+    assert all(page.checked > 10 for page in run.clients.pages)
+    assert any(page.resumed for page in run.clients.pages)
