@@ -1,8 +1,8 @@
 """The fast path of the JSON dialect: ``set`` with a key, a value and nothing else.
 
 It is to :mod:`nuntwist.jsonrpc.writing` what :mod:`nuntwist.engine.fast_path` is to the classic
-commands, and a test compares every byte of both. A pipelined ``set`` takes a fifth of the time
-(``python -m benchmarks --only json``). It stops before the first message that it does not take.
+commands, and a test compares every byte of both. With it a pipelined ``set`` has 0.65 of the speed
+of a classic one (docs/performance.md). It stops before the first message that it does not take.
 """
 
 from __future__ import annotations
