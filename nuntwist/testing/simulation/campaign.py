@@ -7,6 +7,8 @@ with threads may hang.
 
 from __future__ import annotations
 
+import gc
+import itertools
 import multiprocessing
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -20,6 +22,9 @@ from nuntwist.testing.simulation.run import simulate
 
 PIECE: Final = 4
 """Seeds that a process takes at once."""
+COLLECT_AFTER: Final = 20
+"""Seeds after which a process frees their memory, some megabytes each."""
+_runs = itertools.count(1)
 
 
 def log_nothing() -> None:
@@ -89,4 +94,8 @@ class Runner:
     def _one(self, seed: int) -> Result:
         name, plan = self._plan_of(seed)
         outcome = simulate(seed, plan)
+        if next(_runs) % COLLECT_AFTER == 0:
+            # Each new database freezes the heap, and with it the nodes of its run.
+            gc.unfreeze()
+            gc.collect()
         return Result(seed, name, outcome.operations, outcome.failure)
