@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from benchmarks.bench import Bench
 from benchmarks.figures import Row, Side
 from nuntwist.files import DiskFiles
-from nuntwist.oplog.segments import FileOplog
+from nuntwist.oplog.log import FileOplog
 from nuntwist.values import INDEX, SET, Epoch
 
 BYTES_A_KEY = 1024

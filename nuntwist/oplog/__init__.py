@@ -6,7 +6,7 @@ A *record* is one batch of operations as bytes: after a crash all of them are th
 that is, appended to. The *base* is the position before the first operation, where the log does not
 begin with index 1.
 
-Life cycle of a log (:class:`~nuntwist.oplog.segments.FileOplog`):
+Life cycle of a log (:class:`~nuntwist.oplog.log.FileOplog`):
 
 1. ``open`` checks every record. A torn record at the very end is cut off, because no client was
    told that it was written. Any other damage, and any gap, stops the start.
@@ -17,7 +17,7 @@ Life cycle of a log (:class:`~nuntwist.oplog.segments.FileOplog`):
 5. ``cut`` removes the end of the log on a node that has operations which the rest of its set does
    not have. The removed operations are kept in a file.
 
-*A full disk* is handled in ``segments``: the log reserves room ahead, and sets ``refusal`` when it
+*A full disk* is handled in ``log``: the log reserves room ahead, and sets ``refusal`` when it
 cannot. New writes are then refused before they are decided.
 
 The engine calls the log through the interface :class:`nuntwist.interfaces.IOplog`.
@@ -25,7 +25,7 @@ The engine calls the log through the interface :class:`nuntwist.interfaces.IOplo
 Read the modules in this order:
 
 - ``record``: the format of a record; ``reader`` reads the records of a file.
-- ``segment``: one file; ``segments``: the whole log, with its parts ``removal`` (removes old
+- ``segment``: one file; ``log``: the whole log, with its parts ``removal`` (removes old
   segments, and the end), ``epochs`` (which epoch an operation is of), ``base``
   and ``unflushed`` (two small files beside the segments).
 - ``inspect`` and ``repair``: behind ``nun-db oplog``; the node itself does not use them.

@@ -22,7 +22,7 @@ from nuntwist.cluster.election.hard_state import FILE_NAME, Identity
 from nuntwist.errors import StartError, StorageUnavailable, counted
 from nuntwist.files import LOCK_NAME, Files
 from nuntwist.interfaces import IStorage
-from nuntwist.oplog.segments import FileOplog
+from nuntwist.oplog.log import FileOplog
 from nuntwist.snapshots.schedule import Schedule
 from nuntwist.snapshots.storage.disk import DiskStorage
 from nuntwist.snapshots.storage.manifest import manifest_name

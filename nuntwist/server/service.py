@@ -52,7 +52,7 @@ from nuntwist.net.tls import Certificates
 from nuntwist.net.web.http import HttpResource, HttpSite
 from nuntwist.net.web.monitoring import Health, Metrics, Monitoring
 from nuntwist.net.websocket import WebSocketFactory
-from nuntwist.oplog.segments import FileOplog
+from nuntwist.oplog.log import FileOplog
 from nuntwist.security import ScryptSecrets
 from nuntwist.server import notify
 from nuntwist.server.deleted_files import DeletedFiles

@@ -41,8 +41,8 @@ from nuntwist.net.timeouts import Timeout
 from nuntwist.net.web.http import HttpResource, HttpSite
 from nuntwist.net.web.monitoring import Health, Metrics, Monitoring
 from nuntwist.net.websocket import WebSocketFactory, frame_size
+from nuntwist.oplog.log import FileOplog
 from nuntwist.oplog.record import HEAD_SIZE
-from nuntwist.oplog.segments import FileOplog
 from nuntwist.security import ScryptSecrets
 from nuntwist.server.node import Node, StartsPrimary
 from nuntwist.snapshots.storage.disk import DiskStorage

@@ -12,7 +12,7 @@ from nuntwist.archives.sources import WrongLine, archive_of, line_of, read_lines
 from nuntwist.errors import CorruptData
 from nuntwist.files import MemoryFiles
 from nuntwist.language.parser import parse_number
-from nuntwist.oplog.segments import FileOplog
+from nuntwist.oplog.log import FileOplog
 from nuntwist.testing import MemoryNode
 from nuntwist.values import IN_RESOLUTION, KEY, SET, VALUE, VERSION, Op
 from tests.fuzz.oplog import CHEAP, content_of, use

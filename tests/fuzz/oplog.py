@@ -12,10 +12,10 @@ from nuntwist.oplog import reader
 from nuntwist.oplog.base import NAME as BASE
 from nuntwist.oplog.base import read_base, write_base
 from nuntwist.oplog.inspect import Logged, SegmentReport, operations, segment_reports
+from nuntwist.oplog.log import FileOplog
 from nuntwist.oplog.reader import Record
 from nuntwist.oplog.record import encode
 from nuntwist.oplog.segment import SEGMENT_HEAD, Segment, segment_name
-from nuntwist.oplog.segments import FileOplog
 from nuntwist.testing import MemoryNode
 from nuntwist.values import (
     BEGIN_EPOCH,

@@ -19,8 +19,8 @@ from nuntwist.cluster.election.hard_state import Identity
 from nuntwist.errors import StartError
 from nuntwist.files import DiskFiles, replace_durably, write_all
 from nuntwist.interfaces import IOplog, IStorage
+from nuntwist.oplog.log import FileOplog
 from nuntwist.oplog.segment import segment_name
-from nuntwist.oplog.segments import FileOplog
 from nuntwist.snapshots.storage.disk import DiskStorage
 from nuntwist.values import Epoch
 from tests.unit.conformance_oplog import EPOCH, OplogConformance, all_of, run
@@ -195,7 +195,7 @@ import resource, signal, sys
 from twisted.internet.defer import maybeDeferred
 from nuntwist.errors import LogFailed, StorageUnavailable
 from nuntwist.files import DiskFiles
-from nuntwist.oplog.segments import FileOplog
+from nuntwist.oplog.log import FileOplog
 from nuntwist.snapshots.storage.disk import DiskStorage
 from tests.unit.conformance_oplog import EPOCH, run
 from tests.unit.conformance_storage import entries, header, save
@@ -266,7 +266,7 @@ def test_a_log_of_a_killed_process_holds_what_it_returned_from(tmp_path: Path) -
     program = """
 import sys
 from nuntwist.files import DiskFiles
-from nuntwist.oplog.segments import FileOplog
+from nuntwist.oplog.log import FileOplog
 from tests.unit.conformance_oplog import EPOCH, run
 log = FileOplog(DiskFiles(sys.argv[1]), 1)
 log.open()

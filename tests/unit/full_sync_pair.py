@@ -31,7 +31,7 @@ from nuntwist.cluster.replication.sender import LogSender
 from nuntwist.cluster.transport.frames import FrameReader, Message, encode
 from nuntwist.files import MemoryFiles
 from nuntwist.interfaces import IOplog
-from nuntwist.oplog.segments import FileOplog
+from nuntwist.oplog.log import FileOplog
 from nuntwist.server.replicas import replica_of
 from nuntwist.snapshots.storage.disk import DiskStorage
 from nuntwist.testing import HeapClock, MemoryNode

@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred, execute
 from nuntwist.database.limits import Limits
 from nuntwist.files import MemoryFiles
 from nuntwist.interfaces import IOplog
-from nuntwist.oplog.segments import FileOplog
+from nuntwist.oplog.log import FileOplog
 from nuntwist.testing import LineConnection, MemoryNode
 
 FULL = "error storage unavailable: No space left on device \n"

@@ -22,7 +22,7 @@ from nuntwist.files import MemoryFiles
 from nuntwist.interfaces import IElectionKind, IOplog
 from nuntwist.language.parser import Concern
 from nuntwist.net.peer import PeerProtocol
-from nuntwist.oplog.segments import FileOplog
+from nuntwist.oplog.log import FileOplog
 from nuntwist.server.replicas import ClusterServices, replica_of
 from nuntwist.snapshots.storage.disk import DiskStorage
 from nuntwist.testing import HeapClock, MemoryNode, MemoryTransport

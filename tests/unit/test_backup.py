@@ -12,7 +12,7 @@ from nuntwist.archives.format import DatabaseHead, End, Head, Reader, Writer
 from nuntwist.archives.transfers import AT_ONCE, IDLE_SECONDS
 from nuntwist.database.database import MEMBERS_KEY
 from nuntwist.files import MemoryFiles
-from nuntwist.oplog.segments import FileOplog
+from nuntwist.oplog.log import FileOplog
 from nuntwist.snapshots.storage.disk import DiskStorage
 from nuntwist.testing import LineConnection, MemoryNode, MemoryOplog
 from nuntwist.values import KEY, SET, VALUE, VERSION, Op

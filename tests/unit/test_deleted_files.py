@@ -9,7 +9,7 @@ from twisted.internet.defer import maybeDeferred
 
 from nuntwist.cluster.election.hard_state import FILE_NAME, Identity
 from nuntwist.files import MemoryFiles
-from nuntwist.oplog.segments import FileOplog
+from nuntwist.oplog.log import FileOplog
 from nuntwist.server.deleted_files import CHECK_SECONDS, SNAPSHOTS_EVERY, DeletedFiles
 from nuntwist.snapshots.schedule import Schedule
 from nuntwist.snapshots.storage.disk import DiskStorage

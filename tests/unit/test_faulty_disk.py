@@ -13,7 +13,7 @@ from twisted.internet.defer import maybeDeferred
 from nuntwist.database.limits import Limits
 from nuntwist.errors import LogFailed
 from nuntwist.files import MemoryFiles
-from nuntwist.oplog.segments import FileOplog
+from nuntwist.oplog.log import FileOplog
 from nuntwist.snapshots.storage.disk import DiskStorage
 from nuntwist.testing import Connection, MemoryNode, client_frame
 from tests.unit.faulty import FaultyFiles, Threads

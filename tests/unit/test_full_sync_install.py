@@ -15,8 +15,8 @@ from nuntwist.cluster.full_sync.receiver import AGAIN
 from nuntwist.errors import StorageUnavailable
 from nuntwist.files import MemoryFiles, Stopped
 from nuntwist.interfaces import IOplog
+from nuntwist.oplog.log import FileOplog
 from nuntwist.oplog.segment import SEGMENT_HEAD
-from nuntwist.oplog.segments import FileOplog
 from nuntwist.testing import LineConnection
 from nuntwist.values import Epoch
 from tests.unit.full_sync_pair import FullSyncPair, own_writes, trim, whole

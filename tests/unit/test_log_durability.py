@@ -16,9 +16,8 @@ from twisted.logger import capturedLogs
 from nuntwist.errors import LogFailed, StorageUnavailable
 from nuntwist.files import IN_MEMORY_RESERVE, DiskFiles, Stopped
 from nuntwist.interfaces import IOplog, Received
-from nuntwist.oplog import segments
+from nuntwist.oplog.log import FileOplog
 from nuntwist.oplog.record import split
-from nuntwist.oplog.segments import FileOplog
 from nuntwist.testing import MemoryNode
 from nuntwist.values import Epoch, Position
 from tests.unit.conformance_oplog import EPOCH, LATER, all_of, run
@@ -145,7 +144,7 @@ def test_a_sync_covers_what_was_appended_before_it() -> None:
 
 
 def test_a_disk_that_is_too_slow_makes_the_log_refuse(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(segments, "WAITING_LIMIT", 600)
+    monkeypatch.setattr("nuntwist.oplog.log.WAITING_LIMIT", 600)
     log = Log()
     log.append()
     assert (log.append(5), log.log.refusal) == (0, None)

@@ -21,7 +21,7 @@ from nuntwist.net.web.monitoring import (
     Metrics,
 )
 from nuntwist.net.websocket import WebSocketFactory
-from nuntwist.oplog.segments import FileOplog
+from nuntwist.oplog.log import FileOplog
 from nuntwist.testing import MemoryNode
 from nuntwist.testing.simulation.node import SimulatedNode
 from tests.unit.quiet_set import QuietSet

@@ -16,10 +16,10 @@ from nuntwist.oplog import inspect, reader
 from nuntwist.oplog.base import NAME as BASE
 from nuntwist.oplog.base import write_base
 from nuntwist.oplog.inspect import Logged, SegmentReport, operations, segment_reports
+from nuntwist.oplog.log import FileOplog
 from nuntwist.oplog.record import Newer, encode
 from nuntwist.oplog.repair import Plan, carry_out, plan
 from nuntwist.oplog.segment import SEGMENT_HEAD, segment_name, segments_in
-from nuntwist.oplog.segments import FileOplog
 from nuntwist.values import Op, Position
 from tests.cases import bits
 from tests.unit.conformance_oplog import EPOCH, LATER, all_of, op, run

@@ -11,9 +11,9 @@ import pytest
 from benchmarks.oplog_position import measure
 from nuntwist.files import MemoryFiles
 from nuntwist.oplog import segment
+from nuntwist.oplog.log import FileOplog
 from nuntwist.oplog.reader import FIRST_WINDOW
 from nuntwist.oplog.segment import INDEX_EVERY, segment_name
-from nuntwist.oplog.segments import FileOplog
 from tests.unit.conformance_oplog import EPOCH, all_of, op
 
 

@@ -17,9 +17,9 @@ from nuntwist.errors import CorruptData, LogFailed, StartError
 from nuntwist.files import MemoryFiles, Stopped
 from nuntwist.interfaces import IOplog
 from nuntwist.oplog import reader, segment
+from nuntwist.oplog.log import FileOplog
 from nuntwist.oplog.record import encode
 from nuntwist.oplog.segment import SEGMENT_HEAD, segment_name
-from nuntwist.oplog.segments import FileOplog
 from nuntwist.values import START, Position
 from tests.cases import bits
 from tests.unit.conformance_oplog import EPOCH, LATER, all_of, run
@@ -532,7 +532,7 @@ def test_the_system_is_asked_to_write_as_the_log_grows(
         asked.append(function.__name__)
         return execute(function, *args)
 
-    monkeypatch.setattr("nuntwist.oplog.segments.WRITE_BACK_EVERY", 1_000)
+    monkeypatch.setattr("nuntwist.oplog.log.WRITE_BACK_EVERY", 1_000)
     monkeypatch.setattr(segment, "INDEX_EVERY", 100)
     log = FileOplog(files, ORIGIN, in_thread)
     log.open()

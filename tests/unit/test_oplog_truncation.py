@@ -14,9 +14,9 @@ from twisted.internet.defer import Deferred, execute
 from nuntwist.errors import LogFailed, StorageUnavailable
 from nuntwist.files import COPIED_AT_ONCE, MemoryFiles, Stopped
 from nuntwist.oplog.inspect import Logged, operations
+from nuntwist.oplog.log import FileOplog
 from nuntwist.oplog.record import split
 from nuntwist.oplog.segment import INDEX_EVERY, SEGMENT_HEAD, segment_name
-from nuntwist.oplog.segments import FileOplog
 from nuntwist.values import Epoch, Position
 from tests.unit.conformance_oplog import EPOCH, LATER, all_of, op, run
 from tests.unit.faulty import FaultyFiles, Threads

@@ -12,7 +12,7 @@ from twisted.internet.defer import execute
 from nuntwist.database.database import Database
 from nuntwist.database.limits import TELL_SECONDS, UNLIMITED, Limits, Quota, Usage
 from nuntwist.files import MemoryFiles
-from nuntwist.oplog.segments import FileOplog
+from nuntwist.oplog.log import FileOplog
 from nuntwist.snapshots.storage.disk import DiskStorage
 from nuntwist.testing import LineConnection, MemoryNode
 from nuntwist.values import INDEX, KEY, VALUE

@@ -17,8 +17,8 @@ from nuntwist.counters import NodeInfo
 from nuntwist.database.limits import Limits
 from nuntwist.errors import StartError, StorageUnavailable
 from nuntwist.files import MemoryFiles, Stopped
+from nuntwist.oplog.log import FileOplog
 from nuntwist.oplog.segment import segment_name
-from nuntwist.oplog.segments import FileOplog
 from nuntwist.security import ScryptSecrets
 from nuntwist.server.node import Node
 from nuntwist.snapshots.storage.disk import DiskStorage

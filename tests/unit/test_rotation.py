@@ -11,7 +11,7 @@ from twisted.logger import LogEvent, formatEvent, globalLogPublisher
 
 from nuntwist.database.limits import Limits
 from nuntwist.files import MemoryFiles
-from nuntwist.oplog.segments import FileOplog
+from nuntwist.oplog.log import FileOplog
 from nuntwist.snapshots.storage.disk import DiskStorage
 from nuntwist.testing import MemoryNode
 from tests.unit.test_recovery import killed, recover, snapshot, state, using

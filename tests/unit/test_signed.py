@@ -18,7 +18,7 @@ from nuntwist.errors import CommandError
 from nuntwist.files import MemoryFiles
 from nuntwist.language.replies import DENIED, NO_DATABASE, Reply
 from nuntwist.language.replies import OK as OK_REPLY
-from nuntwist.oplog.segments import FileOplog
+from nuntwist.oplog.log import FileOplog
 from nuntwist.sessions.audit import Audit
 from nuntwist.sessions.signed_tokens import LONGEST_TOKEN, MOST_KEYS, check, keys_from
 from nuntwist.testing import (

@@ -82,7 +82,7 @@ def a_write_after_a_failed_flush_survives_a_loss_of_power() -> bool:
 
 
 def without_rewriting_the_segment(patch: Patch) -> None:
-    patch.setattr("nuntwist.oplog.segments.rewrite_unflushed", lambda files, name: None)
+    patch.setattr("nuntwist.oplog.log.rewrite_unflushed", lambda files, name: None)
 
 
 @pytest.mark.parametrize(

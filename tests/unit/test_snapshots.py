@@ -16,7 +16,7 @@ from nuntwist.database.limits import Limits
 from nuntwist.errors import StorageUnavailable
 from nuntwist.files import MemoryFiles
 from nuntwist.interfaces import ISnapshotWriter, SnapshotHeader
-from nuntwist.oplog.segments import FileOplog
+from nuntwist.oplog.log import FileOplog
 from nuntwist.snapshots.snapshotter import COMMITTING
 from nuntwist.snapshots.storage.disk import DiskStorage
 from nuntwist.testing import LineConnection, MemoryNode, MemoryOplog

@@ -26,7 +26,7 @@ from nuntwist.interfaces import IOplog
 from nuntwist.net.limits import ConnectionPolicy
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.websocket import WebSocketFactory
-from nuntwist.oplog.segments import FileOplog
+from nuntwist.oplog.log import FileOplog
 from nuntwist.security import ScryptSecrets
 from nuntwist.server.node import Node
 from nuntwist.server.replicas import Replicas, World
