@@ -152,7 +152,7 @@ class Pipeline:
             if client.forwards is not None and self.forwarder is not None:
                 self.forwarder.pull(client)
                 return
-            client.outlet.pause_reading()
+            client.connection.pause_reading()
             if not client.waiting and not client.paused:
                 self.scheduler.enqueue(client)
             return
@@ -191,7 +191,7 @@ class Pipeline:
         if client.ending:
             self.connections.end_if_answered(client)
         elif not client.stalled:
-            client.outlet.resume_reading()
+            client.connection.resume_reading()
 
     def _run(self, client: Client, lines: list[bytes], at: int, plain: bool) -> bool:
         """Run lines until all are done, the turn is over, or the session has used up its output for
@@ -219,7 +219,7 @@ class Pipeline:
         if client.forwards is not None and self.forwarder is not None:
             self.forwarder.pull(client)
             return False
-        client.outlet.pause_reading()
+        client.connection.pause_reading()
         if not client.waiting:
             self.scheduler.enqueue(client)
         return False

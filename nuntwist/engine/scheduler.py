@@ -92,4 +92,4 @@ class Scheduler:
                 # Only this connection is closed. Otherwise its client would wait for an answer
                 # forever, and the sessions behind it for their turn.
                 self._log.failure("unexpected error in a command")
-                client.outlet.abort("internal error")
+                client.connection.abort("internal error")

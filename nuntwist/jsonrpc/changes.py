@@ -258,7 +258,7 @@ class Changes:
                 limit=MOST_KEYS,
             )
             client.revoked = True
-            client.outlet.abort("output limit")
+            client.connection.abort("output limit")
         elif size:
             memory.make_room()
 
@@ -332,5 +332,5 @@ class Changes:
 
     def _failed(self, reason: Failure, client: Client, one: _Behind) -> None:
         _log.failure("unexpected error in a watch", failure=reason)
-        client.outlet.abort("internal error")
+        client.connection.abort("internal error")
         self._end(client, one, False)

@@ -18,7 +18,7 @@ Call = tuple[str, dict[str, Any]]
 
 
 class Exchange:
-    """Sends requests to the pipeline: the outlet of their session. A subclass takes the answers.
+    """Sends requests to the pipeline, as their session's connection. A subclass takes the answers.
 
     :param peer: the address of the client, for logs.
     :ivar client: the session.
@@ -40,7 +40,7 @@ class Exchange:
     def received(self, message: bytes) -> None:
         """A message has come. The pipeline is sending a batch, and must not be called."""
 
-    # -- the outlet of the session -------------------------------------------------------------
+    # -- the connection of the session ---------------------------------------------------------
 
     def write(self, data: bytes) -> None:
         for message in data.split(b"\n")[:-1]:

@@ -1,6 +1,6 @@
 """What the connections of TCP and WebSocket clients have in common.
 
-The protocol of such a connection is the *outlet* of its session: the core calls it to send, to
+Their protocol is the ``connection`` of its session: the engine calls it to send, to
 pause reading, and to close. A connection is not read while its session has a backlog, while the
 client does not read its replies, and while it has sent too many commands (:class:`RateLimiter`).
 """
@@ -54,7 +54,7 @@ class RateLimiter:
             self._until = max(self._until, self._policy.seconds() - 1.0) + len(chunk[0]) / rate
             if not self.is_waiting and self._seconds_left() > SHORTEST_WAIT:
                 self.is_waiting = True
-                client.outlet.pause_reading()
+                client.connection.pause_reading()
                 self._policy.report("slowed", client.peer)
                 self._wait(pipeline, client)
             pipeline.receive(client, chunk)
@@ -114,7 +114,7 @@ class ClientConnection:
         """
         if self.client is not None and not self.client.paused:
             self._set_paused(self.client, True)
-            self.client.outlet.pause_reading()
+            self.client.connection.pause_reading()
 
     def resumeProducing(self) -> None:
         if self.client is not None:
@@ -140,7 +140,7 @@ class ClientConnection:
             or self._limiter.is_waiting
         )
 
-    # -- the outlet of the session -------------------------------------------------------------
+    # -- the connection of the session ---------------------------------------------------------
 
     def write(self, data: bytes) -> None:
         self.transport.write(data)

@@ -491,7 +491,7 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
             else:
                 self.transport.resumeProducing()
 
-    # -- the outlet of the session -------------------------------------------------------------
+    # -- the connection of the session ---------------------------------------------------------
 
     def resume_reading(self) -> None:
         """Deliver input again, first what still waits here."""

@@ -78,7 +78,7 @@ class Connections:
         client.paused = paused
         delivery.note_state(client)
         if paused and client.revoked:
-            client.outlet.abort("signed out")
+            client.connection.abort("signed out")
             return
         if not paused and not client.closed:
             delivery.note_drained(client)
@@ -123,7 +123,7 @@ class Connections:
             if client.page is not None or client.paused:
                 # Nothing may follow, such as the position of an unfinished watch.
                 client.revoked = True
-                client.outlet.abort("full sync")
+                client.connection.abort("full sync")
                 continue
             client.ending, client.close_reason = True, client.close_reason or FULL_SYNC
             self._enqueue(client)
@@ -137,9 +137,9 @@ class Connections:
         client.revoked = True
         if client.paused:
             # The client does not read, so the session could stay open forever.
-            client.outlet.abort("signed out")
+            client.connection.abort("signed out")
             return
-        client.outlet.pause_reading()
+        client.connection.pause_reading()
         self.leave(client)
         client.ending, client.close_reason = True, client.close_reason or SIGNED_OUT
         # In a later turn, because the command that revokes the session may have more to change.
@@ -164,7 +164,7 @@ class Connections:
                 drained = self._delivery.drained(client)
                 drained.addCallback(lambda _: self._enqueue(client))
             else:
-                client.outlet.end()
+                client.connection.end()
 
     def disconnect(self, client: Client) -> None:
         """The connection has ended: remove its subscriptions and its selected database."""

@@ -169,7 +169,7 @@ class Delivery:
         self._held[client] = None
         if client.unsent > self._limits.output_high_water and not client.stalled:
             client.stalled = True
-            client.outlet.pause_reading()
+            client.connection.pause_reading()
 
     def release(self, visible: int) -> None:
         """Send the held output whose operations are visible now."""
@@ -334,4 +334,4 @@ class Delivery:
             limit=limit,
             of_all=of_all,
         )
-        client.outlet.abort("output limit")
+        client.connection.abort("output limit")

@@ -49,7 +49,7 @@ SILENT: Final = b"silent for too long"
 """Reasons why the node closes a connection, other than its own stop."""
 
 
-class Outlet(Protocol):
+class Connection(Protocol):
     """The transport of a session."""
 
     def write(self, data: bytes) -> None:
@@ -74,7 +74,7 @@ def takes_nothing(data: bytes) -> int:
 
 
 class _Gone:
-    """The outlet of a session that has no transport any more."""
+    """The connection of a session that has no transport any more."""
 
     def write(self, data: bytes) -> None:
         """Do nothing."""
@@ -194,7 +194,7 @@ class WatchCounter(Protocol):
 class Client:
     """The state of one session.
 
-    :param outlet: its transport.
+    :param connection: its transport.
     :param encoding: how replies and events are encoded for that transport.
     :param peer: the address of the client, for logs.
 
@@ -249,6 +249,7 @@ class Client:
         "close_reason",
         "closed",
         "concern",
+        "connection",
         "database",
         "direct",
         "dirty",
@@ -262,7 +263,6 @@ class Client:
         "linearizable",
         "needed",
         "out",
-        "outlet",
         "page",
         "paused",
         "peer",
@@ -285,9 +285,9 @@ class Client:
         "write",
     )
 
-    def __init__(self, outlet: Outlet, encoding: Encoding, peer: str) -> None:
-        self.outlet = outlet
-        self.write = outlet.write
+    def __init__(self, connection: Connection, encoding: Encoding, peer: str) -> None:
+        self.connection = connection
+        self.write = connection.write
         self.send: Callable[[bytes], int] = takes_nothing
         self.encoding = encoding
         self.peer = peer
@@ -330,7 +330,7 @@ class Client:
 
     def detach(self) -> None:
         """Drop the references to the transport, so that no reference cycle is left."""
-        self.outlet = GONE
+        self.connection = GONE
         self.write = GONE.write
         self.send = takes_nothing
 

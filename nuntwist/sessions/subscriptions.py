@@ -279,4 +279,4 @@ class SubscriptionMemory:
         client.backlog.clear()
         for database in tuple(client.watching):
             unsubscribe_all(client, database)
-        client.outlet.abort("watches")
+        client.connection.abort("watches")

@@ -257,7 +257,7 @@ def test_a_slow_reader_is_cut_and_others_go_on(start: Start) -> None:
         assert last.ask("get $connections") == [b"value 2\n", OK]
 
 
-class Outlet:
+class Connection:
     """A transport that takes a moment to be gone."""
 
     aborted = 0
@@ -270,13 +270,13 @@ def test_a_slow_reader_is_cut_and_counted_once() -> None:
     """Until its transport is gone, more comes for it; that is no second cut."""
     counters = Counters()
     delivery = Delivery(Limits(output_limit=100), counters, lambda client: None)
-    outlet = Outlet()
-    outlet.write = lambda data: None  # type: ignore[attr-defined]
-    client = Client(outlet, LINES, "peer")  # type: ignore[arg-type]
+    connection = Connection()
+    connection.write = lambda data: None  # type: ignore[attr-defined]
+    client = Client(connection, LINES, "peer")  # type: ignore[arg-type]
     client.paused = True
     for _ in range(3):
         delivery.send(client, b"x" * 101)
-    assert (outlet.aborted, counters.watchers_closed) == (1, 1)
+    assert (connection.aborted, counters.watchers_closed) == (1, 1)
 
 
 def test_a_reader_that_pauses_below_the_limit_loses_nothing(node: Process) -> None:

@@ -10,7 +10,7 @@ from nuntwist.sessions.session import GONE, SIGNED_OUT, Client
 from nuntwist.testing import MemoryNode
 
 
-class Outlet:
+class Connection:
     """Notes what it is told to do."""
 
     def __init__(self) -> None:
@@ -40,8 +40,8 @@ class One:
         self.node.admin("create-db d t", "use-db d t", "set k v").close()
         self.pipeline = self.node.node.pipeline
         self.connections: Connections = self.pipeline.connections
-        self.outlet = Outlet()
-        self.client = Client(self.outlet, LINES, "somewhere")
+        self.connection = Connection()
+        self.client = Client(self.connection, LINES, "somewhere")
         self.connections.connect(self.client)
 
     def send(self, *lines: bytes) -> None:
@@ -61,11 +61,11 @@ def test_what_has_come_is_answered_before_the_end(one: One) -> None:
     one.send(b"use-db d t", b"get k")
     one.connections.finish(one.client)
     one.node.settle()
-    text, _, after = "".join(one.outlet.told).partition("end")
+    text, _, after = "".join(one.connection.told).partition("end")
     assert text == "ok \nvalue v\nok \n"
     one.send(b"get k")
     one.node.settle()
-    assert "value" not in after + one.outlet.told[-1]
+    assert "value" not in after + one.connection.told[-1]
 
 
 def test_what_waits_holds_up_the_end(one: One) -> None:
@@ -73,11 +73,11 @@ def test_what_waits_holds_up_the_end(one: One) -> None:
     one.send(b"ping")
     one.connections.finish(one.client)
     one.node.settle()
-    assert "end" not in one.outlet.told
+    assert "end" not in one.connection.told
     one.client.waiting = False
     one.pipeline.resume(one.client)
     one.node.settle()
-    assert one.outlet.told[-2:] == ["pong\nok \n", "end"]
+    assert one.connection.told[-2:] == ["pong\nok \n", "end"]
 
 
 def test_what_has_not_been_run_holds_up_the_end(one: One) -> None:
@@ -85,10 +85,10 @@ def test_what_has_not_been_run_holds_up_the_end(one: One) -> None:
     one.send(b"ping")
     one.connections.finish(one.client)
     one.node.settle()
-    assert "end" not in one.outlet.told
+    assert "end" not in one.connection.told
     one.connections.set_paused(one.client, False)
     one.node.settle()
-    assert one.outlet.told[-2:] == ["pong\nok \n", "end"]
+    assert one.connection.told[-2:] == ["pong\nok \n", "end"]
 
 
 def test_the_first_reason_is_the_one_that_is_told(one: One) -> None:
@@ -111,20 +111,20 @@ def test_who_has_no_right_to_be_here_is_told_no_more(one: One) -> None:
     one.node.settle()
     assert one.client.database is None
     assert one.client.close_reason == SIGNED_OUT
-    assert one.outlet.told[-1] == "end"
-    assert "value" not in "".join(one.outlet.told)
+    assert one.connection.told[-1] == "end"
+    assert "value" not in "".join(one.connection.told)
 
 
 def test_who_takes_nothing_is_not_waited_for(one: One) -> None:
     one.connections.set_paused(one.client, True)
     one.connections.revoke(one.client)
-    assert one.outlet.told == ["abort: signed out"]
+    assert one.connection.told == ["abort: signed out"]
 
 
 def test_who_stops_taking_while_it_goes_is_not_either(one: One) -> None:
     one.connections.revoke(one.client)
     one.connections.set_paused(one.client, True)
-    assert one.outlet.told[-1] == "abort: signed out"
+    assert one.connection.told[-1] == "abort: signed out"
 
 
 def test_who_is_gone_leaves_nothing_and_goes_once(one: One) -> None:
@@ -136,4 +136,4 @@ def test_who_is_gone_leaves_nothing_and_goes_once(one: One) -> None:
         one.connections.disconnect(one.client)
         assert (one.connected, len(database.selected)) == (0, 0)
     assert database.watchers == {}
-    assert one.client.outlet is GONE
+    assert one.client.connection is GONE

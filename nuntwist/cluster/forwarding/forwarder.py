@@ -181,11 +181,11 @@ class Forwarder:
                 backlog.appendleft((lines, at, plain))
                 break
         if backlog:
-            client.outlet.pause_reading()
+            client.connection.pause_reading()
         if not forwards.count and not client.paused and client not in self._without_room:
             self._release(client)
         elif not (backlog or client.paused or client.stalled):
-            client.outlet.resume_reading()
+            client.connection.resume_reading()
         # At the end of the turn, so that commands of other sessions go with the same request.
         self._pipeline.scheduler.open()
 

@@ -115,7 +115,7 @@ def answer(request: Request, code: int, text: bytes, headers: Headers = PLAIN_TE
 
 
 class CommandRequest:
-    """A POST whose commands are running: the outlet of its session.
+    """A POST whose commands are running: the connection of its session.
 
     :param behind: the address of the client behind a trusted proxy; None if there is none.
     :param peer: the address of the client.
@@ -177,7 +177,7 @@ class CommandRequest:
         self._pipeline.connections.disconnect(self._client)
         self._connections.remove_client(self._behind)
 
-    # -- the outlet of the session -------------------------------------------------------------
+    # -- the connection of the session ---------------------------------------------------------
 
     def write(self, data: bytes) -> None:
         """Keep the answers until all commands have run."""

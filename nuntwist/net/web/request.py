@@ -123,7 +123,7 @@ class HttpExchange(Exchange):
         self.is_over = True
         super().end()
 
-    # -- the outlet of the session -------------------------------------------------------------
+    # -- the connection of the session ---------------------------------------------------------
 
     def resume_reading(self) -> None:
         if not self._limiter.is_waiting:
