@@ -77,7 +77,7 @@ def _check_names(environment: Mapping[str, str]) -> None:
     for name in sorted(environment):
         if name.startswith("NUN_") and environment[name] and name not in known:
             near = difflib.get_close_matches(name, variables, 1)
-            hint = f"did you mean {near[0]}?" if near else "see docs/configuration.md."
+            hint = f"did you mean {near[0]}?" if near else "see docs/reference/settings.md."
             raise ConfigError(f"The environment variable {name} is not a setting: {hint}")
 
 

@@ -226,7 +226,7 @@ _LEVELS_ELSEWHERE = {
 
 @dataclass(frozen=True, slots=True)
 class NodeConfig:
-    """The configuration of a node. docs/configuration.md explains the settings, and a test compares
+    """The configuration of a node. docs/reference/settings.md explains it, and a test compares
     its tables with this one.
 
     Its ``repr`` shows no secrets.

@@ -1,6 +1,6 @@
 """A node as a Twisted application: ``twistd -n --pidfile= -y tac/nundb.tac``.
 
-All settings come from the environment (NUN_USER, NUN_PWD, ...: see docs/configuration.md).
+All settings come from the environment (NUN_USER, NUN_PWD, ...: see docs/reference/settings.md).
 """
 
 import sys

@@ -1,8 +1,8 @@
 """Archives: backup, restore, and data from other databases.
 
 An *archive* holds databases as they were at one moment: a head with their names, and the entries of
-each (``format``, docs/formats.md). Admins read and write archives through commands, in pieces, so
-that every transport can carry them and a slow client does not delay others (``transfers``).
+each (``format``, docs/reference/formats.md). Admins read and write archives through commands, in
+pieces, so that every transport can carry them and a slow client delays no other (``transfers``).
 
 - A *backup* (``backup``) reads all databases through views that begin at the same index of the log,
   while writes go on.

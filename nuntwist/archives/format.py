@@ -1,4 +1,4 @@
-"""The format of archives and of partition files (docs/formats.md).
+"""The format of archives and of partition files (docs/reference/formats.md).
 
 An archive is a row of blocks, each with its length and checksum. The first one names the databases.
 Each database follows with a block that begins it and any number of blocks with entries. The last

@@ -134,7 +134,7 @@ class WaitingMessages(Part):
                 f"no majority, so writes are refused: this node reaches {len(reached)} of the"
                 f" {len(members)} members of its replica set, itself included. Not reached:"
                 f" {missing}. Start these nodes, or check the network. If they are lost for good,"
-                ' see "When a majority is lost for good" in docs/replication.md'
+                ' see "When a majority is lost for good" in docs/operations/replication.md'
             )
         if len(reached - doubtful) <= len(members) // 2 and reached != members:
             return (

@@ -13,9 +13,9 @@ Every change of a key goes through ``Pipeline.change``, and every change of a da
 changes of one command are in the log together. A command that has to hash a token decides after
 that (``common.with_hash``).
 
-To add a command: add its row to the table and to docs/commands.md, and write its handler. The table
+To add a command: add its row to the table and to the reference, and write its handler. The table
 checks one right: a command that writes and reads checks ``client.may(b"r", key)`` itself. Test it
-in ``tests/unit/test_commands.py``. Add its answer to docs/clients.md, an example of it to
+in ``tests/unit/test_commands.py``. Add its answer to docs/guide/clients.md, an example of it to
 ``tests/unit/test_docs.py``, and a line to CHANGELOG.md.
 """
 

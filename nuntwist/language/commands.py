@@ -1,7 +1,7 @@
 """The command table: each command of the language, as data.
 
 The parser, the permission check, ``list-commands`` and ``help`` follow from this table, and a test
-compares it with docs/commands.md. What a command does is in :mod:`nuntwist.commands`.
+compares it with docs/reference/commands.md. What a command does is in :mod:`nuntwist.commands`.
 
 The style (a command is data: arity, rights, write flag) follows Valkey's ``src/commands/*.json``.
 """

@@ -210,7 +210,7 @@ class InputMemory:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PolicySettings:
-    """The settings of a :class:`ConnectionPolicy`; see docs/configuration.md.
+    """The settings of a :class:`ConnectionPolicy`; see docs/reference/settings.md.
 
     :ivar connections: in total; 0 for any number.
     :ivar per_address: connections from one address; 0 for any number.

@@ -1,4 +1,4 @@
-"""The format of a record: one batch of operations as bytes (docs/formats.md).
+"""The format of a record: one batch of operations as bytes (docs/reference/formats.md).
 
 After a crash all operations of a record are there, or none. The head has a checksum of its own, so
 that a damaged length is not taken for a torn record. The body has one checksum for all its

@@ -1,4 +1,4 @@
-"""docs/deploy.md and the files it uses, as far as they can be run without systemd and Docker.
+"""docs/operations/deploy.md and its files, as far as they can be run without systemd and Docker.
 
 Commands and environment are those of the files; only paths, ports and names of machines are others.
 How the page installs a node is in :mod:`tests.integration.test_install`.
@@ -30,7 +30,7 @@ from tests.ports import free_ports
 
 ROOT = Path(__file__).parents[2]
 PROGRAMS = Path(sys.executable).parent
-PAGE = (ROOT / "docs" / "deploy.md").read_text()
+PAGE = (ROOT / "docs/operations/deploy.md").read_text()
 DOCKERFILE = (ROOT / "Dockerfile").read_text()
 COMPOSE: dict[str, Any] = yaml.safe_load((ROOT / "compose.yaml").read_text())
 UNITS = sorted((ROOT / "deploy").iterdir())

@@ -1,4 +1,4 @@
-"""The commands of docs/deploy.md install a working program into a fresh virtual environment.
+"""The commands of docs/operations/deploy.md install a working program into a fresh environment.
 
 The source tree is copied, so that nothing is found because it happens to lie there, and the
 programs run far from it.  The dependencies come from the package index (or pip's cache), as
@@ -21,8 +21,8 @@ SOURCES = ("nuntwist", "twisted", "pyproject.toml", "README.md", "LICENSE")
 
 
 def of_the_page() -> list[str]:
-    """The commands of docs/deploy.md that install a node, and those that start it."""
-    page = (ROOT / "docs" / "deploy.md").read_text()
+    """The commands of docs/operations/deploy.md that install a node, and those that start it."""
+    page = (ROOT / "docs/operations/deploy.md").read_text()
     section = page.partition("\n## With pip\n")[2].partition("\n## ")[0]
     return re.findall(r"^```sh\n(.*?)^```", section, re.MULTILINE | re.DOTALL)
 

@@ -148,9 +148,9 @@ TYPED = [
 
 @pytest.mark.browser
 def test_what_a_user_types_is_stored_as_it_is(node: Process, browser: Any) -> None:
-    """The two lines of docs/clients.md, as a page would use them."""
+    """The two lines of docs/guide/clients.md, as a page would use them."""
     node.admin("create-db typed t")
-    text = (ROOT / "docs" / "clients.md").read_text().partition("## Text that users type")[2]
+    text = (ROOT / "docs/guide/clients.md").read_text().partition("## Text that users type")[2]
     (lines,) = re.findall(r"^```js\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
     to_write, to_read = lines.splitlines()
     page = browser.new_page()

@@ -145,7 +145,7 @@ SLOW = {"NUN_ELECTION_TIMEOUT": "4000"}
 @pytest.mark.parametrize("settings", [SLOW], ids=["documented"])
 @steadily(Nodes.forget)
 def test_slow_links_make_no_elections(nodes: Nodes) -> None:
-    """With the time-outs of docs/replication.md."""
+    """With the time-outs of docs/operations/replication.md."""
     primary = nodes.form()
     nodes.admin(primary, "create-db d t").close()
     nodes.wait_until_equal()

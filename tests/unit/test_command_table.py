@@ -9,7 +9,7 @@ import pytest
 from nuntwist.language.commands import BY_WORD, TABLE, Command, Kind, Needs, help_line, help_message
 from nuntwist.testing import MemoryNode
 
-PAGE = pathlib.Path(__file__).parents[2] / "docs" / "commands.md"
+PAGE = pathlib.Path(__file__).parents[2] / "docs/reference/commands.md"
 each_command = pytest.mark.parametrize("command", TABLE, ids=lambda command: command.word)
 
 

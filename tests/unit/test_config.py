@@ -15,7 +15,7 @@ from nuntwist.settings import GIB, KIB, MIB, size
 
 CREDENTIALS = {"NUN_USER": "ada", "NUN_PWD": "lovelace"}
 KEYS = {"NUN_S3_KEY_ID": "id", "NUN_S3_SECRET_KEY": "hush2"}
-PAGE = Path(__file__).parents[2] / "docs" / "configuration.md"
+PAGE = Path(__file__).parents[2] / "docs/reference/settings.md"
 
 
 def refused(options: Mapping[str, str | None], environment: Mapping[str, str]) -> str:
@@ -125,7 +125,7 @@ def test_empty_means_not_given() -> None:
         ("NUN_DB_DIR", "did you mean NUN_DBS_DIR?"),
         ("NUN_PASSWORD", "did you mean NUN_PWD?"),
         ("NUN_TCP_ADRR", "did you mean NUN_TCP_ADDR?"),
-        ("NUN_COLOUR_OF_THE_SKY", "see docs/configuration.md."),
+        ("NUN_COLOUR_OF_THE_SKY", "see docs/reference/settings.md."),
     ],
 )
 def test_a_variable_that_is_no_setting_is_refused(name: str, hint: str) -> None:

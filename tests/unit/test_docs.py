@@ -55,7 +55,7 @@ def test_variables_that_are_named_exist(page: Path) -> None:
 
 
 def test_fixed_limits_are_those_of_the_code() -> None:
-    page = (ROOT / "docs" / "configuration.md").read_text()
+    page = (ROOT / "docs/reference/settings.md").read_text()
     rows = page.partition("## Fixed limits")[2].partition("## Credentials")[0]
     limits, rules = Limits(), PolicySettings()
     told = (
@@ -77,7 +77,7 @@ def test_the_sessions_are_so(name: str, least: int) -> None:
         # What the page takes for granted.
         node.post("auth admin password; create-db shop shop-token")
         node.post("use-db shop shop-token; set-safe stock 2 12")
-    text = (ROOT / "docs" / name).read_text()
+    text = (ROOT / "docs/guide" / name).read_text()
     sessions = re.findall(r"^```session (\w+)\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
     assert len(sessions) > least
     for who, lines in sessions:
@@ -111,7 +111,7 @@ CLOSING = re.compile("(?:ok|error (.*)) \n", re.DOTALL)
 
 
 def test_the_answers_are_those_of_the_table() -> None:
-    table = rows(ROOT / "docs" / "clients.md", "command | message")
+    table = rows(ROOT / "docs/guide/clients.md", "command | message")
     node = MemoryNode(user="admin", password="password")
     client = node.ws()
     refused = client.ask("get a")
@@ -134,7 +134,7 @@ def test_the_answers_are_those_of_the_table() -> None:
 
 
 def test_the_events_are_those_of_the_table() -> None:
-    table = rows(ROOT / "docs" / "clients.md", "event | message")
+    table = rows(ROOT / "docs/guide/clients.md", "event | message")
     node = MemoryNode()
     secret = "0c6b1f0f6f5b4a0fbd3d0a9b7e3c1d52"
     admin = node.admin("create-db d t arbiter", "use-db d t", f"set-signing-keys keep {secret}")
@@ -173,7 +173,7 @@ def test_the_readme_leads_to_every_document() -> None:
     linked = {
         (ROOT / target).resolve() for target in LINK.findall((ROOT / "README.md").read_text())
     }
-    documents = {*(ROOT / "docs").glob("*.md"), ROOT / "CONTRIBUTING.md", ROOT / "CHANGELOG.md"}
+    documents = {*(ROOT / "docs").rglob("*.md"), ROOT / "CONTRIBUTING.md", ROOT / "CHANGELOG.md"}
     assert documents <= linked
 
 

@@ -1,4 +1,4 @@
-"""docs/json.md has the table of methods, and its conversations are so."""
+"""docs/reference/json.md has the table of methods, and its conversations are so."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from nuntwist.jsonrpc.parser import METHODS
 from nuntwist.testing import MemoryNode
 from tests.unit.test_docs import ROOT, blocks
 
-PAGE = ROOT / "docs" / "json.md"
+PAGE = ROOT / "docs/reference/json.md"
 
 
 def table_of_methods() -> str:

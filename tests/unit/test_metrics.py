@@ -80,7 +80,7 @@ def test_every_counter_is_shown() -> None:
 
 
 def test_the_documents_name_metrics_that_are() -> None:
-    page = (Path(__file__).parents[2] / "docs" / "monitoring.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/operations/monitoring.md").read_text()
     shown = set(re.findall(r"# TYPE (\S+)", text_of(MemoryNode()).decode()))
     appear_later = {
         "nuntwist_snapshot_last_success_timestamp_seconds",

@@ -98,7 +98,7 @@ GOLDEN = bytes.fromhex(
     "020000000400000000000000" "2100000000000000" "1917161514131211" "ffffffffffffffff"
     "676f6e65"
 )  # fmt: skip
-"""A record as docs/formats.md describes it."""
+"""A record as docs/reference/formats.md describes it."""
 
 
 def test_the_bytes_are_as_documented() -> None:

@@ -18,7 +18,7 @@ from tests.unit.full_sync_pair import small_pieces
 from tests.unit.quiet_set import QuietSet
 
 SLOW = {"election_timeout_ms": 4000}
-"""What docs/configuration.md tells to set for links with a delay of 400 ms, a round trip of 800."""
+"""What the documents tell to set for links with a delay of 400 ms, a round trip of 800."""
 ROUND = 1.0
 """Seconds: the election time-out, where nothing else is set."""
 

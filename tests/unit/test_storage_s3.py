@@ -144,7 +144,7 @@ def take_round(storage: DiskStorage, index: int, changed: list[int] | None = Non
 
 
 def test_only_what_has_changed_is_uploaded(place: Place, requests: Requests) -> None:
-    """The numbers of docs/s3.md."""
+    """The numbers of docs/operations/s3.md."""
     storage = place.opened(MemoryFiles())
     assert requests.counts == {"GetObject": 2, "ListObjectsV2": 1}
     for changed, counts in (

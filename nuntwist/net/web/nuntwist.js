@@ -1,5 +1,5 @@
 // The module for pages: keeps keys of a nuntwist database in a page as they are on the server.
-// docs/pages.md explains it. It has no dependencies, and runs in browsers, Node and Deno.
+// docs/guide/pages.md explains it. It has no dependencies, and runs in browsers, Node and Deno.
 
 /**
  * @typedef {{if_version?: string, if_exists?: boolean, ttl_ms?: number, ephemeral?: boolean,

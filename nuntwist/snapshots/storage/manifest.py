@@ -1,4 +1,4 @@
-"""The manifest: names the partition files of snapshots, with their checksums (docs/formats.md).
+"""The manifest: the partition files of snapshots, with checksums (docs/reference/formats.md).
 
 A partition file has a name that is never used again, so files of two snapshots cannot be mixed.
 Replacing the manifest makes new partitions the snapshot, in one step. On the disk each database has
