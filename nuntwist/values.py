@@ -26,8 +26,9 @@ from __future__ import annotations
 
 import gc
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Any, Final, NamedTuple, TypeAlias
+
+from msgspec import Struct
 
 Op: TypeAlias = tuple[bytes | None, int, int, int, int, int, bytes]
 
@@ -78,8 +79,7 @@ class Epoch(NamedTuple):
     node: int
 
 
-@dataclass(frozen=True, slots=True, order=True)
-class Position:
+class Position(Struct, frozen=True, order=True):
     """A place in the log. Nodes compare positions to find out what a replica has; never stamps."""
 
     epoch: Epoch

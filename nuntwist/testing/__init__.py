@@ -15,18 +15,15 @@ Nothing sleeps: ``send`` runs the turns of the reactor until nothing is due.
 
 from __future__ import annotations
 
-import heapq
 import json
 import random
 from collections.abc import Callable
 from typing import Any
 
 from twisted.internet.defer import Deferred, execute
-from twisted.internet.error import AlreadyCalled, AlreadyCancelled, ConnectionDone
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.error import ConnectionDone
 from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
-from zope.interface import implementer
 
 from nuntwist.cluster.election.hard_state import Identity, SingleNodeElection
 from nuntwist.cluster.full_sync.install import start_empty
@@ -46,101 +43,12 @@ from nuntwist.oplog.record import HEAD_SIZE
 from nuntwist.security import ScryptSecrets
 from nuntwist.server.node import Node, StartsPrimary
 from nuntwist.snapshots.storage.disk import DiskStorage
+from nuntwist.testing.clock import HeapClock as HeapClock
+from nuntwist.testing.clock import Timer
 
 USER = "nun"
 PASSWORD = "nun-pwd"
 EPOCH_2026 = 1_767_225_600.0
-
-
-@implementer(IDelayedCall)
-class _Call:
-    """A delayed call of a :class:`HeapClock`."""
-
-    __slots__ = ("_clock", "args", "called", "function", "kwargs", "number", "pending", "time")
-
-    def __init__(
-        self, clock: HeapClock, time: float, function: Callable[..., Any], args: Any, kwargs: Any
-    ) -> None:
-        self._clock = clock
-        self.time = time
-        self.function = function
-        self.args = args
-        self.kwargs = kwargs
-        self.number = 0
-        self.pending = True
-        self.called = False
-
-    def getTime(self) -> float:
-        return self.time
-
-    def cancel(self) -> None:
-        self._check()
-        self.pending = False
-
-    def delay(self, secondsLater: float) -> None:
-        self._check()
-        self._clock._move(self, self.time + secondsLater)
-
-    def reset(self, secondsFromNow: float) -> None:
-        self._check()
-        self._clock._move(self, self._clock.seconds() + secondsFromNow)
-
-    def active(self) -> bool:
-        return self.pending
-
-    def _check(self) -> None:
-        if self.called:
-            raise AlreadyCalled()
-        if not self.pending:
-            raise AlreadyCancelled()
-
-
-@implementer(IReactorTime)
-class HeapClock:
-    """A clock that moves when told, like ``task.Clock``, but fast with thousands of timers."""
-
-    def __init__(self) -> None:
-        self._now = 0.0
-        self._heap: list[tuple[float, int, _Call]] = []
-        self._count = 0
-
-    def seconds(self) -> float:
-        return self._now
-
-    def callLater(
-        self, delay: float, callable: Callable[..., Any], *args: Any, **kwargs: Any
-    ) -> _Call:
-        call = _Call(self, self._now + delay, callable, args, kwargs)
-        self._push(call)
-        return call
-
-    def getDelayedCalls(self) -> list[_Call]:
-        return [call for _, number, call in self._heap if call.pending and call.number == number]
-
-    def advance(self, amount: float) -> None:
-        """Move the time, and make the calls that become due, in order."""
-        until = self._now + amount
-        while self._heap and self._heap[0][0] <= until:
-            time, number, call = heapq.heappop(self._heap)
-            if call.pending and call.number == number:
-                self._now = max(self._now, time)
-                call.pending, call.called = False, True
-                call.function(*call.args, **call.kwargs)
-        self._now = until
-
-    def due_now(self) -> bool:
-        """Whether a call is due without moving the time."""
-        return any(call.time <= self._now for call in self.getDelayedCalls())
-
-    def _push(self, call: _Call) -> None:
-        # A moved call is pushed again; only the entry with its last number counts.
-        self._count += 1
-        call.number = self._count
-        heapq.heappush(self._heap, (call.time, self._count, call))
-
-    def _move(self, call: _Call, time: float) -> None:
-        call.time = time
-        self._push(call)
 
 
 class MemoryTransport(StringTransport):
@@ -339,8 +247,10 @@ class PageConnection(FrameConnection):
 
 def client_frame(payload: bytes, opcode: int = 1, mask: bytes = b"\x01\x02\x03\x04") -> bytes:
     """Make a masked frame of a client."""
-    head = frame(payload)[: len(frame(payload)) - len(payload)]
-    covered = bytes(byte ^ mask[i & 3] for i, byte in enumerate(payload))
+    size = len(payload)
+    head = frame(payload).removesuffix(payload)
+    masks = (mask * (size // 4 + 1))[:size]
+    covered = (int.from_bytes(payload) ^ int.from_bytes(masks)).to_bytes(size)
     return bytes((0x80 | opcode, head[1] | 0x80)) + head[2:] + mask + covered
 
 
@@ -440,7 +350,7 @@ class MemoryNode:
         """Run the reactor's turns until nothing is due."""
         self.clock.advance(0)
 
-    def timers(self) -> list[_Call]:
+    def timers(self) -> list[Timer]:
         """The pending calls, without those of timeouts, which end by themselves."""
         calls = self.clock.getDelayedCalls()
         return [

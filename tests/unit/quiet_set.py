@@ -9,10 +9,10 @@ from dataclasses import replace
 from nuntwist.cluster.election.states import State
 from nuntwist.config import NodeConfig
 from nuntwist.testing import PASSWORD, USER, HeapClock
+from nuntwist.testing.clock import Process
 from nuntwist.testing.simulation.clients.requests import ask
 from nuntwist.testing.simulation.network import Network, SimulatedEndpoint
 from nuntwist.testing.simulation.node import SimulatedNode, address_of
-from nuntwist.testing.simulation.process import Process
 
 CLIENT = 100
 

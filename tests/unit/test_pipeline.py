@@ -272,8 +272,8 @@ class Ticking(MemoryNode):
         clock = self.clock
 
         def look() -> float:
-            clock._now += seconds
-            return clock._now
+            clock.now += seconds
+            return clock.now
 
         scheduler._seconds = look
 

@@ -160,9 +160,9 @@ def selected(node: MemoryNode, *commands: str) -> LineConnection:
 def turn(node: MemoryNode) -> bool:
     """Make the calls due now, and not those that they ask for; whether there were some."""
     calls = [c for c in node.clock.getDelayedCalls() if c.time <= node.clock.seconds()]
-    for call in sorted(calls, key=lambda call: (call.time, call.number)):
-        if call.pending:
-            call.pending, call.called = False, True
+    for call in sorted(calls, key=lambda call: call.time):
+        if call.active():
+            call.cancel()
             call.function(*call.args, **call.kwargs)
     return bool(calls)
 

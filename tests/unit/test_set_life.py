@@ -9,9 +9,9 @@ import pytest
 from twisted.internet.protocol import Protocol
 from twisted.logger import LogEvent, formatEvent, globalLogPublisher
 
+from nuntwist.testing.clock import Process
 from nuntwist.testing.simulation import node as simulated_node
 from nuntwist.testing.simulation.node import SimulatedNode, address_of
-from nuntwist.testing.simulation.process import Process
 from nuntwist.values import STAMP
 from tests.cases import seeds
 from tests.unit.full_sync_pair import small_pieces

@@ -19,6 +19,7 @@ from twisted.python.failure import Failure
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.interfaces import Received
 from nuntwist.testing import HeapClock
+from nuntwist.testing.clock import Process
 from nuntwist.testing.linearizability.history import from_lines
 from nuntwist.testing.linearizability.report import Verdict
 from nuntwist.testing.linearizability.search import check
@@ -29,7 +30,6 @@ from nuntwist.testing.simulation.campaign import Runner
 from nuntwist.testing.simulation.invariants import WatchOrder
 from nuntwist.testing.simulation.network import CONNECT_SECONDS, Network, SimulatedEndpoint
 from nuntwist.testing.simulation.plan import MIX, PLANS, PROGRAM, USUAL_FAULTS, Plan, plan_of
-from nuntwist.testing.simulation.process import Process
 from nuntwist.testing.simulation.run import Run, simulate
 from nuntwist.values import SET, Epoch
 

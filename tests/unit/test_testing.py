@@ -110,16 +110,6 @@ def test_a_call_sees_the_time_it_was_due_at() -> None:
     assert clock.seconds() == 10
 
 
-def test_due_now() -> None:
-    clock = HeapClock()
-    clock.callLater(1, list)
-    assert not clock.due_now()
-    clock.callLater(0, list)
-    assert clock.due_now()
-    clock.advance(0)
-    assert not clock.due_now()
-
-
 def test_a_call_that_raises_does_not_spoil_the_clock() -> None:
     clock, seen = HeapClock(), []
     clock.callLater(1, lambda: 1 // 0)

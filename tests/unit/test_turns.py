@@ -59,7 +59,7 @@ class Busy:
         longest = self.now - begun
         while calls := [one for one in self.node.timers() if one.time <= self.node.clock.seconds()]:
             call, begun = calls[0], self.now
-            call.pending, call.called = False, True
+            call.cancel()
             call.function(*call.args, **call.kwargs)
             longest = max(longest, self.now - begun)
         return longest

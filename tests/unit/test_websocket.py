@@ -440,7 +440,7 @@ def test_a_flood_of_odd_frames_is_eaten_a_few_a_turn(
 def run_one(node: MemoryNode, call: object) -> None:
     """Make one due call, and not those that it asks for."""
     assert call in node.timers()
-    call.pending, call.called = False, True  # type: ignore[attr-defined]
+    call.cancel()
     call.function(*call.args, **call.kwargs)  # type: ignore[attr-defined]
 
 

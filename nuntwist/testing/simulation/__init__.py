@@ -11,7 +11,7 @@ is missing, and whether the answers are linearizable (:mod:`nuntwist.testing.lin
 
 Read ``run`` first: the steps of a run. Then:
 
-- the set: ``cluster`` (all nodes), ``node``, ``process`` (pauses, crashes), ``network``;
+- the set: ``cluster`` (all nodes), ``node``, ``network``;
 - the faults: ``plan`` (how many, which), ``adversary``, ``membership_changes``;
 - ``clients``: writers, watchers, arbiters, and the commands of an operator;
 - the checks: ``invariants``, ``acknowledged_writes``, ``conflict_checks``;

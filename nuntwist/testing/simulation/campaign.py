@@ -19,6 +19,7 @@ from twisted.logger import globalLogBeginner
 
 from nuntwist.testing.simulation.plan import Plan
 from nuntwist.testing.simulation.run import simulate
+from nuntwist.values import tune_heap
 
 PIECE: Final = 4
 """Seeds that a process takes at once."""
@@ -30,6 +31,7 @@ _runs = itertools.count(1)
 def log_nothing() -> None:
     """Discard the logs of the nodes, which are full of errors that were caused on purpose."""
     globalLogBeginner.beginLoggingTo([], discardBuffer=True, redirectStandardIO=False)
+    tune_heap()
 
 
 class Result(NamedTuple):
@@ -94,7 +96,7 @@ class Runner:
     def _one(self, seed: int) -> Result:
         name, plan = self._plan_of(seed)
         outcome = simulate(seed, plan)
-        if next(_runs) % COLLECT_AFTER == 0:
+        if plan.crowd or next(_runs) % COLLECT_AFTER == 0:
             # Each new database freezes the heap, and with it the nodes of its run.
             gc.unfreeze()
             gc.collect()

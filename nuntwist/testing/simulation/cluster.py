@@ -14,12 +14,12 @@ from typing import Final
 
 from nuntwist.errors import LogFailed, StartError
 from nuntwist.testing import HeapClock
+from nuntwist.testing.clock import Process
 from nuntwist.testing.simulation.acknowledged_writes import Violation
 from nuntwist.testing.simulation.invariants import Invariants
 from nuntwist.testing.simulation.network import Network, SimulatedEndpoint
 from nuntwist.testing.simulation.node import SimulatedNode, address_of
 from nuntwist.testing.simulation.plan import Plan
-from nuntwist.testing.simulation.process import Process
 
 BUSY: Final = 1_000
 """More events a second than this, on average, are taken for an endless loop."""

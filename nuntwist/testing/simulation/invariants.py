@@ -19,6 +19,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
 from hashlib import blake2b
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final
@@ -29,13 +30,28 @@ from nuntwist.database.view import checksum
 from nuntwist.oplog.record import split
 from nuntwist.testing.simulation.acknowledged_writes import AcknowledgedWrites, Violation
 from nuntwist.testing.simulation.states import States
-from nuntwist.values import INDEX, NO_EPOCH, Epoch, Position
+from nuntwist.values import INDEX, NO_EPOCH, START, Epoch, Position
 
 if TYPE_CHECKING:
     from nuntwist.testing.simulation.node import SimulatedNode
 
-NOWHERE: Final = Position(NO_EPOCH, 0)
+_INDEX: Final = itemgetter(0)
 _PIECE: Final = 1 << 20
+
+
+@dataclass(slots=True)
+class _Seen:
+    """What is known of a node since its start.
+
+    :ivar log: the last index of each record, with the hash of everything up to there.
+    :ivar role: its state in the election, and the number of the epoch.
+    """
+
+    log: list[tuple[int, bytes]] = field(default_factory=list)
+    last: Position = START
+    role: tuple[State, int] | None = None
+    leadership: Leadership | None = None
+    applied: int = -1
 
 
 class Invariants:
@@ -52,38 +68,33 @@ class Invariants:
         self.states = States()
         self._primaries: dict[tuple[int, int], int] = {}
         self._hashes: dict[tuple[Epoch, int], bytes] = {}
-        # For each node, the last index of each record, with the hash of everything up to there.
-        self._logs: dict[int, list[tuple[int, bytes]]] = {}
-        self._ends: dict[int, Position] = {}
-        self._turns: dict[int, tuple[State, int]] = {}
-        # The hashes of committed records, and the last operation that each node has applied.
+        self._seen: dict[int, _Seen] = {}
         self._committed: set[bytes] = set()
-        self._leaderships: dict[int, Leadership | None] = {}
-        self._applied: dict[int, int] = {}
+        # Each node writes the same bytes, so what they add to a log is worked out once.
+        self._additions: dict[tuple[bytes, bytes], list[tuple[int, bytes]]] = {}
 
     def check(self, node: SimulatedNode) -> None:
         """Check a node after an event.
 
         :raise Violation: an invariant is broken.
         """
-        known = self._logs.setdefault(node.place, [])
-        last = node.oplog.last
-        if last != self._ends.get(node.place, NOWHERE):
-            self._ends[node.place] = last
+        seen, last = self._seen[node.place], node.oplog.last
+        if last != seen.last:
+            seen.last, known = last, seen.log
             if not known or known[-1][0] != last.index or not self._is_there(node, *known[-1]):
                 self._read_log(node, known)
         election = node.machine
-        if self._turns.get(node.place) != (election.state, election.number):
-            self._turns[node.place] = election.state, election.number
+        if seen.role != (election.state, election.number):
+            seen.role = election.state, election.number
             if election.state is State.PRIMARY:
                 self._check_new_primary(node)
-        self._check_journal(node, known)
+        self._check_journal(node, seen)
         if node.node.counters.states_differed:
             raise Violation(f"node {node.place} has found states that differ: a false alarm")
 
-    def _check_journal(self, node: SimulatedNode, known: list[tuple[int, bytes]]) -> None:
+    def _check_journal(self, node: SimulatedNode, seen: _Seen) -> None:
         journal, leadership = node.node.pipeline.journal, node.member.leadership
-        last = node.oplog.last.index
+        last, known = seen.last.index, seen.log
         # 0 after a change to another set: nothing of the old one is committed there.
         committed = journal.committed if journal.majority and journal.committed else last
         if journal.visible > min(journal.index, committed) or journal.committed > last:
@@ -92,19 +103,18 @@ class Invariants:
                 f" {journal.committed} committed, and {last} the end of the log"
             )
         # A primary that removes itself commits that and steps down in one event.
-        leadership = leadership or self._leaderships.get(node.place)
-        self._leaderships[node.place] = node.member.leadership
+        leadership, seen.leadership = leadership or seen.leadership, leadership
         if leadership is not None:
-            at = bisect_right(known, leadership.commits.index, key=itemgetter(0))
+            at = bisect_right(known, leadership.commits.index, key=_INDEX)
             while at and known[at - 1][1] not in self._committed:
                 at -= 1
                 self._committed.add(known[at][1])
-        elif journal.epoch == NO_EPOCH and journal.index != self._applied.get(node.place):
-            at = bisect_left(known, journal.index, key=itemgetter(0))
+        elif journal.epoch == NO_EPOCH and journal.index != seen.applied:
+            at = bisect_left(known, journal.index, key=_INDEX)
             if at == len(known):
                 # Its log will have that when a flush has ended.
                 return
-            self._applied[node.place] = journal.index
+            seen.applied = journal.index
             if journal.index > node.oplog.base and known[at][1] not in self._committed:
                 raise Violation(
                     f"node {node.place} has applied {journal.index}, which is not committed"
@@ -123,12 +133,12 @@ class Invariants:
 
     def end_of(self, node: SimulatedNode) -> bytes:
         """The hash of the whole log of a node."""
-        known = self._logs.get(node.place)
+        known = self._seen[node.place].log
         return known[-1][1] if known else b""
 
     def written(self, node: SimulatedNode, first: int, data: bytes) -> None:
         """Records were written to the log of a node."""
-        known = self._logs.setdefault(node.place, [])
+        known = self._seen[node.place].log
         while known and known[-1][0] >= first:
             known.pop()
         if known and not self._is_there(node, *known[-1]):
@@ -141,13 +151,19 @@ class Invariants:
     def _add(
         self, node: SimulatedNode, known: list[tuple[int, bytes]], hashed: bytes, data: bytes
     ) -> None:
-        for record in split(data, "a log"):
-            before = hashed
+        added = self._additions.setdefault((hashed, data), [])
+        for record in () if added else split(data, "a log"):
+            before, index = hashed, record.ops[-1][INDEX]
             hashed = blake2b(hashed + record.data, digest_size=16).digest()
-            known.append((record.ops[-1][INDEX], hashed))
-            self._compare(node, record.epoch, known[-1][0], hashed)
+            if self._hashes.setdefault((record.epoch, index), hashed) != hashed:
+                raise Violation(
+                    f"the log of node {node.place} agrees with another one on epoch"
+                    f" {record.epoch.number} and index {index}, and not on what is before"
+                )
+            added.append((index, hashed))
             self.promises.logged(record, hashed, before)
             self.states.logged(record, hashed, before)
+        known += added
 
     def _read_log(self, node: SimulatedNode, known: list[tuple[int, bytes]]) -> None:
         oplog = node.oplog
@@ -175,21 +191,9 @@ class Invariants:
         epoch = oplog.epoch_at(index)
         return epoch is not None and self._hashes.get((epoch, index)) == hashed
 
-    def _compare(self, node: SimulatedNode, epoch: Epoch, index: int, hashed: bytes) -> None:
-        held = self._hashes.setdefault((epoch, index), hashed)
-        if held != hashed:
-            raise Violation(
-                f"the log of node {node.place} agrees with another one on epoch {epoch.number} and"
-                f" index {index}, and not on what is before"
-            )
-
     def restarted(self, node: SimulatedNode) -> None:
         """A node was restarted, and has read its log again."""
-        self._logs.pop(node.place, None)
-        self._ends.pop(node.place, None)
-        self._turns.pop(node.place, None)
-        self._leaderships.pop(node.place, None)
-        self._applied.pop(node.place, None)
+        self._seen[node.place] = _Seen()
 
     # -- end of a run ------------------------------------------------------------------------
 

@@ -12,9 +12,9 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from nuntwist.testing import PASSWORD, USER
+from nuntwist.testing.clock import Process
 from nuntwist.testing.simulation.clients.requests import Request
 from nuntwist.testing.simulation.network import SimulatedEndpoint
-from nuntwist.testing.simulation.process import Process
 
 if TYPE_CHECKING:
     from nuntwist.testing.simulation.cluster import Cluster

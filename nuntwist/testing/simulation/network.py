@@ -22,7 +22,7 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from nuntwist.testing import HeapClock, MemoryTransport
-from nuntwist.testing.simulation.process import Process
+from nuntwist.testing.clock import Process
 
 CONNECT_SECONDS: Final = 2.0
 """The timeout of a connection attempt without an answer."""
@@ -52,7 +52,7 @@ class SimulatedTransport(MemoryTransport):
         self.under_way: deque[tuple[float, bytes | None]] = deque()
         self.open = True
         self._network = network
-        self._input: list[bytes] = []
+        self._input = b""
         self.lose = self.finish
 
     # -- called by the protocol --------------------------------------------------------------
@@ -93,15 +93,13 @@ class SimulatedTransport(MemoryTransport):
             # This side is closed, and the other one does not know yet.
             self._network.send(self, _END)
         elif data:
-            self._input.append(data)
+            self._input += data
             self._deliver()
 
     def _deliver(self) -> None:
-        while self._input and self.open and self.protocol is not None:
-            if self.producerState != "producing":
-                return
-            data = b"".join(self._input)
-            self._input.clear()
+        is_reading = self.open and self.protocol is not None and self.producerState == "producing"
+        if self._input and is_reading:
+            data, self._input = self._input, b""
             self.protocol.dataReceived(data)
 
     def lost(self, why: Exception) -> None:
@@ -207,24 +205,25 @@ class Network:
 
     def send(self, end: SimulatedTransport, data: bytes | None) -> None:
         """Send data to the other side."""
-        due = self.clock.seconds() + self._delay(end.place, end.other.place)
+        due = self.clock.now + self._delay(end.place, end.other.place)
         if end.under_way:
             due = max(due, end.under_way[-1][0])
         end.under_way.append((due, data))
-        self.clock.callLater(due - self.clock.seconds(), self._flow, end)
+        self.clock.call_at(due, self._flow, end)
 
     def _flow(self, end: SimulatedTransport) -> None:
         other = end.other
         if (end.place, other.place) in self.cut:
             return
-        while end.under_way and end.under_way[0][0] <= self.clock.seconds():
+        while end.under_way and end.under_way[0][0] <= self.clock.now:
             _, data = end.under_way.popleft()
             if self._trace is not None:
                 self._trace(f"{end.place}>{other.place} {'end' if data is None else len(data)}")
-            other.process.run(lambda data=data: other.arrive(data))  # type: ignore[misc]  # bound
+            other.process.run(other.arrive, data)
 
     def _delay(self, sender: int, receiver: int) -> float:
-        return self._chance.uniform(*self.delays.get((sender, receiver), self.usual))
+        least, most = self.delays.get((sender, receiver), self.usual)
+        return least + (most - least) * self._chance.random()
 
     def ended(self, end: SimulatedTransport) -> None:
         """One side of a connection is closed."""
@@ -258,7 +257,7 @@ class Network:
 
     def _break(self, end: SimulatedTransport) -> None:
         for side in (end, end.other):
-            side.process.run(lambda side=side: side.lost(ConnectionLost()))  # type: ignore[misc]  # bound
+            side.process.run(side.lost, ConnectionLost())
 
     def drop(self, one: int, other: int) -> int:
         """Lose the connections between two places; both sides notice.

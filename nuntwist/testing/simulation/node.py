@@ -32,8 +32,8 @@ from nuntwist.server.node import Node
 from nuntwist.server.replicas import Replicas, World
 from nuntwist.snapshots.storage.disk import DiskStorage
 from nuntwist.testing import EPOCH_2026, PASSWORD, USER
+from nuntwist.testing.clock import Process
 from nuntwist.testing.simulation.network import Network, SimulatedEndpoint
-from nuntwist.testing.simulation.process import Process
 from nuntwist.values import Epoch
 
 CHECK_SECONDS = 2.0

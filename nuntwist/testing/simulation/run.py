@@ -22,6 +22,7 @@ from twisted.logger import ILogObserver, globalLogPublisher
 from zope.interface import implementer
 
 from nuntwist.testing import PASSWORD, USER
+from nuntwist.testing.clock import Process
 from nuntwist.testing.linearizability.history import GET_SAFE, History
 from nuntwist.testing.linearizability.report import Report, Verdict
 from nuntwist.testing.linearizability.search import check
@@ -36,7 +37,6 @@ from nuntwist.testing.simulation.cluster import CLIENTS, Cluster
 from nuntwist.testing.simulation.conflict_checks import count_decided
 from nuntwist.testing.simulation.network import SimulatedEndpoint
 from nuntwist.testing.simulation.plan import Plan
-from nuntwist.testing.simulation.process import Process
 
 
 @dataclass
@@ -130,7 +130,8 @@ class Run:
             login = f"auth {USER} {PASSWORD}", f"use-db {DATABASE} {TOKEN}"
             self._ask_primary(*login, "write-concern majority", *GUEST)
         self._until(self._has_database, "the database is not everywhere")
-        self.cluster.invariants.states.database = self._database_id()
+        if plan.pages:
+            self.cluster.invariants.states.database = self._database_id()
         self.clients.start()
         self._make_faults(plan.faults, plan.seconds, "adversary")
         self.clock.advance(2.0)

@@ -6,8 +6,9 @@ the database had there, even if that part of the log was cut off later.
 
 from __future__ import annotations
 
-import json
 from typing import Any, Final, TypeAlias
+
+from msgspec import json
 
 from nuntwist.interfaces import Received
 from nuntwist.jsonrpc.values import to_json, version_of
@@ -21,13 +22,15 @@ EMPTY: Final[Picture] = {}
 class States:
     """All contents of one database, in all logs of a run.
 
-    :ivar database: its id; 0 until it exists.
+    :ivar database: its id; -1 until pages use it.
     """
 
     def __init__(self) -> None:
-        self.database = 0
+        self.database = -1
         self._after: dict[bytes, Picture] = {}
         self._at: dict[str, Picture] = {}
+        self._keys: set[str] = set()
+        self._matching: dict[tuple[str, ...], list[str]] = {}
 
     def logged(self, record: Received, hashed: bytes, before: bytes) -> None:
         """A record was written to a log.
@@ -41,12 +44,25 @@ class States:
             key = op[KEY].decode()
             is_here = op[DATABASE] == self.database and op[KIND] in (SET, REMOVE)
             if is_here and not key.startswith("$"):
+                if key not in self._keys:
+                    self._keys.add(key)
+                    self._matching.clear()
                 content = content.copy()
                 content.pop(key, None)
                 if op[VALUE] is not None:
-                    content[key] = version_of(op).decode(), json.loads(to_json(op[VALUE]))
+                    content[key] = version_of(op).decode(), json.decode(to_json(op[VALUE]))
             self._at[f"{record.epoch.number}-{op[INDEX]}"] = content
         self._after[hashed] = content
+
+    def part(self, content: Picture, patterns: tuple[str, ...]) -> Picture:
+        """The part of a content that some patterns match."""
+        if "*" in patterns:
+            return content
+        if patterns not in self._matching:
+            prefixes = tuple(one[:-1] for one in patterns if one.endswith("*"))
+            keys = [key for key in self._keys if key in patterns or key.startswith(prefixes)]
+            self._matching[patterns] = keys
+        return {key: content[key] for key in self._matching[patterns] if key in content}
 
     def at(self, position: str) -> Picture | None:
         """The content at a position; None if no log had it."""

@@ -23,8 +23,8 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.python.failure import Failure
 
+from nuntwist.testing.clock import Process
 from nuntwist.testing.simulation.network import SimulatedEndpoint
-from nuntwist.testing.simulation.process import Process
 
 PATIENCE: Final = 4.0
 """The timeout for an answer, in seconds."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from nuntwist.testing.clock import Process
 from nuntwist.testing.linearizability.history import History
 from nuntwist.testing.simulation.clients.client import Client, ClientContext
 from nuntwist.testing.simulation.clients.conflicts import Arbiter, ConflictWriter
@@ -16,7 +17,6 @@ from nuntwist.testing.simulation.clients.pages import Page, RoomPage
 from nuntwist.testing.simulation.clients.writers import Watcher, Writer
 from nuntwist.testing.simulation.cluster import CLIENTS, Cluster
 from nuntwist.testing.simulation.node import address_of, pages_address_of
-from nuntwist.testing.simulation.process import Process
 
 
 class ClientGroup:

@@ -15,10 +15,10 @@ numbered write must run once.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable
 from typing import Any, Final
 
+from msgspec import json
 from twisted.internet.protocol import connectionDone
 from twisted.python.failure import Failure
 
@@ -72,7 +72,7 @@ class Socket(Connection):
             whole, data = data[:size], data[size:]
             payload = whole[2 if whole[1] < 126 else 4 if whole[1] == 126 else 10 :]
             if whole[0] & 15 == TEXT:
-                self._page.received(self, json.loads(payload))
+                self._page.received(self, json.decode(payload))
             elif whole[0] & 15 == PING:
                 self.send(payload, PONG)
             elif whole[0] & 15 == CLOSE:
@@ -133,9 +133,9 @@ class Page(Client):
         self._keeps_all = keeps_all
         self._patterns = self.chance.choice(PATTERNS)
         self._user = "" if self.number % 3 else "guest"
-        self._shown = self._patterns
+        self._shown = tuple(self._patterns)
         if self._user:
-            self._patterns, self._shown = ["*"], ["pair/*", "count/*", "card/*"]
+            self._patterns, self._shown = ["*"], ("pair/*", "count/*", "card/*")
         self._pairs = [f"pair/{number}" for number in range(3)]
         self.checked = self.resumed = 0
         self.gone: list[Session] = []
@@ -168,7 +168,7 @@ class Page(Client):
         connection = self._connection
         if isinstance(connection, Socket):
             message = {"jsonrpc": "2.0", "id": number, "method": method, "params": params}
-            connection.send(json.dumps(message).encode())
+            connection.send(json.encode(message))
 
     def unanswered(self) -> None:
         """The connection is lost: what has arrived since the last position does not count."""
@@ -231,7 +231,7 @@ class Page(Client):
         content = self._states.at(self.position)
         if content is None:
             self._fail("was told a position that no log has")
-        expected = self.part_of(content or {})
+        expected = self._states.part(content or {}, self._shown)
         if self.picture != expected:
             keys = self.picture.keys() | expected.keys()
             wrong = [key for key in keys if self.picture.get(key) != expected.get(key)]
@@ -241,14 +241,6 @@ class Page(Client):
                 other = self.picture.get(key[:-1] + "ab"[key.endswith("a")])
                 if other is None or other[1] != value:
                     self._fail(f"sees a part of a transaction: {key}")
-
-    def part_of(self, content: Picture) -> Picture:
-        """The part of a content that it watches."""
-        if "*" in self._shown:
-            return content
-        exact = set(self._shown)
-        prefixes = tuple(one[:-1] for one in self._shown if one.endswith("*"))
-        return {k: held for k, held in content.items() if k in exact or k.startswith(prefixes)}
 
     def _fail(self, what: str) -> None:
         raise Violation(f"page {self.session.name} at {self.position}, node {self.place}, {what}")
@@ -393,7 +385,7 @@ class Page(Client):
         """
         if not self._is_online or self.session.writes:
             return f"page {self.number} waits for {self.session.writes or 'its connection'}"
-        if self.picture != self.part_of(content):
+        if self.picture != self._states.part(content, self._shown):
             return f"page {self.number} does not see the last state"
         for session in self.gone:
             if session.presence in content:
@@ -423,7 +415,8 @@ class RoomPage(Page):
     def __init__(self, context: ClientContext, states: States, keeps_all: bool) -> None:
         super().__init__(context, states, keeps_all)
         self._pairs = [f"pair/{self.number % 100}/"]
-        self._patterns = self._shown = [self._pairs[0] + "*"]
+        self._patterns = [self._pairs[0] + "*"]
+        self._shown = tuple(self._patterns)
 
 
 def _index(version: str) -> int:
