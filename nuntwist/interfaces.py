@@ -308,7 +308,7 @@ class IStorageKind(Interface):
 class IElection(Interface):
     """Says which node of a set is primary, as one node sees it.
 
-    An implementation sets ``number`` and ``primary``, and calls ``member.primary_changed()`` then.
+    An implementation sets ``number`` and ``primary``, and calls ``voter.updated()`` then.
     It guarantees, whatever messages are lost and whenever nodes stop: an epoch has one primary, and
     a higher number than those before; and a new primary has all entries that a majority has.
     """
@@ -344,12 +344,12 @@ class IElectionKind(Interface):
 
     name = Attribute("Its name in NUN_ELECTION: str, like ``my-election``.")
 
-    def make(member: object) -> IElection:
+    def make(voter: object) -> IElection:
         """Make an election for one node and one set; when the node joins another set, a new one is
         made.
 
-        :param member: the node: a :class:`nuntwist.cluster.member.Member`. It has the members, the
-            end of the log, the clock and the connections, and keeps epochs on disk.
+        :param voter: a :class:`nuntwist.cluster.election.voter.Voter`. It has the members, the end
+            of the log, the clock and the connections, and keeps epochs on disk.
         :raise StartError: it cannot be made as it is configured.
         """
 

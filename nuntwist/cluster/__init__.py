@@ -22,8 +22,9 @@ Life cycle of a node::
                      │                            │ logs diverge where that cannot be truncated
                      └──── primary lost ◀─────────┴──▶ full sync
 
-Read :mod:`nuntwist.cluster.member` first: one node with its connections and its set. What it does
-there is in its parts, which :mod:`nuntwist.server.replicas` puts together. Then the folders:
+Read :mod:`nuntwist.cluster.member` first: it builds the parts, and tells them of each event. They
+share three objects: ``Peers`` (the members and the connections), ``Voter`` (the hard state and the
+election) and ``Replica`` (the log and the state). Then the folders:
 
 1. ``replication/``: the log on its way from the primary to the secondaries, and the commit index.
 2. ``election/``: finds the primary.

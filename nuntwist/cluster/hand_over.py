@@ -11,10 +11,12 @@ from collections.abc import Generator
 from typing import Final
 
 from twisted.internet.defer import Deferred, inlineCallbacks
-from twisted.internet.task import LoopingCall, deferLater
+from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from nuntwist.cluster.member import Member, Part
+from nuntwist.cluster.election.voter import Voter
+from nuntwist.cluster.replication.primary import Primary
+from nuntwist.cluster.replication.replica import Replica
 
 HAND_OVER_SECONDS: Final = 3.0
 """How long a stop waits for another primary."""
@@ -26,95 +28,64 @@ CHECK_SECONDS: Final = 0.01
 _log = Logger()
 
 
-def find_successor(member: Member) -> tuple[int, int] | None:
-    """The member that should be the next primary, and how many entries it lacks.
+class HandOver:
+    """The hand-overs of one node."""
 
-    :return: None if this node is not primary, or no other member can be.
-    """
-    leadership = member.leadership
-    best = None if leadership is None else leadership.best()
-    if leadership is None or best is None or not member.hellos[best].eligible:
-        return None
-    return best, max(0, member.last.index - leadership.outgoing[best].applied)
+    def __init__(self, voter: Voter, replica: Replica, primary: Primary) -> None:
+        self._voter = voter
+        self._replica = replica
+        self._primary = primary
+        self._refused_since: float | None = None
 
+    @inlineCallbacks
+    def run(self, for_good: bool = True) -> Generator[Deferred[None], None, None]:
+        """Hand over, if this node is primary. New writes of clients wait for the next primary.
 
-@inlineCallbacks
-def hand_over(member: Member, for_good: bool = True) -> Generator[Deferred[None], None, None]:
-    """Hand over, if this node is primary. New writes of clients wait for the next primary.
-
-    :param for_good: whether the node stops; otherwise it may be primary again.
-    :return: fires with None when this node follows the next primary, or after
-        ``HAND_OVER_SECONDS``.
-    """
-    if find_successor(member) is None:
-        return
-    member.set_in_sync_with(None)
-    member.machine.pause()
-    until = member.clock.seconds() + HAND_OVER_SECONDS
-    has_released = False
-    while member.running and member.clock.seconds() < until:
-        found = find_successor(member)
-        if member.leadership is None and member.election.primary is not None:
+        :param for_good: whether the node stops; otherwise it may be primary again.
+        :return: fires with None when this node follows the next primary, or after
+            ``HAND_OVER_SECONDS``.
+        """
+        voter, peers, primary = self._voter, self._voter.peers, self._primary
+        if primary.successor() is None:
             return
-        if found is not None and not found[1] and not has_released:
-            has_released = True
-            # Its log is complete, and it may be the senior node: it would win again.
-            member.reluctant = for_good
-            member.election.step_down(found[0])
-        yield deferLater(member.clock, CHECK_SECONDS)
-    if member.leadership is not None:
-        found = find_successor(member)
-        _log.warn(
-            "no other node became primary within {seconds:g} s; the last {missing} operations are"
-            " only on this node until it is started again",
-            seconds=HAND_OVER_SECONDS,
-            missing=member.last.index if found is None else found[1],
-        )
-        if not for_good:
-            # It accepts writes again only in a new epoch.
-            member.election.step_down()
+        # Its log is complete, and it may be the senior node: it would win again.
+        voter.stopping |= for_good
+        peers.set_in_sync_with(None)
+        self._replica.pause()
+        number, until = peers.number, peers.clock.seconds() + HAND_OVER_SECONDS
+        while peers.failed is None and peers.clock.seconds() < until:
+            if peers.primary not in (None, peers.me):
+                return
+            found = primary.successor()
+            if found is not None and not found[1] and peers.number == number:
+                voter.election.step_down(found[0])
+            yield deferLater(peers.clock, CHECK_SECONDS)
+        if primary.leads:
+            _, missing = primary.successor() or (0, voter.last.index)
+            _log.warn(
+                "no other node became primary within {seconds:g} s; the last {missing} operations"
+                " are only on this node until it is started again",
+                seconds=HAND_OVER_SECONDS,
+                missing=missing,
+            )
+            if not for_good:
+                # It accepts writes again only in a new epoch.
+                voter.election.step_down()
 
-
-class LogFailover(Part):
-    """Hands over while the log of a primary refuses writes, because the disk is full or has failed.
-
-    Until its log accepts writes again, the node is reluctant: otherwise it could win again, and
-    could not even log the beginning of its epoch.
-    """
-
-    def __init__(self, member: Member) -> None:
-        self._member = member
-        self._since = 0.0
-        self._loop = LoopingCall(self._check_log)
-        self._loop.clock = member.clock
-        member.machine.troubled = self.begin
-        member.parts.append(self)
-
-    def begin(self) -> None:
-        """The log of this primary has begun to refuse writes."""
-        if not self._loop.running:
-            self._since = self._member.clock.seconds()
-            # In a later reactor turn: this is called while a batch is committed.
-            self._loop.start(CHECK_SECONDS, now=False)
-
-    def stop(self) -> None:
-        """The node takes part no longer."""
-        if self._loop.running:
-            self._loop.stop()
-
-    def _check_log(self) -> None:
-        member = self._member
-        member.reluctant = member.machine.in_trouble
-        if not member.reluctant:
-            self.stop()
+    def check_log(self) -> None:
+        """Hand over if the log of this primary refuses writes: the disk is full or has failed."""
+        voter, peers = self._voter, self._voter.peers
+        if voter.oplog.refusal is None or not self._primary.leads:
+            self._refused_since = None
             return
-        found = find_successor(member)
-        is_late = member.clock.seconds() >= self._since + FAILOVER_SECONDS
-        if found is not None and (is_late or not found[1]):
+        now, found = peers.clock.seconds(), self._primary.successor()
+        if self._refused_since is None:
+            self._refused_since = now
+        if found is not None and (not found[1] or now >= self._refused_since + FAILOVER_SECONDS):
             _log.error(
                 "the log refuses writes, so the node at {address} is asked to become primary; the"
                 " last {missing} operations are only on this node",
-                address=member.address_of(found[0]),
+                address=peers.names(found[0]),
                 missing=found[1],
             )
-            member.election.step_down(found[0])
+            voter.election.step_down(found[0])

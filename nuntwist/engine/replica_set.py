@@ -104,7 +104,8 @@ class WriteForwarder(Protocol):
 
 
 class ReplicaSet(Protocol):
-    """The operations and the status of the set that commands use."""
+    """The operations and the status of the set that commands use. The defaults are those of a set
+    without secondaries."""
 
     def view(self) -> SetView:
         """The current status."""
@@ -116,18 +117,23 @@ class ReplicaSet(Protocol):
     def behind(self) -> int | None:
         """How many committed operations are missing here; None on the primary, and if no primary is
         followed."""
+        return None
 
     def elections(self) -> Sequence[str]:
         """The last state changes of the election on this node, one line each."""
+        return ()
 
     def pending(self) -> Sequence[str]:
         """Operations that some replica does not have, one line each, the oldest first."""
+        return ()
 
     def pending_count(self) -> int:
         """How many such operations there are."""
+        return 0
 
     def replication_time(self) -> float:
         """Moving average of the time until a replica has acknowledged an operation, in ms."""
+        return 0.0
 
     def force_election(self) -> None:
         """Hold an election."""
@@ -162,7 +168,7 @@ class ReplicaSet(Protocol):
         """
 
 
-class SetOfOne:
+class SetOfOne(ReplicaSet):
     """A node alone, as a replica set.
 
     :param begin_epoch: makes this node the primary of a new epoch.
@@ -193,26 +199,6 @@ class SetOfOne:
     def not_serving(self) -> str | None:
         """Why clients should use another node; None once this one has started."""
         return None if self._info.role == "Primary" else "this node is starting"
-
-    def behind(self) -> int | None:
-        """None: it follows no primary."""
-        return None
-
-    def elections(self) -> Sequence[str]:
-        """None were held."""
-        return ()
-
-    def pending(self) -> Sequence[str]:
-        """No replica lacks anything."""
-        return ()
-
-    def pending_count(self) -> int:
-        """No replica lacks anything."""
-        return 0
-
-    def replication_time(self) -> float:
-        """Nothing is replicated."""
-        return 0.0
 
     def force_election(self) -> None:
         """Begin a new epoch."""

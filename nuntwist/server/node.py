@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Protocol
+from typing import Any
 
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
@@ -48,23 +48,13 @@ from nuntwist.snapshots.snapshotter import Snapshotter
 from nuntwist.values import Epoch, StampClock
 
 
-class StartsPrimary(Protocol):
-    """What makes a node primary: an election, or on a node alone a new epoch each time."""
-
-    def start(self, elected: Callable[[Epoch], None]) -> None:
-        """Try to become primary.
-
-        :param elected: called with the new epoch when that is durable.
-        :raise StartError: the epoch could not be written.
-        """
-
-
 class Node:
     """One node, alone or in a replica set.
 
     :param info: its identity.
     :param oplog: open.
     :param storage: open.
+    :param next_epoch: makes a new epoch durable, for a node alone.
     :param wall: wall time in seconds since 1970; it dates operations, and decides nothing.
     :param call_later: IReactorTime.callLater.
     :param seconds: monotonic time, in seconds.
@@ -84,7 +74,7 @@ class Node:
         oplog: IOplog,
         storage: IStorage,
         secrets: ScryptSecrets,
-        election: StartsPrimary,
+        next_epoch: Callable[[], Epoch],
         wall: Callable[[], float],
         call_later: Callable[..., Any],
         seconds: Callable[[], float],
@@ -94,7 +84,7 @@ class Node:
         in_set: bool = False,
     ) -> None:
         self.info, self.oplog, self.storage, self.secrets = info, oplog, storage, secrets
-        self.election, self.wall, self._is_new = election, wall, is_new
+        self._next_epoch, self.wall, self._is_new = next_epoch, wall, is_new
         # The state, and the way of each command through it.
         self.limits = limits or Limits()
         self.counters = Counters()
@@ -179,8 +169,8 @@ class Node:
         return recovery.run().addCallback(recovered)
 
     def start(self) -> None:
-        """Start the election; a node alone becomes primary at once."""
-        self.election.start(self.lead)
+        """Become primary at once, as a node alone."""
+        self.lead(self._next_epoch())
 
     def stop(self) -> None:
         """Remove no more keys that end, and wait for no commits."""

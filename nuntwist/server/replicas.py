@@ -1,10 +1,5 @@
-"""Builds the parts of a node that take part in a replica set.
-
-A node has them if it was configured with other members, or has been in a set before:
-
-- the member (:mod:`nuntwist.cluster.member`): elections, replication, membership;
-- the connections between nodes (:mod:`nuntwist.net.peer_connections`);
-- the status that commands show (:mod:`nuntwist.cluster.status`).
+"""Builds the kind of log that a node has: its own (:class:`Alone`), or that of a replica set
+(:class:`Replicas`) if it was configured with other members or has been in a set before.
 """
 
 from __future__ import annotations
@@ -14,29 +9,19 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.protocol import Protocol
 from twisted.logger import Logger
 
 from nuntwist.cluster.election.hard_state import Identity
 from nuntwist.cluster.election.kinds import find_election
 from nuntwist.cluster.election.states import Timing
-from nuntwist.cluster.forwarding.service import ForwardingService
 from nuntwist.cluster.full_sync.exchange import StateSwap
-from nuntwist.cluster.full_sync.service import FullSync
-from nuntwist.cluster.hand_over import LogFailover, hand_over
+from nuntwist.cluster.full_sync.install import Installer
 from nuntwist.cluster.member import Member
-from nuntwist.cluster.membership.discovery import Discovery
-from nuntwist.cluster.membership.members import SetOptions
-from nuntwist.cluster.replication.arbiters import ArbitersOfSet
-from nuntwist.cluster.replication.primary_role import PrimaryRole
-from nuntwist.cluster.replication.read_index import ReadIndex
+from nuntwist.cluster.membership.members import CHECK_SECONDS, SetOptions
 from nuntwist.cluster.replication.replica import Replica
-from nuntwist.cluster.replication.secondary_role import SecondaryRole
-from nuntwist.cluster.replication.state_check import CHECK_SECONDS, StateCheck
-from nuntwist.cluster.status import ClusterStatus
 from nuntwist.cluster.transport.handshake import Self, peer_key
-from nuntwist.cluster.waiting_messages import WaitingMessages
 from nuntwist.config import NodeConfig
 from nuntwist.errors import StartError
 from nuntwist.files import Files
@@ -87,67 +72,46 @@ def replica_of(node: Node) -> Replica:
     )
 
 
-class ClusterServices:
-    """The parts of one node. Their order is the one in which they are told of events: a full sync
-    of an earlier epoch ends before the next role begins, and a node stops being primary before it
-    follows another.
+def installer_of(node: Node, files: Files, clock: Any) -> Installer:
+    """Installs full syncs in a node and its data directory."""
+    swap = StateSwap(node.catalogue, node.pipeline, node.foreign_stamps, node.access)
+    return Installer(swap, node.pipeline, node.snapshots, files, clock.callLater)
 
-    :param files: of the data directory.
-    :param concern: the write concern of the node; its events follow it.
-    :param key: made from the secret of the set.
-    :param check_every: seconds between two checks of the state.
+
+class Alone:
+    """The life cycle of a set of one: the node is primary at once, and has no peers.
+
+    :ivar accept_peer: makes the protocol for a connection from another node; None to refuse all.
     """
 
-    def __init__(
-        self,
-        member: Member,
-        node: Node,
-        files: Files,
-        concern: Concern,
-        key: bytes,
-        check_every: float = CHECK_SECONDS,
-    ) -> None:
-        Discovery(member)
-        self.read_index = ReadIndex(member)
-        exchange = StateSwap(node.catalogue, node.pipeline, node.foreign_stamps, node.access)
-        self.full_sync = FullSync(
-            *(member, node.pipeline, node.catalogue, exchange, node.snapshots, files)
-        )
-        PrimaryRole(member, self.full_sync.sender.offer)
-        SecondaryRole(member, self.full_sync)
-        LogFailover(member)
-        WaitingMessages(member)
-        self.comparing = StateCheck(member, node.state, node.pipeline, node.catalogue, check_every)
-        self.full_sync.sender.on_sent = self.comparing.forget
-        self.forwards = ForwardingService(member, node.pipeline, node.catalogue, key)
-        self.arbiters = ArbitersOfSet(member, node.arbitration)
-        member.on_in_sync = self._turned
-        concerns, journal = node.pipeline.concerns, node.pipeline.journal
-        concerns.default = concern
-        concerns.read_index = self.read_index.read_index
-        if concern.majority:
-            journal.majority = True
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self.accept_peer: Callable[[], Protocol | None] | None = None
 
-    def _turned(self, primary: int | None) -> None:
-        self.forwards.turned(primary)
-        self.arbiters.follow(primary)
+    def start(self) -> None:
+        """Take part in the set; before the node listens."""
+        self._node.start()
 
-    def stop(self) -> None:
-        """The node stops."""
-        self.read_index.primary_changed()
-        self.comparing.stop()
-        self.full_sync.stop()
-        self.forwards.stop()
+    def connect(self) -> None:
+        """Connect to the other members; when the node listens."""
+
+    def hand_over(self) -> Deferred[None]:
+        """Let another member become primary; fires with None when this node may stop."""
+        return succeed(None)
+
+    def stop(self) -> Deferred[None]:
+        """Take part no longer; fires with None when the connections to other nodes are closed."""
+        return succeed(None)
+
+    def record_stopped(self) -> None:
+        """Record that the node was stopped in order, after the log was closed."""
 
 
-class Replicas:
-    """The part of a node that is a member of a replica set.
+class Replicas(Alone):
+    """The life cycle of a member of a replica set, with its connections to the others.
 
-    :param config: of the node.
-    :param node: the recovered node.
+    :param node: recovered.
     :param files: the data directory.
-    :param world: the environment; None for that of a real process.
-    :ivar comparing: compares the checksum of the state with the other members.
     """
 
     _log = Logger()
@@ -159,86 +123,61 @@ class Replicas:
         identity: Identity,
         files: Files,
         reactor: Any,
-        world: World | None = None,
-        following: Replica | None = None,
+        world: World,
     ) -> None:
-        following = following or replica_of(node)
-        world = world or real_world(config, reactor)
-        address = node.info.address
-        self._node = node
-        self._identity = identity
-        self._bootstrap = [other for other in config.replicate_addresses if other != address]
-        self._asked: set[str] = set()
+        super().__init__(node)
         _record_start(config, identity, world)
-        self.member = _member(config, node, following, identity, reactor, world)
-        concern = Concern(config.write_concern == "majority", TIMEOUT_MS)
-        self._serving = ClusterServices(
-            self.member, node, files, concern, world.key, world.check_every
+        address, timing = node.info.address, Timing(config.election_timeout_ms / 1000.0)
+        options = SetOptions(
+            address,
+            tuple(sorted(set(config.replicate_addresses) - {address})),
+            config.election_quorum,
+            config.fixed_primary or None,
+            timing,
+            world.key,
+            world.check_every,
         )
-        self.comparing = self._serving.comparing
-        self._connections = _connections(config, self.member, node, reactor, world)
-        self.member.on_addresses = self._reach
-        self.member.unlinked_peer = self._connections.unlinked_peer
-        node.replica_set = ClusterStatus(
-            self.member,
-            node.oplog,
-            self._bootstrap,
-            self._ask,
-            self._name_of,
-            self._serving.full_sync,
-            self._serving.comparing,
-            self._connections.is_listed,
+        self.member = member = Member(
+            identity,
+            replica_of(node),
+            installer_of(node, files, reactor),
+            node.arbitration,
+            options,
+            find_election("fixed" if config.fixed_primary else config.election),
+            reactor,
+            world.chance,
         )
-
-    def _name_of(self, number: int) -> str:
-        database = self._node.catalogue.by_id.get(number)
-        return f"number {number}" if database is None else database.name.decode()
-
-    # -- life cycle --------------------------------------------------------------------------
+        node.replica_set = member.status
+        node.pipeline.journal.majority = majority = config.write_concern == "majority"
+        node.pipeline.concerns.default = Concern(majority, TIMEOUT_MS)
+        self._connections = connections = PeerConnections(
+            lambda: Self(identity.node_id, member.peers.set_id, address, member.run),
+            *(world.key, member, member.peers.links, world.endpoint, reactor, world.chance),
+            *(timing.beat, 2 * timing.suspicion),
+            LoginThrottle(node.limits.failed_logins, reactor.seconds),
+        )
+        self.accept_peer = connections.accept
+        member.discovery.on_addresses = self.connect
+        member.discovery.unlinked_peer = connections.unlinked_peer
+        member.discovery.is_alias = connections.is_listed
 
     def start(self) -> None:
-        """Take part in the set; before the node listens."""
         self.member.start()
 
     def connect(self) -> None:
-        """Connect to the other members; when the node listens."""
-        self._reach()
-
-    def accept_peer(self) -> Protocol | None:
-        """The protocol for a connection from another node; None when this node stops."""
-        return self._connections.accept()
-
-    def _ask(self, address: str) -> None:
-        self._asked.add(address)
-        self._reach()
-
-    def _reach(self) -> None:
         member = self.member
-        members = {*member.membership.members.values(), *member.learners.values()}
-        wanted = {*self._bootstrap, *self._asked, *members} - {member.terms.address}
-        self._connections.set_addresses(() if member.withdrawn else sorted(wanted))
+        self._connections.set_addresses(() if member.withdrawn else member.discovery.addresses())
 
     def hand_over(self) -> Deferred[None]:
-        """If this node is primary, let another member become primary.
+        return self.member.hand_over.run()
 
-        :return: fires with None when this node may stop.
-        """
-        return hand_over(self.member)
-
-    def stop(self) -> Deferred[Any]:
-        """Leave elections and replication, and close all connections to other nodes.
-
-        :return: fires with None when they are closed.
-        """
-        self._serving.stop()
+    def stop(self) -> Deferred[None]:
         self.member.stop()
         return self._connections.stop()
 
     def record_stopped(self) -> None:
-        """Record that the node was stopped in order, after the log was closed."""
         try:
-            self.member.log_integrity.save_durable_index()
-            self._identity.note(clean=True)
+            self.member.voter.identity.note(clean=True, reached=self.member.replica.durable)
         except OSError as error:
             self._log.warn(
                 "the orderly stop could not be recorded in the data directory: {error}",
@@ -248,48 +187,13 @@ class Replicas:
 
 def make_replicas(
     config: NodeConfig, node: Node, identity: Identity, files: Files, reactor: Any
-) -> Replicas | None:
-    """Make the parts for a replica set; None for a node alone."""
-    following = replica_of(node)
-    if not config.replicate_addresses and following.members is None:
-        following.be_alone()
-        return None
-    return Replicas(config, node, identity, files, reactor, following=following)
-
-
-def _member(
-    config: NodeConfig,
-    node: Node,
-    following: Replica,
-    identity: Identity,
-    reactor: Any,
-    world: World,
-) -> Member:
-    address = node.info.address
-    told_of = {*config.replicate_addresses, address}
-    return Member(
-        identity,
-        following,
-        node.oplog,
-        reactor,
-        Timing(config.election_timeout_ms / 1000.0),
-        world.chance,
-        node.info.process_id,
-        SetOptions(address, len(told_of), config.election_quorum, config.fixed_primary or None),
-        find_election("fixed" if config.fixed_primary else config.election),
-    )
-
-
-def _connections(
-    config: NodeConfig, member: Member, node: Node, reactor: Any, world: World
-) -> PeerConnections:
-    timing = member.timing
-    return PeerConnections(
-        lambda: Self(member.me, member.set_id, member.terms.address, member.run),
-        *(world.key, member, member.links, world.endpoint, reactor, world.chance),
-        *(timing.beat, 2 * timing.suspicion),
-        LoginThrottle(node.limits.failed_logins, reactor.seconds),
-    )
+) -> Alone:
+    """Choose the kind of log for a recovered node."""
+    if not config.replicate_addresses and (replica := replica_of(node)).members is None:
+        replica.be_alone()
+        return Alone(node)
+    node.pipeline.journal.in_set = True
+    return Replicas(config, node, identity, files, reactor, real_world(config, reactor))
 
 
 def _record_start(config: NodeConfig, identity: Identity, world: World) -> None:

@@ -34,7 +34,7 @@ from zope.interface import implementer
 
 from nuntwist import __version__
 from nuntwist.addresses import listening_name
-from nuntwist.cluster.election.hard_state import Identity, SingleNodeElection
+from nuntwist.cluster.election.hard_state import Identity
 from nuntwist.cluster.full_sync.install import remove_log, start_empty
 from nuntwist.config import NodeConfig
 from nuntwist.counters import NodeInfo
@@ -57,7 +57,7 @@ from nuntwist.security import ScryptSecrets
 from nuntwist.server import notify
 from nuntwist.server.deleted_files import DeletedFiles
 from nuntwist.server.node import Node
-from nuntwist.server.replicas import Replicas, make_replicas
+from nuntwist.server.replicas import make_replicas
 from nuntwist.sessions.audit import Audit
 from nuntwist.snapshots.schedule import Schedule
 from nuntwist.snapshots.storage.kinds import StorageSetup, make_storage
@@ -96,7 +96,6 @@ class NodeService(Service):
 
     def __init__(self, config: NodeConfig, reactor: Any) -> None:
         self.config = config
-        self._replicas: Replicas | None = None
         self._reactor = reactor
         self._hashing = ThreadPool(0, HASHING_THREADS, name="hashing")
         self._writing = ThreadPool(0, WRITING_THREADS, name="writing")
@@ -125,14 +124,10 @@ class NodeService(Service):
             self._replicas = make_replicas(
                 self.config, self.node, self._identity, self._files, self._reactor
             )
-            if self._replicas is None:
-                self.node.start()
-            else:
-                self._replicas.start()
-                self._undo.append(self._replicas.stop)
+            self._replicas.start()
+            self._undo.append(self._replicas.stop)
             self._listen()
-            if self._replicas is not None:
-                self._replicas.connect()
+            self._replicas.connect()
         except BaseException:
             for undo in reversed(self._undo):
                 undo()
@@ -207,7 +202,7 @@ class NodeService(Service):
                 sealing=config.peer_secret,
                 threads=HASHING_THREADS,
             ),
-            election=SingleNodeElection(identity),
+            next_epoch=identity.next_epoch,
             wall=time.time,
             call_later=reactor.callLater,
             seconds=time.monotonic,
@@ -317,7 +312,7 @@ class NodeService(Service):
         )
         listeners = self._listeners = Listeners(self._reactor, policy, certificates, config.peer_ca)
         self._undo.append(listeners.close)
-        peers = None if self._replicas is None else self._replicas.accept_peer
+        peers = self._replicas.accept_peer
         self._lines = TcpFactory(pipeline, policy, peers, bool(config.peer_ca))
         self._frames = WebSocketFactory(pipeline, policy, self._reactor, config.allowed_origins)
         self._health = Health(lambda: self.node.replica_set)
@@ -422,16 +417,14 @@ class NodeService(Service):
         self._deleted_files.stop()
         self._decided.stop()
         self._certificates.stop()
-        if self._replicas is not None:
-            yield self._replicas.hand_over()
+        yield self._replicas.hand_over()
         yield self._listeners.close()
         self._lines.finish_all()
         self._frames.finish_all()
         self._rest.finish_all()
         yield self._clients_gone()
         self._policy.stop()
-        if self._replicas is not None:
-            yield self._replicas.stop()
+        yield self._replicas.stop()
         self.node.archives.close()
         self.node.stop()
         yield self._schedule.stop()
@@ -443,8 +436,7 @@ class NodeService(Service):
             for undo in reversed(self._undo):
                 undo()
             self._stop_threads()
-        if self._replicas is not None:
-            self._replicas.record_stopped()
+        self._replicas.record_stopped()
         self._log.info("stopped")
 
     def _stop_threads(self) -> None:

@@ -25,7 +25,7 @@ from twisted.internet.error import ConnectionDone
 from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 
-from nuntwist.cluster.election.hard_state import Identity, SingleNodeElection
+from nuntwist.cluster.election.hard_state import Identity
 from nuntwist.cluster.full_sync.install import start_empty
 from nuntwist.counters import NodeInfo
 from nuntwist.database.limits import Limits
@@ -41,7 +41,7 @@ from nuntwist.net.websocket import WebSocketFactory, frame_size
 from nuntwist.oplog.log import FileOplog
 from nuntwist.oplog.record import HEAD_SIZE
 from nuntwist.security import ScryptSecrets
-from nuntwist.server.node import Node, StartsPrimary
+from nuntwist.server.node import Node
 from nuntwist.snapshots.storage.disk import DiskStorage
 from nuntwist.testing.clock import HeapClock as HeapClock
 from nuntwist.testing.clock import Timer
@@ -279,7 +279,6 @@ class MemoryNode:
     :param storage: the storage of snapshots; by default one in memory.
     :param limits: by default those of a real node.
     :param clock: to share it with other nodes; by default the node has its own.
-    :param election: by default that of a node alone.
     :param in_set: as for the node.
     :param afresh: the data directory with an unfinished full sync, to complete it as
         :func:`nuntwist.cluster.full_sync.install.start_empty` does.
@@ -296,7 +295,6 @@ class MemoryNode:
         user: str = USER,
         password: str = PASSWORD,
         clock: HeapClock | None = None,
-        election: StartsPrimary | None = None,
         in_set: bool = False,
         afresh: Files | None = None,
         policy: PolicySettings | None = None,
@@ -316,7 +314,7 @@ class MemoryNode:
             oplog=self.oplog,
             storage=self.storage,
             secrets=ScryptSecrets(at_once, chance.randbytes, log_n=1, sealing=password.encode()),
-            election=election or SingleNodeElection(Identity(MemoryFiles(), chance)),
+            next_epoch=Identity(MemoryFiles(), chance).next_epoch,
             wall=lambda: EPOCH_2026 + self.clock.seconds(),
             call_later=self.clock.callLater,
             seconds=self.clock.seconds,
@@ -330,7 +328,8 @@ class MemoryNode:
             start_empty(self.storage, self.node.snapshots, afresh).addErrback(failed.append)
         if failed:
             failed[0].raiseException()
-        self.node.start()
+        if not in_set:
+            self.node.start()
         pipeline = self.node.pipeline
         clock = self.clock
         self.policy = ConnectionPolicy(self.node.counters, clock.callLater, clock.seconds, policy)

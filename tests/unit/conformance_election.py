@@ -13,7 +13,6 @@ import pytest
 from twisted.internet.defer import Deferred
 from zope.interface.verify import verifyObject
 
-from nuntwist.cluster.election.states import Timing
 from nuntwist.cluster.membership.members import SetOptions
 from nuntwist.interfaces import IElection, IElectionKind
 from nuntwist.testing import HeapClock
@@ -32,23 +31,23 @@ def address_of(node: int) -> str:
 
 
 class Node:
-    """As much of a :class:`nuntwist.cluster.member.Member` as elections use."""
+    """As much of a ``Voter`` and its peers as elections use."""
 
     def __init__(self, room: Room, me: int) -> None:
         self.room, self.me = room, me
-        self.clock, self.timing, self.chance = room.clock, Timing(), room.chance
+        self.clock, self.peers, self.chance = room.clock, self, room.chance
         self.started = int(1000 * room.clock.seconds()) + me
-        self.terms = SetOptions(address_of(me), len(room.ids), fixed=address_of(room.named))
+        others = tuple(address_of(other) for other in room.ids if other != me)
+        self.options = SetOptions(address_of(me), others, fixed=address_of(room.named))
         self.members = set(room.ids)
         self.learners: set[int] = set()
         self.doubtful: set[int] = set()
         self.reluctant = False
-        self.running = True
         self.handlers: dict[type, Any] = {}
-        self.listeners: list[Any] = []
+        self.on_update: Any = None
         self.on_log_received: Any = None
         self.on_log_acknowledged: Any = None
-        self.address_of = address_of
+        self.address_of = self.names = address_of
         self.seen = 0
         self.election = room.kind.make(self)
 
@@ -64,10 +63,6 @@ class Node:
     def connected(self) -> set[int]:
         return self.room.nodes.keys() - {self.me}
 
-    def update(self) -> None:
-        for listener in tuple(self.listeners):
-            listener()
-
     def record(self, line: str, level: object = None) -> None:
         """As the member does, with the log."""
 
@@ -79,7 +74,7 @@ class Node:
         if (self.me, to) not in self.room.cut:
             self.clock.callLater(0.001, self.room.arrive, self.me, to, message)
 
-    def primary_changed(self) -> None:
+    def updated(self) -> None:
         number, primary = self.election.number, self.election.primary
         if primary is None:
             return
@@ -121,7 +116,6 @@ class Room:
     def kill(self, me: int) -> None:
         """End a node."""
         node = self.nodes.pop(me)
-        node.running = False
         node.election.stop()
         self.update()
 
@@ -133,14 +127,14 @@ class Room:
     def update(self) -> None:
         """All see what has changed."""
         for node in tuple(self.nodes.values()):
-            node.update()
+            node.on_update()
 
     def arrive(self, sender: int, to: int, message: Any) -> None:
         """A message comes, unless the way is cut."""
         node = self.nodes.get(to)
         if node is not None and (sender, to) not in self.cut:
             node.handlers[type(message)](sender, message)
-            node.update()
+            node.on_update()
 
     def run(self, seconds: float) -> None:
         """Let time go by."""

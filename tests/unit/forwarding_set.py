@@ -36,7 +36,7 @@ def at(nodes: MemorySet, me: int, use: str = "use-db d t") -> LineConnection:
 
 def forwarder(nodes: MemorySet, me: int) -> Forwarder:
     """What sends the writes of a node's clients."""
-    return nodes.forwards[me].forwarder
+    return nodes.members[me].forwarding.forwarder
 
 
 def run(

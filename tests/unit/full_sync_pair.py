@@ -21,7 +21,6 @@ from nuntwist.cluster.full_sync.receiver import SyncReceiver
 from nuntwist.cluster.full_sync.sender import WINDOW, SyncSender
 from nuntwist.cluster.replication.messages import (
     Append,
-    AppendRejected,
     AppendReply,
     LogSummary,
     Truncate,
@@ -36,11 +35,9 @@ from nuntwist.server.replicas import replica_of
 from nuntwist.snapshots.storage.disk import DiskStorage
 from nuntwist.testing import HeapClock, MemoryNode
 from nuntwist.values import INDEX, VALUE, Epoch, Op
-from tests.unit.memory_set import Elsewhere
 
 NUMBER = 7
 """Of the epoch, as messages say it."""
-TO_PRIMARY = (LogSummary, AppendReply, AppendRejected, SyncRequest, SyncAck)
 
 Whole = dict[int, tuple[bytes, bytes, int, dict[bytes, Op]]]
 
@@ -142,7 +139,6 @@ class FullSyncPair:
             self.make_log(),
             DiskStorage(self.files, maybeDeferred),
             clock=self.clock,
-            election=Elsewhere(),
             in_set=True,
             afresh=self.files if afresh else None,
         )
@@ -154,13 +150,12 @@ class FullSyncPair:
         )
         self.installing.on_kept = self._note_kept
         self.receiver = SyncReceiver(
-            node.limits.quota,
+            node.pipeline,
             self.installing.install,
-            lambda staged: node.pipeline.streams.work(staged.free()),
             self._to_primary,
+            self._note_placed,
             self.clock.callLater,
         )
-        self.receiver.on_installed = self._note_placed
         self.incoming: LogReceiver | None = None
 
     def _note_kept(self) -> None:
@@ -228,8 +223,6 @@ class FullSyncPair:
             outgoing.acknowledged(message)
             if self.commits:
                 outgoing.committed(outgoing.durable)
-        elif isinstance(message, AppendRejected):
-            outgoing.refused(message)
         elif isinstance(message, Append):
             incoming.records(message)
         elif isinstance(message, Truncate):

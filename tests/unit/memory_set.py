@@ -11,11 +11,8 @@ from twisted.python.failure import Failure
 from nuntwist.cluster.election.hard_state import Identity
 from nuntwist.cluster.election.kinds import BULLY
 from nuntwist.cluster.election.states import State, Timing
-from nuntwist.cluster.forwarding.service import ForwardingService
 from nuntwist.cluster.member import Member
-from nuntwist.cluster.membership.members import SetOptions
-from nuntwist.cluster.replication.state_check import CHECK_SECONDS, StateCheck
-from nuntwist.cluster.status import ClusterStatus
+from nuntwist.cluster.membership.members import CHECK_SECONDS, SetOptions
 from nuntwist.cluster.transport.handshake import Accepting, Connecting, Self
 from nuntwist.database.limits import Limits
 from nuntwist.files import MemoryFiles
@@ -23,20 +20,12 @@ from nuntwist.interfaces import IElectionKind, IOplog
 from nuntwist.language.parser import Concern
 from nuntwist.net.peer import PeerProtocol
 from nuntwist.oplog.log import FileOplog
-from nuntwist.server.replicas import ClusterServices, replica_of
+from nuntwist.server.replicas import installer_of, replica_of
 from nuntwist.snapshots.storage.disk import DiskStorage
 from nuntwist.testing import HeapClock, MemoryNode, MemoryTransport
-from nuntwist.values import Epoch
 from tests.unit.lost import Threads
 
 KEY = b"k" * 32
-
-
-class Elsewhere:
-    """The member elects."""
-
-    def start(self, elected: Callable[[Epoch], None]) -> None:
-        """Nothing to do."""
 
 
 class Pipe(MemoryTransport):
@@ -117,8 +106,6 @@ class MemorySet:
         self.threads: dict[int, Threads] = {}
         self.nodes: dict[int, MemoryNode] = {}
         self.members: dict[int, Member] = {}
-        self.forwards: dict[int, ForwardingService] = {}
-        self.comparing: dict[int, StateCheck] = {}
         self.names: dict[int, str] = {}
         self.pipes: dict[tuple[int, int], Pipe] = {}
         self.dead: set[int] = set()
@@ -140,41 +127,30 @@ class MemorySet:
             DiskStorage(disk, threads),
             self.limits,
             clock=self.clock,
-            election=Elsewhere(),
             in_set=True,
         )
-        following = replica_of(node.node)
         identity = Identity(files, self.chance)
         identity.node_id = me
         self.nodes[me] = node
-        self.members[me] = Member(
+        node.node.info.process_id = int(1_000 * self.clock.seconds()) + me
+        others = tuple(f"node-{other}:3014" for other in self.ids if other != me)
+        member = self.members[me] = Member(
             identity,
-            following,
-            node.oplog,
+            replica_of(node.node),
+            installer_of(node.node, disk, self.clock),
+            node.node.arbitration,
+            SetOptions(
+                f"node-{me}:3014", others, "auto", self.fixed, self.timing, KEY, self.check_every
+            ),
+            self.kind,
             self.clock,
-            self.timing,
             self.chance,
-            started=int(1_000 * self.clock.seconds()) + me,
-            terms=SetOptions(f"node-{me}:3014", len(self.ids), fixed=self.fixed),
-            kind=self.kind,
         )
-        serving = ClusterServices(
-            *(self.members[me], node.node, disk, self.concern, KEY),
-            self.check_every,
-        )
-        self.comparing[me] = serving.comparing
-        self.forwards[me] = serving.forwards
-        catalogue = node.node.catalogue
-        node.node.replica_set = ClusterStatus(
-            self.members[me],
-            node.oplog,
-            [f"node-{other}:3014" for other in self.ids if other != me],
-            lambda address: self.reach(me, address),
-            lambda number: catalogue.by_id[number].name.decode(),
-            serving.full_sync,
-            serving.comparing,
-        )
-        self.members[me].start()
+        node.node.pipeline.journal.majority = self.concern.majority
+        node.node.pipeline.concerns.default = self.concern
+        node.node.replica_set = member.status
+        member.discovery.on_addresses = lambda: self.reach(me)
+        member.start()
         self.clock.callLater(1.0, self._tick, me, oplog)
 
     def _tick(self, me: int, oplog: IOplog) -> None:
@@ -182,11 +158,13 @@ class MemorySet:
             oplog.tick()
             self.clock.callLater(1.0, self._tick, me, oplog)
 
-    def reach(self, me: int, address: str) -> None:
-        """A node wants a connection with whoever is at an address."""
+    def reach(self, me: int) -> None:
+        """Connect a node to those that an operator has invited."""
+        invited = self.members[me].discovery.invited
         for other in self.members:
-            if other != me and self.names.get(other, f"node-{other}:3014") == address:
+            if other != me and self.names.get(other, f"node-{other}:3014") in invited:
                 self.connect(me, other)
+        invited.clear()
 
     def connect(self, one: int, other: int) -> None:
         """Make the first connect to the second, if both run."""
@@ -197,7 +175,7 @@ class MemorySet:
         for pipe, side in zip(pipes, (Connecting, Accepting), strict=True):
             member = self.members[pipe.place]
             address = self.names.get(pipe.place, f"node-{pipe.place}:3014")
-            me = Self(member.me, 0, address, member.run)
+            me = Self(member.peers.me, 0, address, member.run)
             pipe.protocol = PeerProtocol(
                 side(me, KEY, self.chance),
                 self.members[pipe.place],
@@ -217,12 +195,18 @@ class MemorySet:
     def primary(self) -> int:
         """The one that serves."""
         now = self.clock.seconds()
-        (one,) = [me for me, member in self.members.items() if member.election.machine.serves(now)]
+        (one,) = [
+            me for me, member in self.members.items() if member.voter.election.machine.serves(now)
+        ]
         return one
 
     def secondaries(self) -> list[int]:
         """Those that follow it."""
-        return [me for me in self.ids if self.members[me].election.machine.state is State.FOLLOWING]
+        return [
+            me
+            for me in self.ids
+            if self.members[me].voter.election.machine.state is State.FOLLOWING
+        ]
 
     def isolate(self, node: int) -> None:
         """Nothing comes to a node, nor from it."""
@@ -243,7 +227,7 @@ class MemorySet:
         self.cut.clear()
         for one in self.ids:
             for other in self.ids:
-                if one < other and other not in self.members[one].links:
+                if one < other and other not in self.members[one].peers.links:
                     self.connect(one, other)
 
     def kill(self, node: int) -> None:

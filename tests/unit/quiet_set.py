@@ -74,26 +74,36 @@ class QuietSet:
 
     def primaries(self) -> list[int]:
         """Those that take themselves for the primary."""
-        return [n.place for n in self.running() if n.member.election.machine.state is State.PRIMARY]
+        return [
+            n.place
+            for n in self.running()
+            if n.member.voter.election.machine.state is State.PRIMARY
+        ]
 
     def is_formed(self) -> bool:
         """Whether all that run are members, follow the same primary and have the same log."""
         members = [node.member for node in self.running()]
         return (
             len(self.primaries()) == 1
-            and all(len(m.members) == len(self.places) for m in members)
-            and all(m.hello().formed for m in members)
-            and len({(m.election.number, m.election.primary, m.oplog.last) for m in members}) == 1
-            and members[0].election.primary is not None
+            and all(len(m.peers.members) == len(self.places) for m in members)
+            and all(m.discovery.hello().formed for m in members)
+            and len(
+                {
+                    (m.voter.election.number, m.voter.election.primary, m.voter.oplog.last)
+                    for m in members
+                }
+            )
+            == 1
+            and members[0].peers.primary is not None
         )
 
     def epochs(self) -> list[int]:
         """Which epoch each one that runs is in."""
-        return [node.member.election.number for node in self.running()]
+        return [node.member.voter.election.number for node in self.running()]
 
     def turns(self) -> list[list[str]]:
         """The transitions on each that runs, as ``debug elections`` shows them."""
-        return [list(node.member.transitions) for node in self.running()]
+        return [list(node.member.voter.transitions) for node in self.running()]
 
     # -- clients -----------------------------------------------------------------------------
 

@@ -105,7 +105,7 @@ def test_a_new_primary_does_not_say_at_once_that_there_is_none(three: MemorySet)
     while primary == 1:
         three.run(0.01)
         now = three.clock.seconds()
-        serving = [me for me in (2, 3) if three.members[me].election.machine.serves(now)]
+        serving = [me for me in (2, 3) if three.members[me].voter.election.machine.serves(now)]
         primary = next(iter(serving), 1)
     writer = at(three, primary)
     writer.send("set-safe k -5 mine")
@@ -179,8 +179,6 @@ def test_a_full_sync_has_open_conflicts_sent_again(three: MemorySet) -> None:
 def test_an_arbiter_whose_node_waits_for_a_full_sync_does_not_count(three: MemorySet) -> None:
     arbiter(three, 3)
     member = three.members[3]
-    assert member.incoming is not None
-    member.incoming.in_sync = False
-    member.set_in_sync_with(None)
+    member.secondary._pause(10.0)
     three.run(0.05)
     assert conflict(three, 1) == NO_ARBITER

@@ -125,11 +125,11 @@ def test_it_takes_an_admin(three: MemorySet) -> None:
 def test_what_would_make_it_primary_starts_an_election(
     three: MemorySet, me: int, command: str
 ) -> None:
-    before = three.members[1].election.number
+    before = three.members[1].voter.election.number
     assert ask(three, hand(three, me), command, 5.0) == OK
     # The senior one wins again: nobody is primary because somebody says so.
     assert three.primary() == 1
-    assert three.members[1].election.number > before
+    assert three.members[1].voter.election.number > before
 
 
 def test_a_primary_steps_down_for_another_that_has_all(three: MemorySet) -> None:
@@ -168,9 +168,9 @@ def test_a_step_down_that_nobody_takes_up_ends_as_it_began(three: MemorySet) -> 
 
 
 def test_a_secondary_has_nothing_to_step_down_from(three: MemorySet) -> None:
-    before = three.members[1].election.number
+    before = three.members[1].voter.election.number
     assert ask(three, hand(three, 2), "set-secoundary", 5.0) == OK
-    assert (three.primary(), three.members[1].election.number) == (1, before)
+    assert (three.primary(), three.members[1].voter.election.number) == (1, before)
 
 
 # -- join and leave --------------------------------------------------------------------------------

@@ -130,7 +130,7 @@ def test_clients_that_share_a_request_have_each_their_own_time(three: MemorySet)
     three.delay = 0.001
     three.run(1.0)
     assert careful.received() == "ok \n"
-    assert three.forwards[2].forwarder.pending == 0
+    assert three.members[2].forwarding.forwarder.pending == 0
 
 
 def test_a_narrower_concern_than_that_of_the_node() -> None:
@@ -206,7 +206,7 @@ def test_a_read_whose_question_is_lost_with_the_connection_is_answered(three: Me
     three.connect(1, 2)
     three.run(0.2)
     assert reader.received() == "error no primary \n"
-    assert three.members[2].election.primary == 1
+    assert three.members[2].voter.election.primary == 1
     three.run(0.5)
     reader.send("get a")
     three.run(0.3)
@@ -227,7 +227,7 @@ def test_a_read_on_a_node_that_cannot_catch_up_says_so(three: MemorySet) -> None
 
 def test_a_read_that_nobody_answers_ends_in_time(three: MemorySet) -> None:
     reader = client(three, 2, "read-concern linearizable")
-    three.members[1].handlers[ReadIndexRequest] = lambda sender, message: None
+    three.members[1].peers.handlers[ReadIndexRequest] = lambda sender, message: None
     reader.send("get a")
     three.run(0.9)
     assert reader.received() == ""
@@ -235,7 +235,7 @@ def test_a_read_that_nobody_answers_ends_in_time(three: MemorySet) -> None:
     assert reader.received() == "error no primary has confirmed the read in 1000 ms \n"
     three.run(1.0)
     # And the answer that comes too late is passed over.
-    three.members[2].handlers[ReadIndexReply](1, ReadIndexReply(1, 1, 1))
+    three.members[2].peers.handlers[ReadIndexReply](1, ReadIndexReply(1, 1, 1))
     assert reader.received() == ""
 
 

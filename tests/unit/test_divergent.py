@@ -188,8 +188,7 @@ def run_random(seed: int, durability: str, restarts: bool) -> None:
         nodes.heal()
         nodes.run(1.0)
     for me in nodes.ids:
-        incoming = nodes.members[me].incoming
-        assert incoming is None or incoming.stopped is None, incoming.stopped
+        assert nodes.members[me].secondary.trouble is None
     assert_all_alike(nodes)
     cut_off = sum(len(divergent(nodes, me)) for me in nodes.ids)
     undone += sum(nodes.nodes[me].node.counters.operations_cut for me in nodes.ids)

@@ -36,7 +36,7 @@ def put_copy(set_: QuietSet, original: int, place: int) -> SimulatedNode:
 
 
 def takes_no_part(node: SimulatedNode) -> bool:
-    return node.member.withdrawn and not node.member.links
+    return node.member.withdrawn and not node.member.peers.links
 
 
 @pytest.mark.parametrize("at_once", [True, False])
@@ -79,7 +79,7 @@ def test_a_copy_of_a_member_beside_it_is_refused(errors: list[str], they_meet: b
     set_.start(1)
     set_.until(set_.primaries)
     set_.start(2, 3)
-    set_.until(lambda: len(set_.nodes[1].member.members) == 3)
+    set_.until(lambda: len(set_.nodes[1].member.peers.members) == 3)
     set_.run(1.0)
     copy = put_copy(set_, 3, 4)
     if not they_meet:
@@ -87,7 +87,7 @@ def test_a_copy_of_a_member_beside_it_is_refused(errors: list[str], they_meet: b
     set_.start(4)
     set_.run(60.0)
     assert copy.member.withdrawn is they_meet
-    assert copy.member.links == {}
+    assert copy.member.peers.links == {}
     assert set_.primaries() == [1]
     if they_meet:
         first, second = sorted(errors)
@@ -95,10 +95,10 @@ def test_a_copy_of_a_member_beside_it_is_refused(errors: list[str], they_meet: b
         assert "is in use by node-3:3014, and node-4:3014 uses it, too" in second
     else:
         assert sum("by node-3:3014, and node-4:3014 uses it, too" in line for line in errors) == 2
-    told = set_.nodes[1].member.links[3].peer
+    told = set_.nodes[1].member.peers.links[3].peer
     assert told is not None
     assert told.run == set_.nodes[3].member.run
-    assert sorted(set_.nodes[1].member.members) == [1, 2, 3]
+    assert sorted(set_.nodes[1].member.peers.members) == [1, 2, 3]
 
 
 def test_a_member_that_comes_back_at_once_is_let_in(errors: list[str]) -> None:
@@ -116,7 +116,7 @@ def test_a_member_that_comes_back_at_once_is_let_in(errors: list[str]) -> None:
             end.other.under_way.clear()
     set_.network.cut -= ways
     node.start()
-    took = set_.until(lambda: node.member.election.primary == primary)
+    took = set_.until(lambda: node.member.voter.election.primary == primary)
     # The silence after which a connection is cut off is a second; then the next attempt counts.
     assert 0.5 < took < 2.0
     set_.until(set_.is_formed)

@@ -55,8 +55,8 @@ class Coordinator:
         self.number, self.holder, self.until = 0, 0, 0.0
         self.ends: dict[int, Position] = {}
 
-    def make(self, member: Any) -> Any:
-        return Leased(member, self)
+    def make(self, voter: Any) -> Any:
+        return Leased(voter, self)
 
 
 @implementer(IElection)
@@ -66,11 +66,11 @@ class Leased:
 
     eligible = True
 
-    def __init__(self, member: Any, coordinator: Coordinator) -> None:
+    def __init__(self, voter: Any, coordinator: Coordinator) -> None:
         self.number, self.primary = 0, None
-        self.member, self.coordinator = member, coordinator
+        self.voter, self.coordinator = voter, coordinator
         self.loop = LoopingCall(self.look)
-        self.loop.clock = member.clock
+        self.loop.clock = voter.peers.clock
 
     def start(self) -> None:
         self.loop.start(0.1)
@@ -79,17 +79,19 @@ class Leased:
         self.loop.stop()
 
     def look(self) -> None:
-        member, lease, now = self.member, self.coordinator, self.member.clock.seconds()
-        if lease.holder == member.me and self.primary == member.me and now < lease.until:
+        voter, lease, now = self.voter, self.coordinator, self.voter.peers.clock.seconds()
+        if lease.holder == voter.peers.me and self.primary == voter.peers.me and now < lease.until:
             lease.until = now + 1.0
-        elif now >= lease.until and member.me in member.members:
+        elif now >= lease.until and voter.peers.me in voter.peers.members:
             self.report(self.number, None)
-            lease.ends[member.me] = member.last
-            enough = len(lease.ends.keys() & set(member.members)) > len(member.members) // 2
-            if enough and member.last == max(lease.ends.values()):
-                number = max(lease.number, member.epoch.number) + 1
-                if member.save_epoch(Epoch(number, member.me)):
-                    lease.number, lease.holder, lease.until = number, member.me, now + 1.0
+            lease.ends[voter.peers.me] = voter.last
+            enough = (
+                len(lease.ends.keys() & set(voter.peers.members)) > len(voter.peers.members) // 2
+            )
+            if enough and voter.last == max(lease.ends.values()):
+                number = max(lease.number, voter.epoch.number) + 1
+                if voter.save_epoch(Epoch(number, voter.peers.me)):
+                    lease.number, lease.holder, lease.until = number, voter.peers.me, now + 1.0
                     lease.ends.clear()
         if now < lease.until:
             self.report(lease.number, lease.holder)
@@ -97,28 +99,28 @@ class Leased:
     def report(self, number: int, primary: int | None) -> None:
         if (number, primary) != (self.number, self.primary):
             self.number, self.primary = number, primary
-            self.member.primary_changed()
+            self.voter.updated()
 
     def step_down(self, successor: int = 0) -> None:
-        if self.primary == self.member.me:
+        if self.primary == self.voter.peers.me:
             self.coordinator.until = 0.0
 
     def confirm(self) -> Deferred[None]:
-        is_primary = self.coordinator.holder == self.member.me
+        is_primary = self.coordinator.holder == self.voter.peers.me
         return succeed(None) if is_primary else fail(CommandError(b"no primary"))
 
 
 def test_a_set_works_with_an_election_that_knows_nothing_of_votes() -> None:
     nodes = MemorySet(kind=Coordinator())
     nodes.run(5.0)
-    (old,) = [me for me in nodes.ids if nodes.members[me].leadership is not None]
+    (old,) = [me for me in nodes.ids if nodes.members[me].primary.leads]
     client = nodes.nodes[old].admin("create-db d t", "use-db d t", "read-concern linearizable")
     assert client.ask("set k 1") == "ok \n"
     nodes.run(0.2)
     assert client.ask("get k") == "value 1\nok \n"
     nodes.kill(old)
     nodes.run(5.0)
-    (new,) = [me for me in nodes.ids if nodes.members[me].leadership and me != old]
+    (new,) = [me for me in nodes.ids if nodes.members[me].primary.leads and me != old]
     assert nodes.nodes[new].node.catalogue.by_name[b"d"].value(b"k") == b"1"
     nodes.restart(old)
     nodes.run(5.0)
@@ -195,7 +197,7 @@ def test_the_named_node_is_the_primary_and_the_others_join_it() -> None:
     nodes.kill(2)
     nodes.run(10.0)
     assert not any(
-        nodes.members[me].election.machine.serves(nodes.clock.seconds()) for me in (1, 3)
+        nodes.members[me].voter.election.machine.serves(nodes.clock.seconds()) for me in (1, 3)
     )
     nodes.restart(2)
     nodes.run(5.0)
@@ -217,14 +219,14 @@ def test_who_is_not_named_makes_no_set_and_gives_up_one_that_it_had() -> None:
         nodes.restart(me)
     nodes.run(5.0)
     assert (nodes.primary(), nodes.secondaries()) == (2, [1])
-    assert sorted(nodes.members[1].members) == [1, 2]
+    assert sorted(nodes.members[1].peers.members) == [1, 2]
 
 
 def test_alone_who_is_not_named_waits_for_who_is() -> None:
     nodes = MemorySet(2, kind=FIXED, fixed=2)
     nodes.isolate(1)
     nodes.run(10.0)
-    assert nodes.members[1].set_id == 0
+    assert nodes.members[1].peers.set_id == 0
     assert nodes.primary() == 2
     nodes.heal()
     nodes.run(5.0)
@@ -236,7 +238,7 @@ def test_each_transition_is_told_with_cause_epoch_and_ranks() -> None:
     nodes.run(3.0)
     nodes.kill(1)
     nodes.run(5.0)
-    lines = [line for member in nodes.members.values() for line in member.transitions]
+    lines = [line for member in nodes.members.values() for line in member.voter.transitions]
     mine = re.compile(
         r"[\d.]+ [A-Z]+ -> [A-Z]+, as [a-z ,-]+; epoch \d+, log ends at \d+:\d+, runs since [\d.]+"
         r"(, node-\d:3014 log ends at \d+:\d+, runs since [\d.]+)?"

@@ -173,7 +173,7 @@ def test_a_primary_whose_disk_is_full_says_so(
     three: MemorySet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Else another node would lead, and take them.
-    monkeypatch.setattr(three.members[1].machine, "troubled", lambda: None)
+    monkeypatch.setattr(three.members[1].hand_over, "check_log", lambda: None)
     client = three.nodes[2].admin("use-db d t")
     three.disks[1].room = 0
     # It is written to the space that the log has reserved.

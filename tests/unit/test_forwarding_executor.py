@@ -191,9 +191,9 @@ def test_a_backup_has_no_sessions_and_a_restore_leaves_them() -> None:
 def test_an_answer_of_another_epoch_or_of_another_node_does_not_count(three: MemorySet) -> None:
     client = at(three, 2)
     client.send("increment n")
-    number, session = three.members[2].election.number, forwarder(three, 2)._session
+    number, session = three.members[2].voter.election.number, forwarder(three, 2)._session
     ((request, _),) = forwarder(three, 2)._requests.items()
-    handle = three.members[2].handlers[Outcome]
+    handle = three.members[2].peers.handlers[Outcome]
     handle(1, Outcome(number - 1, session, request, 0, (OK,)))
     handle(3, Outcome(number, session, request, 0, (OK,)))
     handle(1, Outcome(number, session, request + 1, 0, (OK,)))

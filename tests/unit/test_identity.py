@@ -10,7 +10,7 @@ from zlib import crc32
 
 import pytest
 
-from nuntwist.cluster.election.hard_state import FILE_NAME, Identity, SingleNodeElection
+from nuntwist.cluster.election.hard_state import FILE_NAME, Identity
 from nuntwist.errors import StartError
 from nuntwist.files import MemoryFiles, Stopped
 from nuntwist.values import NO_EPOCH, Epoch
@@ -158,9 +158,9 @@ def test_alone_every_start_wins_a_new_epoch(files: MemoryFiles) -> None:
     won: list[Epoch] = []
     node_id = identity(files).node_id
     for _ in range(3):
-        election = SingleNodeElection(identity(files))
-        election.start(won.append)
-        election.start(won.append)
+        one = identity(files)
+        won.append(one.next_epoch())
+        won.append(one.next_epoch())
         files.restart(power_lost=True)
     assert won == [Epoch(number, node_id) for number in range(1, 7)]
 
@@ -171,7 +171,7 @@ def test_an_epoch_is_durable_before_it_is_used(files: MemoryFiles) -> None:
         one = identity(files)
         files.stop_at = files.steps + stop_at
         with suppress(Stopped):
-            SingleNodeElection(one).start(used.append)
+            used.append(one.next_epoch())
         files.restart(power_lost=True)
         assert identity(files).epoch >= max(used, default=NO_EPOCH)
     assert used
@@ -179,11 +179,11 @@ def test_an_epoch_is_durable_before_it_is_used(files: MemoryFiles) -> None:
 
 
 def test_an_election_that_cannot_be_kept_is_not_won(files: MemoryFiles) -> None:
-    election = SingleNodeElection(identity(files))
+    one = identity(files)
     files.failing["sync"] = errno.EIO
     won: list[Epoch] = []
     with pytest.raises(StartError, match=r"^The epoch cannot be kept: Input/output error\.$"):
-        election.start(won.append)
+        won.append(one.next_epoch())
     assert won == []
 
 
@@ -191,5 +191,5 @@ def test_an_epoch_seen_elsewhere_is_gone_beyond(files: MemoryFiles) -> None:
     one = identity(files)
     one.raise_epoch(Epoch(41, 2**64 - 1))
     won: list[Epoch] = []
-    SingleNodeElection(one).start(won.append)
+    won.append(one.next_epoch())
     assert won == [Epoch(42, one.node_id)]

@@ -58,8 +58,6 @@ def test_what_is_cut_off_is_not_missed() -> None:
         node.log.durable = durable
         node.integrity.mark_truncated()
         assert node.identity.hard_state.reached == reached
-    node.integrity.save_durable_index()
-    assert node.identity.hard_state.reached == 9
 
 
 def test_it_is_whole_when_its_primary_says_so_and_all_is_kept() -> None:
@@ -86,10 +84,3 @@ def test_what_was_told_before_it_doubts_or_by_an_earlier_primary_does_not_count(
     node.integrity.is_kept = lambda: True
     node.integrity.kept()
     assert node.is_doubtful
-
-
-def test_who_is_elected_by_all_has_all() -> None:
-    node = Node()
-    node.integrity.begin()
-    node.integrity.elected()
-    assert not node.is_doubtful

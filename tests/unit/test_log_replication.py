@@ -13,14 +13,13 @@ from hypothesis import strategies as st
 from nuntwist.cluster.replication.messages import (
     MOST_EPOCHS,
     Append,
-    AppendRejected,
     AppendReply,
     LogSummary,
     Truncate,
 )
 from nuntwist.cluster.replication.receiver import LogReceiver
-from nuntwist.cluster.replication.sender import LogSender, Stage, common_index, last_index
-from nuntwist.errors import CorruptData, NeedsFullSync, StorageUnavailable
+from nuntwist.cluster.replication.sender import LogSender, common_index, last_index
+from nuntwist.errors import CorruptData
 from nuntwist.interfaces import Received
 from nuntwist.oplog.record import split
 from nuntwist.testing import MemoryOplog
@@ -123,8 +122,7 @@ class Machine:
     def __init__(self, log: MemoryOplog) -> None:
         self.log = log
         self.flushed: int | None = None
-        self.failing: Exception | None = None
-        self.committed: list[int] = []
+        self.committed = 0
 
     @property
     def last(self) -> Position:
@@ -138,14 +136,10 @@ class Machine:
         return self.log.latest_epochs(count)
 
     def follow(self, records: Sequence[Received]) -> None:
-        if self.failing is not None:
-            raise self.failing
         self.log.append_records(records)
 
     def cut(self, index: int) -> None:
         """What a log does that can be cut."""
-        if self.failing is not None:
-            raise self.failing
         whole = split(self.log.records(0, 1 << 30), "x")
         self.log = MemoryOplog(1 << 30)
         self.log.open()
@@ -154,7 +148,7 @@ class Machine:
                 self.log.append_records([record])
 
     def commit(self, index: int) -> None:
-        self.committed.append(index)
+        self.committed = index
 
 
 class Stream:
@@ -166,6 +160,8 @@ class Stream:
         self.up: deque[Any] = deque()
         self.outgoing = LogSender(ours, NUMBER, self.down.append, window)
         self.incoming = LogReceiver(self.machine, NUMBER, self.up.append)
+        self.needs_full_sync: list[bool] = []
+        self.outgoing.lacks = lambda: self.needs_full_sync.append(True)
         self.seen: list[Any] = []
         ours.written = self.outgoing.written
         self.incoming.begin()
@@ -177,7 +173,6 @@ class Stream:
             handlers = {
                 LogSummary: self.outgoing.have,
                 AppendReply: self.outgoing.acknowledged,
-                AppendRejected: self.outgoing.refused,
             }
         elif self.down:
             message = self.down.popleft()
@@ -202,7 +197,7 @@ class Stream:
 def test_an_empty_secondary_is_given_all_and_then_what_comes() -> None:
     stream = Stream(log_of((1, 3), (2, 2)), log_of())
     stream.settle()
-    assert stream.outgoing.stage is Stage.STREAMING
+    assert stream.outgoing.is_streaming
     assert stream.equal()
     assert (stream.outgoing.applied, stream.outgoing.durable, stream.outgoing.lag) == (5, 5, 0)
     stream.write(6, 3)
@@ -233,10 +228,9 @@ def test_a_tail_of_its_own_is_taken_off() -> None:
 
 def test_what_is_committed_is_never_taken_off() -> None:
     stream = Stream(log_of((1, 3), (3, 2)), log_of((1, 3), (2, 4)))
-    stream.incoming.committed = 4
-    stream.settle()
-    assert stream.incoming.stopped is not None
-    assert "all entries up to 4 are committed" in stream.incoming.stopped
+    stream.machine.committed = 4
+    with pytest.raises(ValueError, match="all entries up to 4 are committed"):
+        stream.settle()
     assert stream.machine.last.index == 7
 
 
@@ -245,7 +239,7 @@ def test_who_needs_what_the_log_has_forgotten_needs_a_copy() -> None:
     log.forget(5, keep=0)
     stream = Stream(log, log_of((1, 2)))
     stream.settle()
-    assert stream.outgoing.stage is Stage.LACKING
+    assert stream.needs_full_sync
     stream.write(10)
     stream.outgoing.committed(10)
     assert not stream.down
@@ -256,7 +250,7 @@ def test_who_is_too_slow_for_a_log_that_forgets_needs_a_copy() -> None:
     stream.step()
     stream.log.forget(15, keep=0)
     stream.settle()
-    assert stream.outgoing.stage is Stage.LACKING
+    assert stream.needs_full_sync
     assert 0 < stream.machine.last.index < 15
 
 
@@ -336,44 +330,6 @@ def test_the_disk_of_the_secondary_is_told_of_later() -> None:
     assert (stream.outgoing.applied, stream.outgoing.durable) == (2, 2)
 
 
-def test_a_secondary_that_cannot_append_stops_and_says_why() -> None:
-    stream = Stream(log_of(), log_of())
-    stream.settle()
-    stream.machine.failing = StorageUnavailable("disk full")
-    stream.write(1)
-    stream.settle()
-    assert stream.incoming.stopped == "disk full"
-    stream.machine.failing = None
-    stream.write(2)
-    stream.settle()
-    assert stream.machine.last == START
-
-
-@pytest.mark.parametrize(
-    "error",
-    [
-        StorageUnavailable("no"),
-        ValueError("no"),
-        CorruptData("log", 7, "no"),
-    ],
-)
-def test_a_tail_that_cannot_be_cut_stops_it(error: Exception) -> None:
-    stream = Stream(log_of((2, 1)), log_of((1, 1)))
-    stream.machine.failing = error
-    stream.settle()
-    assert stream.incoming.stopped == str(error)
-
-
-def test_who_cannot_take_its_tail_off_asks_for_a_copy() -> None:
-    stream = Stream(log_of((2, 1)), log_of((1, 1)))
-    asked: list[str] = []
-    stream.incoming.needs_full_sync = lambda index, why: asked.append(why)
-    stream.machine.failing = NeedsFullSync("a database was created by operation 1")
-    stream.settle()
-    assert asked == ["a database was created by operation 1"]
-    assert stream.incoming.stopped is None
-
-
 def test_what_does_not_follow_is_refused_and_begun_anew() -> None:
     stream = Stream(log_of((1, 2)), log_of())
     stream.settle()
@@ -381,9 +337,8 @@ def test_what_does_not_follow_is_refused_and_begun_anew() -> None:
     lost = stream.down.popleft()
     stream.write(4)
     stream.settle()
-    assert [type(one) for one in stream.seen[-5:]] == [
+    assert [type(one) for one in stream.seen[-4:]] == [
         Append,
-        AppendRejected,
         LogSummary,
         Append,
         AppendReply,
@@ -413,14 +368,6 @@ def test_a_log_is_known_to_be_the_beginning_of_the_primarys() -> None:
     assert stream.incoming.in_sync
 
 
-def test_messages_of_another_epoch_are_passed_over() -> None:
-    stream = Stream(log_of((1, 2)), log_of((1, 2)))
-    stream.settle()
-    stream.incoming.records(Append(NUMBER - 1, stream.machine.last, 2, b""))
-    stream.incoming.cut(Truncate(NUMBER - 1, 0))
-    assert (stream.machine.committed, stream.machine.last.index) == ([], 2)
-
-
 def test_damage_on_the_way_is_found() -> None:
     stream = Stream(log_of((1, 2)), log_of())
     data = bytearray(stream.log.records(0, 1))
@@ -435,12 +382,12 @@ def test_what_a_majority_has_is_told_as_far_as_it_is_here() -> None:
     stream.settle()
     stream.outgoing.committed(3)
     stream.settle()
-    assert stream.machine.committed == [3]
+    assert stream.machine.committed == 3
     stream.outgoing.committed(2)
     stream.settle()
-    assert stream.machine.committed == [3]
+    assert stream.machine.committed == 3
     stream.incoming.records(Append(NUMBER, stream.machine.last, 99, b""))
-    assert stream.machine.committed == [3, 4]
+    assert stream.machine.committed == 4
 
 
 def test_an_acknowledgement_of_what_was_never_sent_does_not_count() -> None:

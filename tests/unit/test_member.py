@@ -10,7 +10,7 @@ from nuntwist.cluster.election.bully import LEAST_SENIOR
 from nuntwist.cluster.election.kinds import FIXED
 from nuntwist.cluster.election.states import State
 from nuntwist.cluster.full_sync.receiver import AGAIN
-from nuntwist.cluster.hand_over import hand_over
+from nuntwist.cluster.replication.messages import Truncate
 from tests.unit.memory_set import MemorySet
 from tests.unit.test_recovery import state
 
@@ -40,7 +40,7 @@ def test_each_pair_has_one_connection() -> None:
         nodes.connect(one, other)
     nodes.run(2.0)
     for me in nodes.ids:
-        links = nodes.members[me].links
+        links = nodes.members[me].peers.links
         assert sorted(links) == [other for other in nodes.ids if other != me]
         assert all(link.connecting == (me < other) for other, link in links.items())
     assert nodes.primary() == 1
@@ -48,13 +48,13 @@ def test_each_pair_has_one_connection() -> None:
 
 def test_who_connects_again_is_taken_at_its_word(three: MemorySet) -> None:
     """The other end may not have noticed yet that the first connection is gone."""
-    before = three.members[2].links[1]
+    before = three.members[2].peers.links[1]
     three.pipes[1, 2].end()
-    assert 2 not in three.members[1].links
-    assert three.members[2].links[1] is before
+    assert 2 not in three.members[1].peers.links
+    assert three.members[2].peers.links[1] is before
     three.connect(1, 2)
     three.run(0.05)
-    assert three.members[2].links[1] is not before
+    assert three.members[2].peers.links[1] is not before
     three.nodes[1].admin("create-db d t")
     three.run(0.05)
     assert b"d" in three.nodes[2].node.catalogue.by_name
@@ -99,11 +99,9 @@ def test_a_write_at_a_secondary_is_the_primarys(three: MemorySet) -> None:
 def test_what_a_majority_has_is_known_everywhere(three: MemorySet) -> None:
     three.nodes[1].admin("create-db d t", "use-db d t", "set k 1")
     three.run(0.1)
-    assert three.members[1].committed == 6
+    assert three.members[1].replica.committed == 6
     for me in (2, 3):
-        incoming = three.members[me].incoming
-        assert incoming is not None
-        assert incoming.committed == 6
+        assert three.members[me].replica.committed == 6
 
 
 def test_when_the_primary_dies_another_goes_on_with_all_it_had(three: MemorySet) -> None:
@@ -132,19 +130,19 @@ def test_a_primary_that_is_cut_off_stops_serving_before_another_serves(three: Me
     for _ in range(300):
         three.run(0.01)
         now = three.clock.seconds()
-        serving = [me for me in three.ids if three.members[me].election.machine.serves(now)]
+        serving = [me for me in three.ids if three.members[me].voter.election.machine.serves(now)]
         assert len(serving) <= 1
         seen.append(tuple(serving))
     assert seen[0] == (1,)
     assert () in seen
     assert seen[-1] in ((2,), (3,))
-    assert three.members[1].election.machine.state is not State.PRIMARY
+    assert three.members[1].voter.election.machine.state is not State.PRIMARY
     # It is connected to anew, has nothing of its own, and follows.
     three.cut.clear()
     for other in (2, 3):
         three.connect(1, other)
     three.run(2.0)
-    assert three.members[1].election.machine.state is State.FOLLOWING
+    assert three.members[1].voter.election.machine.state is State.FOLLOWING
     assert three.nodes[1].oplog.last == three.nodes[2].oplog.last
 
 
@@ -163,10 +161,10 @@ def test_who_comes_late_is_given_what_it_lacks(three: MemorySet) -> None:
 
 
 def test_a_quiet_set_stays_as_it_is(three: MemorySet) -> None:
-    before = [three.members[me].election.number for me in three.ids]
+    before = [three.members[me].voter.election.number for me in three.ids]
     three.run(60.0)
     assert three.primary() == 1
-    assert [three.members[me].election.number for me in three.ids] == before
+    assert [three.members[me].voter.election.number for me in three.ids] == before
     assert three.nodes[1].oplog.last.index == 4
 
 
@@ -174,15 +172,15 @@ def test_who_cannot_keep_an_epoch_takes_no_part_any_more(three: MemorySet) -> No
     three.isolate(1)
     three.files[2].failing["write"] = errno.EIO
     three.run(5.0)
-    assert three.members[2].failed == "Input/output error"
+    assert three.members[2].peers.failed == "Input/output error"
     assert three.nodes[2].node.info.role == "StartingUp"
     # The third needs the first, then.
-    assert three.members[3].election.machine.state is not State.PRIMARY
+    assert three.members[3].voter.election.machine.state is not State.PRIMARY
     three.cut.clear()
     three.connect(1, 3)
     three.run(3.0)
     assert three.primary() in (1, 3)
-    assert three.members[2].election.machine.state is not State.PRIMARY
+    assert three.members[2].voter.election.machine.state is not State.PRIMARY
 
 
 def test_who_cannot_log_its_first_operation_lets_another_lead(three: MemorySet) -> None:
@@ -191,7 +189,7 @@ def test_who_cannot_log_its_first_operation_lets_another_lead(three: MemorySet) 
     three.kill(1)
     three.run(3.0)
     now = three.clock.seconds()
-    assert not any(three.members[me].election.machine.serves(now) for me in (2, 3))
+    assert not any(three.members[me].voter.election.machine.serves(now) for me in (2, 3))
     assert {three.nodes[me].node.info.role for me in (2, 3)} <= {"StartingUp", "Secoundary"}
     client = three.nodes[2].admin()
     client.ask("create-db x t")
@@ -199,35 +197,52 @@ def test_who_cannot_log_its_first_operation_lets_another_lead(three: MemorySet) 
     assert client.received() == "error no primary \n"
 
 
+def test_a_secondary_stops_following_before_it_loses_committed_entries(three: MemorySet) -> None:
+    peers, last = three.members[1].peers, three.nodes[2].oplog.last
+    peers.send(2, Truncate(peers.number + 1, 1))
+    three.run(0.1)
+    assert three.members[2].status.view().stopped is None, "another epoch does not count"
+    peers.send(2, Truncate(peers.number, 1))
+    three.nodes[1].admin("create-db d t")
+    three.run(3.0)
+    assert "up to 4 are committed" in three.members[2].status.view().stopped
+    assert three.nodes[2].oplog.last == last
+
+
+def test_a_list_of_members_is_committed_by_a_majority_of_that_list() -> None:
+    nodes = MemorySet(2)
+    while len(nodes.members[1].peers.members) < 2:
+        nodes.run(0.0005)
+    assert nodes.members[1].replica.committed == nodes.nodes[2].oplog.last.index == 2
+    nodes.run(0.1)
+    assert nodes.members[1].replica.committed == 3
+
+
 # -- members come and go -------------------------------------------------------------------------
 
 
 def members_of(nodes: MemorySet, me: int) -> list[int]:
-    return sorted(nodes.members[me].members)
+    return sorted(nodes.members[me].peers.members)
 
 
 def test_a_member_leaves_and_the_others_elect_without_it(three: MemorySet) -> None:
     left: list[object] = []
-    leadership = three.members[1].leadership
-    assert leadership is not None
-    leadership.leave(3).addBoth(left.append)
+    three.members[1].status.leave("node-3:3014").addBoth(left.append)
     assert left == []
     three.run(0.5)
     assert left == [None]
     assert [members_of(three, me) for me in (1, 2)] == [[1, 2]] * 2
-    assert not three.members[3].is_member
-    assert three.members[3].identity.hard_state.left == three.members[1].set_id
+    assert not three.members[3].peers.is_member
+    assert three.members[3].voter.identity.hard_state.left == three.members[1].peers.set_id
     three.kill(1)
     three.run(5.0)
     # Of two members one is no majority, and who has left has no vote.
-    assert three.members[2].election.machine.state is not State.PRIMARY
-    assert three.members[3].election.machine.state is State.STARTING
+    assert three.members[2].voter.election.machine.state is not State.PRIMARY
+    assert three.members[3].voter.election.machine.state is State.STARTING
 
 
 def test_a_primary_that_leaves_hands_over(three: MemorySet) -> None:
-    leadership = three.members[1].leadership
-    assert leadership is not None
-    leadership.leave(1)
+    three.members[1].status.leave("node-1:3014")
     three.run(2.0)
     assert three.primary() in (2, 3)
     assert members_of(three, three.primary()) == [2, 3]
@@ -277,12 +292,12 @@ def test_two_formed_sets_do_not_mix(three: MemorySet) -> None:
     other = MemorySet(2, seed=7)
     other.run(3.0)
     ours, theirs = three.members[1], other.members[1]
-    assert ours.set_id != theirs.set_id
-    hello = theirs.hello()
-    three.members[1].links[2].send(hello)
+    assert ours.peers.set_id != theirs.peers.set_id
+    hello = theirs.discovery.hello()
+    three.members[1].peers.links[2].send(hello)
     three.run(0.1)
-    assert three.members[2].set_id == ours.set_id
-    assert 1 not in three.members[2].connected
+    assert three.members[2].peers.set_id == ours.peers.set_id
+    assert 1 not in three.members[2].peers.connected
 
 
 def test_a_primary_hands_over_before_it_stops(three: MemorySet) -> None:
@@ -291,7 +306,7 @@ def test_a_primary_hands_over_before_it_stops(three: MemorySet) -> None:
     three.delay = 0.02
     assert client.ask("set k 1") == "ok \n"
     done: list[object] = []
-    hand_over(three.members[1]).addBoth(done.append)
+    three.members[1].hand_over.run().addBoth(done.append)
     client.send("set k 2")
     three.run(0.05)
     assert done == []
@@ -309,7 +324,7 @@ def test_a_primary_with_nobody_to_hand_over_to_stops_all_the_same(three: MemoryS
     for me in (2, 3):
         three.kill(me)
     done: list[object] = []
-    hand_over(three.members[1]).addBoth(done.append)
+    three.members[1].hand_over.run().addBoth(done.append)
     assert done == [None]
 
 
@@ -325,9 +340,7 @@ def test_a_secondary_whose_disk_was_full_follows_again(three: MemorySet) -> None
         assert client.ask(f"set k {number}") == "ok \n"
         three.run(0.1)
     three.run(2.0)
-    incoming = three.members[2].incoming
-    assert incoming is not None
-    assert incoming.stopped is not None
+    assert three.members[2].status.view().stopped is not None
     assert state(three.nodes[2]) != state(three.nodes[1])
     three.disks[2].room = None
     three.run(2.0)
@@ -399,14 +412,14 @@ def test_a_primary_whose_disk_is_full_hands_over(three: MemorySet) -> None:
     assert successor != 1
     assert three.nodes[successor].admin("use-db d t").ask("get k") == "value 1\nok \n"
     # It was the senior one, and would be again.
-    three.members[successor].election.step_down()
+    three.members[successor].voter.election.step_down()
     three.run(3.0)
     assert three.primary() != 1
-    assert three.members[1].election.machine.rank.seniority == LEAST_SENIOR
+    assert three.members[1].voter.election.machine.rank.seniority == LEAST_SENIOR
     three.disks[1].room = None
     three.run(3.0)
     assert state(three.nodes[1]) == state(three.nodes[successor])
-    assert three.members[1].election.machine.rank.seniority == -three.members[1].started
+    assert three.members[1].voter.election.machine.rank.seniority == -three.members[1].voter.started
 
 
 @pytest.mark.parametrize("named", [False, True])

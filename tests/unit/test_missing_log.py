@@ -236,8 +236,8 @@ def test_a_member_of_a_set_gets_everything_again(tmp_path: Path) -> None:
     assert Identity(three.files[3], random.Random(1)).hard_state.doubtful
     assert BASE in three.disks[3].contents
     three.restart(3)
-    assert three.members[3].identity.hard_state.doubtful
+    assert three.members[3].voter.identity.hard_state.doubtful
     assert three.nodes[3].node.catalogue.by_name[b"e"].value(b"k") == b"1"
     three.run(10.0)
-    assert not three.members[3].identity.hard_state.doubtful
+    assert not three.members[3].voter.identity.hard_state.doubtful
     assert state(three.nodes[3]) == state(three.nodes[1])

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.python.failure import Failure
 
-from nuntwist.cluster.election.hard_state import Identity, SingleNodeElection
+from nuntwist.cluster.election.hard_state import Identity
 from nuntwist.counters import NodeInfo
 from nuntwist.database.limits import Limits
 from nuntwist.errors import StartError, StorageUnavailable
@@ -59,7 +59,7 @@ def recover(files: MemoryFiles) -> list[int | Failure]:
         oplog=oplog,
         storage=storage,
         secrets=ScryptSecrets(maybeDeferred, chance.randbytes, log_n=1),
-        election=SingleNodeElection(Identity(MemoryFiles(), chance)),
+        next_epoch=Identity(MemoryFiles(), chance).next_epoch,
         wall=lambda: 1.8e9,
         call_later=lambda *_: None,
         seconds=lambda: 0.0,

@@ -296,7 +296,7 @@ def three_of_four() -> QuietSet:
     set_.start(1)
     set_.until(set_.primaries)
     set_.start(2, 3)
-    set_.until(lambda: len(set_.nodes[3].member.members) == 3)
+    set_.until(lambda: len(set_.nodes[3].member.peers.members) == 3)
     return set_
 
 
@@ -431,12 +431,12 @@ def test_an_election_is_held_during_a_copy_of_all(
         # Each piece takes a while, so that the copy is under way for seconds.
         set_.network.delays[place, 3] = (0.1, 0.2)
     set_.start(3)
-    sender = set_.nodes[primary].replicas._serving.full_sync.sender
+    sender = set_.nodes[primary].member.sync_sender
     set_.until(lambda: sender.count == 1)
     place = {"primary": primary, "secondary": 3 - primary, "receiver": 3}[where]
     assert set_.ask(place, "debug force-election") == ["ok \n"]
     assert set_.nodes[3].node.counters.full_syncs == 0
-    set_.until(lambda: set_.primaries() and set_.nodes[1].member.election.number > 1, 5.0)
+    set_.until(lambda: set_.primaries() and set_.nodes[1].member.voter.election.number > 1, 5.0)
     set_.until(set_.is_formed)
     assert set_.nodes[3].node.counters.full_syncs == 1
     assert set_.ask(3, "use-db d t", "get k399")[-1] == f"value {'x' * 200}\nok \n"

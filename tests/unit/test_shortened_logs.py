@@ -22,7 +22,7 @@ def three() -> MemorySet:
 
 
 def whole(nodes: MemorySet, me: int) -> bool:
-    return not nodes.members[me].identity.hard_state.doubtful
+    return not nodes.members[me].voter.identity.hard_state.doubtful
 
 
 @pytest.mark.parametrize("log", ["empty", "shortened"])
@@ -31,7 +31,7 @@ def test_it_is_given_all_again_and_counts_then(three: MemorySet, log: str) -> No
     three.nodes[1].admin("use-db d t", "set k 2", "set l 3")
     three.run(1.0)
     # What it has is noted with the next epoch at the latest.
-    three.members[1].election.step_down()
+    three.members[1].voter.election.step_down()
     three.run(3.0)
     three.kill(3)
     three.disks[3] = older
@@ -52,8 +52,8 @@ def test_it_elects_nobody_who_lacks_what_it_has_lost(three: MemorySet, log: str)
     three.run(1.5)
     three.nodes[1].admin("use-db d t", "set k 2")
     three.run(1.0)
-    assert three.members[1].committed == three.nodes[1].oplog.last.index
-    three.members[3].log_integrity.save_durable_index()
+    assert three.members[1].replica.committed == three.nodes[1].oplog.last.index
+    three.members[3].voter.save(reached=three.nodes[3].oplog.durable)
     for me in (1, 3):
         three.kill(me)
     three.disks[3] = older
@@ -61,7 +61,7 @@ def test_it_elects_nobody_who_lacks_what_it_has_lost(three: MemorySet, log: str)
     three.restart(3)
     three.run(20.0)
     now = three.clock.seconds()
-    assert not any(three.members[me].election.machine.serves(now) for me in (2, 3))
+    assert not any(three.members[me].voter.election.machine.serves(now) for me in (2, 3))
     three.restart(1)
     three.run(10.0)
     assert three.primary() == 1
@@ -73,7 +73,7 @@ def test_it_elects_nobody_who_lacks_what_it_has_lost(three: MemorySet, log: str)
 def test_a_tail_that_was_cut_off_is_not_missed(three: MemorySet) -> None:
     three.isolate(1)
     three.nodes[1].admin("use-db d t", *(f"set k {number}" for number in range(20)))
-    three.members[1].log_integrity.save_durable_index()
+    three.members[1].voter.save(reached=three.nodes[1].oplog.durable)
     reached = three.nodes[1].oplog.last.index
     three.run(5.0)
     three.heal()
@@ -89,7 +89,7 @@ def test_a_tail_that_was_cut_off_is_not_missed(three: MemorySet) -> None:
 
 def test_a_node_with_all_it_had_is_whole(three: MemorySet) -> None:
     for me in three.ids:
-        three.members[me].log_integrity.save_durable_index()
+        three.members[me].voter.save(reached=three.nodes[me].oplog.durable)
         three.kill(me)
         three.restart(me)
         assert whole(three, me)
@@ -123,20 +123,20 @@ def test_its_primary_knows_what_it_had_acknowledged(three: MemorySet) -> None:
     three.run(1.5)
     three.nodes[1].admin("use-db d t", "set k 2")
     three.run(1.0)
-    assert three.members[1].committed == three.nodes[1].oplog.last.index
+    assert three.members[1].replica.committed == three.nodes[1].oplog.last.index
     three.kill(3)
     # What the primary sends takes its time, as a long log would.
     put_back(three, 3, older)
     notices(three, 3)
-    assert three.members[1].leadership is not None
-    assert 3 in three.members[1].leadership.doubtful
+    assert three.members[1].primary.leads
+    assert 3 in three.members[1].voter.doubtful
     three.kill(1)
     assert three.nodes[3].oplog.last < three.nodes[1].oplog.last
     three.cut.clear()
     three.heal()
     three.run(20.0)
     now = three.clock.seconds()
-    assert not any(three.members[me].election.machine.serves(now) for me in (2, 3))
+    assert not any(three.members[me].voter.election.machine.serves(now) for me in (2, 3))
     three.restart(1)
     three.run(10.0)
     assert three.primary() == 1
@@ -155,8 +155,8 @@ def test_it_is_given_all_again_in_a_quiet_set(three: MemorySet) -> None:
     three.run(5.0)
     assert whole(three, 3)
     assert three.nodes[3].oplog.last == three.nodes[1].oplog.last
-    assert three.members[1].leadership is not None
-    assert not three.members[1].leadership.doubtful
+    assert three.members[1].primary.leads
+    assert not three.members[1].voter.doubtful
 
 
 def test_a_deposed_primary_remembers_it_too(three: MemorySet) -> None:
@@ -164,7 +164,7 @@ def test_a_deposed_primary_remembers_it_too(three: MemorySet) -> None:
     three.nodes[1].admin("use-db d t", "set k 2")
     three.run(1.0)
     three.kill(3)
-    three.members[1].election.step_down(2)
+    three.members[1].voter.election.step_down(2)
     three.run(3.0)
     assert three.primary() == 2
     # The new primary was never told anything by node 3.
@@ -181,14 +181,14 @@ def test_a_deposed_primary_remembers_it_too(three: MemorySet) -> None:
 def test_a_restored_member_knows_it_by_itself(three: MemorySet) -> None:
     """The only other node with a write is down, so nobody could tell."""
     three.files[3].made = 1
-    three.members[3].identity.write()
+    three.members[3].voter.identity.write()
     older = three.files[3].copy(), three.disks[3].copy()
     older[0].made = 2
     three.isolate(2)
     three.run(1.5)
     three.nodes[1].admin("use-db d t", "set k 2")
     three.run(1.0)
-    assert three.members[1].committed == three.nodes[1].oplog.last.index
+    assert three.members[1].replica.committed == three.nodes[1].oplog.last.index
     three.kill(3)
     three.kill(1)
     three.files[3], three.disks[3] = older
@@ -197,7 +197,7 @@ def test_a_restored_member_knows_it_by_itself(three: MemorySet) -> None:
     assert not whole(three, 3)
     three.run(20.0)
     now = three.clock.seconds()
-    assert not any(three.members[me].election.machine.serves(now) for me in (2, 3))
+    assert not any(three.members[me].voter.election.machine.serves(now) for me in (2, 3))
     three.restart(1)
     three.run(10.0)
     assert three.primary() == 1

@@ -621,7 +621,7 @@ def test_the_primary_looks_at_the_rights_once_more() -> None:
         (ClientIdentity(number, b"ana", False, rights), b"set %b 1" % key)
         for key, rights in ((b"b", b"w b"), (b"c", b"w b"), (b"b", b"q *"), (b"b", None))
     ]
-    run(nodes.forwards[1]._executor, items, heard)
+    run(nodes.members[1].forwarding._executor, items, heard)
     nodes.run(0.1)
     assert heard == [OK_REPLY, DENIED, DENIED, DENIED]
     reader = nodes.nodes[1].admin("use-db d t")
@@ -674,7 +674,7 @@ def test_the_primary_looks_at_the_end_of_a_token() -> None:
             (True, b"w b", now - 1.0),
         )
     ]
-    run(nodes.forwards[1]._executor, items, heard)
+    run(nodes.members[1].forwarding._executor, items, heard)
     nodes.run(0.1)
     # As for whoever has not selected a database, an admin too.
     assert heard == [OK_REPLY, NO_DATABASE, NO_DATABASE, NO_DATABASE]

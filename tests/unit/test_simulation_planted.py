@@ -22,7 +22,6 @@ from nuntwist.cluster.election.quorum import Lease
 from nuntwist.cluster.election.states import State
 from nuntwist.cluster.forwarding.executor import Answer, Executor
 from nuntwist.cluster.forwarding.requests import Forward
-from nuntwist.cluster.replication.commit_index import CommitIndex
 from nuntwist.cluster.replication.messages import Append, AppendReply, LogSummary, Truncate
 from nuntwist.cluster.replication.read_index import ReadIndex
 from nuntwist.cluster.replication.receiver import LogReceiver
@@ -155,14 +154,10 @@ def acknowledge_before_append(patch: Patch) -> None:
 def commit_alone(patch: Patch) -> None:
     """The primary counts itself for a majority."""
 
-    def advance(self: CommitIndex) -> bool:
-        reached = max(self._durable.values(), default=0)
-        if reached < self._begins or reached <= self.index:
-            return False
-        self.index = reached
-        return True
+    def commit_index(durable: Sequence[int], begins: int) -> int:
+        return max(durable) if max(durable) >= begins else 0
 
-    patch.setattr(CommitIndex, "_advance", advance)
+    patch.setattr("nuntwist.cluster.replication.primary.commit_index", commit_index)
 
 
 def blind_common_point(patch: Patch) -> None:
@@ -242,7 +237,7 @@ def read_without_asking(patch: Patch) -> None:
     """A linearizable read does not ask the primary."""
 
     def read_index(self: ReadIndex) -> Any:
-        return succeed(self._member.committed)
+        return succeed(0)
 
     patch.setattr(ReadIndex, "read_index", read_index)
 

@@ -57,7 +57,7 @@ def writes_go_on_when_the_disk_of_the_primary_is_full() -> bool:
 
 
 def without_hand_over(patch: Patch) -> None:
-    patch.setattr("nuntwist.cluster.hand_over.find_successor", lambda member: None)
+    patch.setattr("nuntwist.cluster.replication.primary.Primary.successor", lambda self: None)
 
 
 def a_write_after_a_failed_flush_survives_a_loss_of_power() -> bool:

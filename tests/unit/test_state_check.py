@@ -43,7 +43,9 @@ def corrupt(nodes: MemorySet, me: int, key: bytes = b"k", value: bytes | None = 
 
 def agreed(nodes: MemorySet, primary: int = 1) -> dict[int, int | None]:
     """Up to where the states of the secondaries are known to be equal to that of the primary."""
-    return {me: nodes.comparing[primary].agreed(me) for me in nodes.ids if me != primary}
+    return {
+        me: nodes.members[primary].peers.progress[me].agreed for me in nodes.ids if me != primary
+    }
 
 
 def check(nodes: MemorySet) -> int:
@@ -167,7 +169,7 @@ def test_a_state_that_differs_is_an_alarm_and_a_full_sync_replaces_it(value: byt
     nodes.run(2.0)
     assert operator.received() == "ok \n"
     assert nodes.nodes[2].node.counters.full_syncs == 1
-    assert not nodes.members[2].identity.hard_state.doubtful
+    assert not nodes.members[2].voter.identity.hard_state.doubtful
     nodes.nodes[1].node.counters.states_differed = 0
     check(nodes)
 

@@ -11,5 +11,5 @@ sent. The winner compares its log with the others, then serves while its *lease*
 
 Reading order: ``states`` (states and events as a table, and the effects), ``messages``, ``bully``
 (the algorithm), ``quorum`` (its arithmetic), ``kinds``. ``hard_state`` keeps node id, epoch and
-votes on disk.
+votes on disk; ``voter`` is all that an election sees of its node.
 """

@@ -13,7 +13,7 @@ since. (A snapshot of the whole disk keeps the creation time.)
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from zlib import crc32
 
 from msgspec import MsgspecError, Raw, Struct, json, structs
@@ -110,6 +110,17 @@ class Identity:
         if epoch > self.epoch:
             self._change(epoch, self._changed(reached=reached) if reached else self.hard_state)
 
+    def next_epoch(self) -> Epoch:
+        """Begin an epoch without an election, on a node alone.
+
+        :raise StartError: it could not be written.
+        """
+        try:
+            self.raise_epoch(Epoch(self.epoch.number + 1, self.node_id))
+        except OSError as error:
+            raise StartError(f"The epoch cannot be kept: {error.strerror}.") from None
+        return self.epoch
+
     def note(self, **changes: int | bool | str) -> None:
         """Change fields of the hard state; they are on disk on return.
 
@@ -173,24 +184,3 @@ class Identity:
         made = self._files.born(FILE_NAME + NEW)
         kept = json.encode(_Kept(self.node_id, self.epoch, made, self.hard_state))
         yield json.encode(_File(crc32(kept), Raw(kept))) + b"\n"
-
-
-class SingleNodeElection:
-    """The election of a node without replication: it wins a new epoch at each start."""
-
-    def __init__(self, identity: Identity) -> None:
-        self._identity = identity
-
-    def start(self, elected: Callable[[Epoch], None]) -> None:
-        """Win a new epoch.
-
-        :param elected: called with the epoch.
-        :raise StartError: it could not be written to disk.
-        """
-        identity = self._identity
-        epoch = Epoch(identity.epoch.number + 1, identity.node_id)
-        try:
-            identity.raise_epoch(epoch)
-        except OSError as error:
-            raise StartError(f"The epoch cannot be kept: {error.strerror}.") from None
-        elected(epoch)

@@ -15,11 +15,10 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger, LogLevel
 from zope.interface import implementer
 
-from nuntwist.addresses import in_short
 from nuntwist.cluster.election.bully import HANDLERS, Bully
 from nuntwist.cluster.election.messages import Rank
 from nuntwist.cluster.election.states import Effect, Persist, Send, State, StateChanged
-from nuntwist.cluster.member import Member
+from nuntwist.cluster.election.voter import Voter
 from nuntwist.errors import CommandError
 from nuntwist.interfaces import IElection, IElectionKind, find_plugin
 from nuntwist.values import Epoch
@@ -40,50 +39,52 @@ class BullyElection:
 
     _log = Logger()
 
-    def __init__(self, member: Member, may_be_primary: Callable[[str | None], bool]) -> None:
-        members, terms = member.members, member.terms
+    def __init__(self, voter: Voter, may_be_primary: Callable[[str], bool]) -> None:
+        members, options = voter.peers.members, voter.peers.options
         self.machine = Bully(
-            member.me,
+            voter.peers.me,
             members,
-            member.last,
-            member.started,
-            member.timing,
-            member.chance,
-            member.clock.seconds(),
-            *member.epoch,
-            survives=terms.quorum == "none",
-            at_once=terms.told_of <= 1 and set(members) == {member.me},
+            voter.last,
+            voter.started,
+            voter.peers.options.timing,
+            voter.chance,
+            voter.peers.clock.seconds(),
+            *voter.epoch,
+            survives=options.quorum == "none",
+            at_once=options.size <= 1 and set(members) == {voter.peers.me},
         )
-        self.machine.may_be_primary = lambda one: may_be_primary(member.address_of(one))
+        self.machine.may_be_primary = lambda one: may_be_primary(voter.peers.address_of(one))
         self.number = 0
         self.primary: int | None = None
-        self.eligible = may_be_primary(terms.address)
-        self._member = member
+        self.eligible = may_be_primary(options.address)
+        self._voter = voter
+        self._peers = voter.peers
         self._confirming: list[tuple[float, Deferred[None]]] = []
-        self._is_running = False
+        self._is_started = self._is_running = False
         self._timer: IDelayedCall | None = None
         self._timer_due = 0.0
 
     def start(self) -> None:
         """Take part; see :class:`nuntwist.interfaces.IElection`."""
-        member, machine = self._member, self.machine
-        member.handlers.update(dict.fromkeys(HANDLERS, self._received))
-        member.listeners.append(self._run)
-        member.on_log_received = lambda node, number: machine.log_received(
-            node, number, member.clock.seconds()
+        voter, machine = self._voter, self.machine
+        voter.peers.handlers.update(dict.fromkeys(HANDLERS, self._received))
+        voter.on_update = self._run
+        self._is_started = True
+        voter.on_log_received = lambda node, number: machine.log_received(
+            node, number, voter.peers.clock.seconds()
         )
-        member.on_log_acknowledged = machine.log_acknowledged
+        voter.on_log_acknowledged = machine.log_acknowledged
         self._run()
 
     def stop(self) -> None:
         """Take part no longer."""
-        self._member.listeners.remove(self._run)
+        self._is_started = False
         self._set_timer(float("inf"))
         self._answer(float("inf"), False)
 
     def step_down(self, successor: int = 0) -> None:
         """Let another node be primary."""
-        now = self._member.clock.seconds()
+        now = self._peers.clock.seconds()
         if successor:
             self.machine.release(successor, now)
         else:
@@ -94,7 +95,7 @@ class BullyElection:
         """Find out whether this node is still primary. Those who ask share one heartbeat, and the
         next one is sent when that is answered."""
         done: Deferred[None] = Deferred()
-        now = self._member.clock.seconds()
+        now = self._peers.clock.seconds()
         self._confirming.append((now, done))
         if len(self._confirming) == 1:
             self.machine.send_heartbeat(now)
@@ -105,33 +106,31 @@ class BullyElection:
 
     def _received(self, sender: int, message: Any) -> None:
         self._refresh()
-        self.machine.receive(sender, message, self._member.clock.seconds())
+        self.machine.receive(sender, message, self._peers.clock.seconds())
 
     def _due(self) -> None:
         self._refresh()
-        self.machine.tick(self._member.clock.seconds())
+        self.machine.tick(self._peers.clock.seconds())
         self._run()
 
     def _refresh(self) -> None:
         """Give the machine what has changed in the set."""
-        member, machine, now = self._member, self.machine, self._member.clock.seconds()
-        machine.appended(member.last)
-        machine.reluctant = member.reluctant
-        machine.learners = set(member.learners)
-        if member.doubtful != machine.doubtful:
-            machine.set_doubtful(member.doubtful, now)
-        if member.members != machine.members:
-            machine.reconfigure(member.members, now)
-        connected = set(member.connected)
+        voter, machine, now = self._voter, self.machine, self._peers.clock.seconds()
+        machine.appended(voter.last)
+        machine.reluctant = voter.reluctant
+        machine.learners = set(voter.peers.learners)
+        if voter.doubtful != machine.doubtful:
+            machine.set_doubtful(voter.doubtful, now)
+        if voter.peers.members != machine.members:
+            machine.reconfigure(voter.peers.members, now)
+        connected = voter.peers.connected
         for node in connected ^ machine.linked:
             machine.link(node, node in connected, now)
 
     def _run(self) -> None:
         """Execute all effects, and set the timer."""
-        member = self._member
-        current: object = member.election
         # If an effect has caused this, what follows from it is executed after the others.
-        if self._is_running or not member.running or current is not self:
+        if self._is_running or not self._is_started:
             return
         self._is_running = True
         try:
@@ -149,21 +148,21 @@ class BullyElection:
             self._answer(self.machine.confirmed() if is_primary else float("inf"), is_primary)
 
     def _execute(self, effect: Effect) -> bool:
-        member = self._member
+        voter = self._voter
         if isinstance(effect, Persist):
-            return member.save_epoch(Epoch(effect.number, effect.node))
+            return voter.save_epoch(Epoch(effect.number, effect.node))
         if isinstance(effect, Send):
-            member.send(effect.to, effect.message)
+            voter.peers.send(effect.to, effect.message)
             return True
         is_role = not _ROLES.isdisjoint((effect.before, effect.after))
         # The steps in between repeat for as long as there is no majority.
-        member.record(self._describe(effect), LogLevel.info if is_role else LogLevel.debug)
+        voter.record(self._describe(effect), LogLevel.info if is_role else LogLevel.debug)
         if is_role:
             self.primary = None
             if effect.after in _ROLES:
                 self.number, self.primary = effect.number, effect.primary
-            member.primary_changed()
-        return member.running
+            voter.updated()
+        return self._is_started
 
     def _describe(self, turned: StateChanged) -> str:
         """A transition, with the ranks of this node and of the one that caused it."""
@@ -173,15 +172,14 @@ class BullyElection:
         )
         if turned.other is None:
             return line
-        other = self._member.address_of(turned.other.node) or f"{turned.other.node:016x}"
-        return f"{line}, {in_short(other)} {_words(turned.other)}"
+        return f"{line}, {self._peers.names(turned.other.node)} {_words(turned.other)}"
 
     def _answer(self, until: float, is_primary: bool) -> None:
         """Answer those who asked :meth:`confirm` until a time."""
         answered = [done for asked, done in self._confirming if asked <= until]
         self._confirming = [one for one in self._confirming if one[0] > until]
         if answered and self._confirming:
-            self.machine.send_heartbeat(self._member.clock.seconds())
+            self.machine.send_heartbeat(self._peers.clock.seconds())
             self._run()
         for done in answered:
             if is_primary:
@@ -196,7 +194,7 @@ class BullyElection:
             self._timer.cancel()
         self._timer_due = due
         if due < float("inf"):
-            clock = self._member.clock
+            clock = self._peers.clock
             self._timer = clock.callLater(max(0.0, due - clock.seconds()), self._due)
 
 
@@ -209,23 +207,23 @@ def _words(rank: Rank) -> str:
 class BullyKind:
     """Makes elections of the usual kind.
 
-    :param may_be_primary: whether the node at an address may be primary, in the eyes of a member.
+    :param may_be_primary: whether the node at an address may be primary, in the eyes of a voter.
     """
 
-    def __init__(self, name: str, may_be_primary: Callable[[Member, str | None], bool]) -> None:
+    def __init__(self, name: str, may_be_primary: Callable[[Voter, str], bool]) -> None:
         self.name = name
         self._may_be_primary = may_be_primary
 
-    def make(self, member: Any) -> IElection:
+    def make(self, voter: Any) -> IElection:
         """Make an election; see :class:`nuntwist.interfaces.IElectionKind`."""
-        election: IElection = BullyElection(member, partial(self._may_be_primary, member))
+        election: IElection = BullyElection(voter, partial(self._may_be_primary, voter))
         return election
 
 
-BULLY: Final[IElectionKind] = BullyKind("bully", lambda member, address: True)
+BULLY: Final[IElectionKind] = BullyKind("bully", lambda voter, address: True)
 """The default."""
 FIXED: Final[IElectionKind] = BullyKind(
-    "fixed", lambda member, address: address == member.terms.fixed
+    "fixed", lambda voter, address: address == voter.peers.options.fixed
 )
 """Only the node that the operator has named may be primary. A majority still elects it, because
 nodes may be configured with different names. No node votes for one with a shorter log than its own,

@@ -8,17 +8,16 @@ means the same on both. A node that becomes primary runs its own open requests i
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable
+from typing import Any, Final
 
 from nuntwist.cluster.forwarding.executor import Executor
 from nuntwist.cluster.forwarding.forwarder import Forwarder
 from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward, Outcome, RequestCipher
+from nuntwist.cluster.membership.peers import Peers
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.language.replies import Reply
-
-if TYPE_CHECKING:
-    from nuntwist.cluster.member import Member
 
 NO_PART: Final = b"this node takes no part in its replica set: its log says why"
 
@@ -26,32 +25,34 @@ NO_PART: Final = b"this node takes no part in its replica set: its log says why"
 class ForwardingService:
     """Forwarding on one node.
 
-    :param member: its handlers are set.
     :param pipeline: its forwarder is set.
-    :param key: made from the secret of the set.
+    :param trouble: gives the reason why the log here refuses the records of the primary.
     """
 
     def __init__(
-        self, member: Member, pipeline: Pipeline, catalogue: Catalogue, key: bytes
+        self,
+        peers: Peers,
+        pipeline: Pipeline,
+        catalogue: Catalogue,
+        trouble: Callable[[], str | None],
     ) -> None:
-        self._cipher = RequestCipher(key)
-        self._member = member
+        self._cipher = RequestCipher(peers.options.key)
+        self._peers = peers
+        self._trouble = trouble
         self._executor = Executor(pipeline, catalogue)
-        clock, wait = member.clock, member.timing.round
+        clock, wait = peers.clock, peers.options.timing.round
         self.forwarder = Forwarder(pipeline, clock.callLater, clock.seconds, wait, self._obstacle)
-        self._primary: int | None = None
-        member.handlers[Forward] = self._run
-        member.handlers[Outcome] = self._answered
+        peers.handlers[Forward] = self._run
+        peers.handlers[Outcome] = self._answered
 
-    def turned(self, primary: int | None) -> None:
-        """The primary has changed; None if there is none, or this node is not in sync with it."""
-        member = self._member
+    def follow(self) -> None:
+        """This node is in sync with another primary, is the primary, or is not in sync."""
+        peers, primary = self._peers, self._peers.in_sync_with
         self._executor.stop()
-        self._primary = primary
         if primary is None:
             self.forwarder.lost()
             return
-        number = member.election.number
+        number = peers.number
 
         def send(
             session: int, request: int, lowest: int, items: tuple[tuple[ClientIdentity, bytes], ...]
@@ -59,35 +60,30 @@ class ForwardingService:
             message = Forward(number, session, request, lowest, items)
             self._send(primary, self._cipher.encrypt(message))
 
-        self.forwarder.found(member.address_of(primary) or member.terms.address, send)
+        self.forwarder.found(peers.address_of(primary), send)
 
     def _obstacle(self) -> bytes | None:
         """Why this node forwards nothing, although there may be a primary."""
-        member = self._member
-        if member.failed is not None:
+        peers, trouble = self._peers, self._trouble()
+        if peers.failed is not None:
             return NO_PART
-        if member.election.primary is not None and member.trouble is not None:
-            return b"storage unavailable: " + member.trouble.encode()
+        if peers.primary is not None and trouble is not None:
+            return b"storage unavailable: " + trouble.encode()
         return None
 
     def _send(self, node: int, message: Forward | Outcome) -> None:
-        member = self._member
-        if node == member.me:
+        peers = self._peers
+        if node == peers.me:
             # In a later turn, not within what this node does now.
-            handle: Any = member.handlers[type(message)]
-            member.clock.callLater(0.0, handle, node, message)
+            handle: Any = peers.handlers[type(message)]
+            peers.clock.callLater(0.0, handle, node, message)
         else:
-            member.send(node, message)
-
-    def stop(self) -> None:
-        """The node stops: answer open commands with what is known of them."""
-        self._executor.stop()
-        self.forwarder.stop()
+            peers.send(node, message)
 
     def _run(self, sender: int, message: Forward) -> None:
-        member = self._member
+        peers = self._peers
         number = message.number
-        if self._primary != member.me or number != member.election.number:
+        if self._peers.in_sync_with != peers.me or number != peers.number:
             return
 
         def answer(session: int, index: int, replies: tuple[Reply, ...]) -> None:
@@ -96,10 +92,10 @@ class ForwardingService:
         request = self._cipher.decrypt(message)
         if request is None:
             # It is sent again over the next connection.
-            member.links[sender].close()
+            peers.links[sender].close()
         else:
-            self._executor.run(member.address_of(sender) or f"{sender:016x}", request, answer)
+            self._executor.run(peers.address_of(sender), request, answer)
 
     def _answered(self, sender: int, message: Outcome) -> None:
-        if sender == self._primary and message.number == self._member.election.number:
+        if sender == self._peers.in_sync_with and message.number == self._peers.number:
             self.forwarder.outcome(message)

@@ -16,6 +16,6 @@ operator can order it with the command ``full-sync``::
 Clients read the old state until the new one is installed. The primary keeps its log after that
 index until the secondary follows again. If the connection is lost, the full sync begins again.
 
-Reading order: ``service`` (both roles of a node), ``sender`` (the primary), ``receiver`` (the
-secondary), ``install`` (on disk, safe against a crash at any point), ``exchange`` (in memory).
+Reading order: ``sender`` (the primary), ``receiver`` (the secondary), ``install`` (on disk, safe
+against a crash at any point), ``exchange`` (in memory).
 """

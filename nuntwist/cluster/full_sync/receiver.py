@@ -34,6 +34,7 @@ from nuntwist.cluster.full_sync.messages import (
 )
 from nuntwist.database.catalogue import ADMIN_NAME, Catalogue
 from nuntwist.database.limits import Quota
+from nuntwist.engine.pipeline import Pipeline
 from nuntwist.errors import CorruptData, StorageUnavailable
 
 AGAIN: Final = 5.0
@@ -94,32 +95,29 @@ class StagedState:
 class SyncReceiver:
     """The full syncs of one node.
 
-    :param quota: of a database.
     :param install: installs a complete state. It takes the state, and the last index at which the
         log here equals the primary's, or None if that is not known. It gives a Deferred that fires
         when the state is in use, and fails with StorageUnavailable if nothing has changed.
-    :param discard: releases the memory of a state that is not installed.
     :param send: sends a message to the primary.
+    :param on_installed: called when the state is in use, so that this node follows the log again.
     :param call_later: IReactorTime.callLater.
     :ivar takes: whether this node needs a full sync that is not installed yet.
-    :ivar on_installed: called when the state is in use, so that this node follows the log again.
     """
 
     _log = Logger()
 
     def __init__(
         self,
-        quota: Quota,
+        pipeline: Pipeline,
         install: Callable[[StagedState, int | None], Deferred[None]],
-        discard: Callable[[StagedState], object],
         send: Callable[[SyncRequest | SyncAck], None],
+        on_installed: Callable[[], None],
         call_later: Callable[..., IDelayedCall],
     ) -> None:
         self.takes = False
-        self.on_installed: Callable[[], None] = lambda: None
-        self._quota = quota
+        self._on_installed = on_installed
+        self._pipeline = pipeline
         self._install = install
-        self._discard = discard
         self._send = send
         self._call_later = call_later
         self._number = 0
@@ -169,7 +167,7 @@ class SyncReceiver:
         if staged is not None:
             staged.given_up = True
             if not staged.complete:
-                self._discard(staged)
+                self._pipeline.streams.work(staged.free())
 
     def received(self, message: SyncNeeded | SyncBegin | SyncData) -> None:
         """Handle a message of the primary.
@@ -184,7 +182,7 @@ class SyncReceiver:
         elif isinstance(message, SyncBegin):
             if self.takes:
                 self._forget()
-                self._staged = StagedState(message, self._quota)
+                self._staged = StagedState(message, self._pipeline.limits.quota)
                 self._log.info(
                     "full sync from the primary has started, up to operation {index}",
                     index=message.position.index,
@@ -207,11 +205,11 @@ class SyncReceiver:
         if staged is self._staged:
             self._staged = self._parted_at = None
             self.takes = False
-            self.on_installed()
+            self._on_installed()
 
     def _failed(self, reason: Failure, staged: StagedState) -> None:
         reason.trap(StorageUnavailable)
-        self._discard(staged)
+        self._pipeline.streams.work(staged.free())
         if staged is self._staged:
             self._staged = None
             self._log.error(

@@ -10,5 +10,5 @@ removes members).
 
 - ``log_integrity``: a member whose log may lack acknowledged entries neither votes nor counts until
   it has them again.
-- ``peers``: one connection to each other node.
+- ``peers``: the set as one node knows it, with one connection to each other node.
 """

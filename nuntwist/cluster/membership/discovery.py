@@ -19,12 +19,13 @@ that has lost its state, as by a crash in a full sync, waits for the set that it
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Callable
+from typing import Any, Final
 
 from twisted.logger import Logger
 
 from nuntwist.addresses import in_short
-from nuntwist.cluster.member import Member, Part
+from nuntwist.cluster.election.voter import Voter
 from nuntwist.cluster.membership.members import (
     Hello,
     Invitation,
@@ -34,40 +35,98 @@ from nuntwist.cluster.membership.members import (
     decode_members,
     gives_way,
 )
+from nuntwist.cluster.replication.primary import Primary
+from nuntwist.cluster.replication.replica import Replica
 
 ASK_SECONDS: Final = 0.5
 """Seconds between two requests to join."""
 
 
-class Discovery(Part):
+class Discovery:
     """Finds the set of a node, and keeps the list of its members.
 
-    :param member: its handlers are set.
+    :param set_changed: called when the node begins anew in another set, or in none.
+    :ivar invited: addresses that an operator has asked to join.
+
+    The owner of the connections sets these:
+
+    :ivar on_addresses: called when :meth:`addresses` may have changed.
+    :ivar unlinked_peer: names a node that accepts connections although there is no link with it,
+        and the reason; None if there is no such node.
+    :ivar is_alias: whether an address is another one of a connected node, or of this one, as
+        ``localhost`` and ``127.0.0.1``.
     """
 
     _log = Logger()
 
-    def __init__(self, member: Member) -> None:
-        self._member = member
+    def __init__(
+        self, voter: Voter, replica: Replica, primary: Primary, set_changed: Callable[[], None]
+    ) -> None:
+        self._voter = voter
+        self._peers = peers = voter.peers
+        self._replica = replica
+        self._primary = primary
+        self._set_changed = set_changed
+        self.invited: set[str] = set()
+        self.on_addresses: Callable[[], None] = lambda: None
+        self.unlinked_peer: Callable[[], str | None] = lambda: None
+        self.is_alias: Callable[[str], bool] = lambda address: False
+        self._seen_members = replica.members
+        self._sent_fields: tuple[Any, ...] = ()
+        self._since = voter.started
         self._changed_at = 0
         self._foreign: set[int] = set()
-        waits = not member.set_id and member.terms.told_of > 1
-        self._due = member.clock.seconds() + (member.timing.round if waits else 0.0)
-        member.parts.append(self)
-        member.listeners.append(self._update)
-        member.handlers[JoinRequest] = self._join_requested
-        member.handlers[MemberList] = self._member_list_received
-        member.handlers[Invitation] = self._invited
+        waits = not peers.set_id and peers.options.others
+        self._due = peers.clock.seconds() + (peers.options.timing.round if waits else 0.0)
+        peers.handlers[JoinRequest] = self._join_requested
+        peers.handlers[MemberList] = self._member_list_received
+        peers.handlers[Invitation] = self._invited
+
+    def addresses(self) -> list[str]:
+        """The addresses that this node connects to."""
+        peers = self._peers
+        members = {*peers.membership.members.values(), *peers.learners.values()}
+        return sorted({*peers.options.others, *self.invited, *members} - {peers.options.address})
+
+    def hello(self) -> Hello:
+        """What this node tells of itself."""
+        return Hello(*(*self._hello_fields(), self._replica.last))
+
+    def _hello_fields(self) -> tuple[Any, ...]:
+        peers, hard_state = self._peers, self._voter.identity.hard_state
+        return (
+            peers.number,
+            peers.set_id,
+            hard_state.formed == peers.set_id != 0,
+            not hard_state.doubtful,
+            self._replica.holds_data,
+            self._primary.leads,
+            peers.is_member,
+            self._voter.election.eligible,
+            self._since,
+        )
+
+    def send_hello(self) -> None:
+        """Tell all nodes, if more has changed here than the end of the log."""
+        fields = self._hello_fields()
+        if fields != self._sent_fields:
+            self._sent_fields = fields
+            for link in self._peers.links.values():
+                link.send(self.hello())
+
+    def _change_set(self, membership: Membership, since: int, is_logged: bool) -> None:
+        self._peers.membership, self._peers.is_logged, self._since = membership, is_logged, since
+        self._set_changed()
 
     # -- other nodes -------------------------------------------------------------------------
 
     def hello_received(self, node: int, hello: Hello) -> None:
         """A node may be of another set: then one of the two sets is given up."""
-        member = self._member
-        if hello.set_id in (0, member.set_id, member.identity.hard_state.left):
+        peers = self._peers
+        if hello.set_id in (0, peers.set_id, self._voter.identity.hard_state.left):
             return
-        is_given_up = gives_way(member.hello(), hello)
-        formed = member.identity.hard_state.formed
+        is_given_up = gives_way(self.hello(), hello)
+        formed = self._voter.identity.hard_state.formed
         if formed and hello.set_id != formed and is_given_up:
             is_given_up = None if hello.formed else False
         if is_given_up:
@@ -78,136 +137,146 @@ class Discovery(Part):
                 "the node at {address} belongs to another replica set, so its messages are ignored."
                 " To make it join this one, stop it, move its data directory away, and start it"
                 " again",
-                address=in_short(member.address_of(node) or "-"),
+                address=peers.names(node),
             )
 
-    def unlinked(self, node: int) -> None:
+    def unlinked(self) -> None:
         """The set that this node wanted to join may have disappeared."""
-        member = self._member
-        joins = member.set_id and not member.is_logged and member.me not in member.members
-        if joins and member.running and not member.connected:
-            self._due = member.clock.seconds() + member.timing.round
-            member.change_set(decode_members(member.seen_members), member.started, True)
+        peers = self._peers
+        joins = peers.set_id and not peers.is_logged and peers.me not in peers.members
+        if joins and not peers.connected:
+            self._due = peers.clock.seconds() + peers.options.timing.round
+            self._change_set(decode_members(self._seen_members), self._voter.started, True)
 
     def _join(self, hello: Hello) -> None:
-        member = self._member
+        peers = self._peers
         self._log.info(
             "this node joins the replica set {set_id:016x}{loss}",
             set_id=hello.set_id,
             loss="; writes that only this node has are kept in a file"
-            if member.machine.holds_data
+            if self._replica.holds_data
             else "",
         )
-        self._due = member.clock.seconds()
-        member.change_set(Membership(hello.set_id), hello.since, False)
+        self._due = peers.clock.seconds()
+        self._change_set(Membership(hello.set_id), hello.since, False)
 
     def _invited(self, node: int, message: Invitation) -> None:
         """An operator wants this node to join a set."""
-        member = self._member
-        if not member.is_member and member.set_id in (0, message.set_id):
-            member.note(left=0)
-            self._due = member.clock.seconds()
-            hello = member.hellos.get(node)
-            if not member.set_id and hello is not None and hello.set_id == message.set_id:
+        peers = self._peers
+        if not peers.is_member and peers.set_id in (0, message.set_id):
+            self._voter.save(left=0)
+            self._due = peers.clock.seconds()
+            hello = peers.hellos.get(node)
+            if not peers.set_id and hello is not None and hello.set_id == message.set_id:
                 self._join(hello)
 
     def _join_requested(self, node: int, message: JoinRequest) -> None:
-        member = self._member
-        if member.leadership is not None:
-            member.leadership.admit(node, member.address_of(node) or "-")
-            member.on_addresses()
-        elif member.is_member:
+        peers = self._peers
+        changes = self._primary.changes
+        if changes is not None or peers.is_member:
             # It may know only this node, and needs the address of the primary.
-            member.send(node, MemberList(member.election.number, member.membership.encode()))
+            peers.send(node, MemberList(peers.number, peers.membership.encode()))
+        # A member that asks has lost its log, and with it the list of members.
+        is_new = changes is not None and node not in changes.membership.members
+        if is_new and not peers.progress[node].learns:
+            self._log.info("the node at {address} is joining", address=peers.names(node))
+            peers.progress[node].learns = True
+            self.on_addresses()
 
     def _member_list_received(self, node: int, message: MemberList) -> None:
-        member, told = self._member, decode_members(message.members)
-        if not member.is_member and told.set_id == member.set_id and told != member.membership:
-            member.membership = told
-            member.on_addresses()
+        peers, told = self._peers, decode_members(message.members)
+        if not peers.is_member and told.set_id == peers.set_id and told != peers.membership:
+            peers.membership = told
+            self.on_addresses()
 
     # -- this node ---------------------------------------------------------------------------
 
-    def _update(self) -> None:
+    @property
+    def has_new_members(self) -> bool:
+        """Whether the log has a list of members that :meth:`update` has not seen."""
+        return self._replica.members != self._seen_members
+
+    def update(self) -> None:
         """Act on a new list of members, and do what is due."""
-        member = self._member
-        if member.machine.members != member.seen_members:
+        peers = self._peers
+        if self.has_new_members:
             self._read_members()
-        if 0 < self._changed_at <= member.committed:
+        if 0 < self._changed_at <= self._replica.committed:
             self._committed()
         # The loop that calls this may be a moment early.
-        if member.clock.seconds() + 0.001 >= self._due:
+        if peers.clock.seconds() + 0.001 >= self._due:
             self._settle()
 
     def _read_members(self) -> None:
-        member = self._member
-        member.seen_members = member.machine.members
-        told, was_member = decode_members(member.seen_members), member.is_member
-        member.is_logged = told.set_id == member.set_id
-        if not member.is_logged:
+        peers = self._peers
+        self._seen_members = self._replica.members
+        told, was_member = decode_members(self._seen_members), peers.is_member
+        peers.is_logged = told.set_id == peers.set_id
+        if not peers.is_logged:
             return
-        member.membership = told
-        self._changed_at = member.last.index
-        if member.leadership is not None:
-            member.leadership.reconfigured(told)
-        member.on_addresses()
-        if member.is_member:
-            member.note(left=0)
+        peers.membership = told
+        self._changed_at = self._replica.last.index
+        self.on_addresses()
+        if peers.is_member:
+            self._voter.save(left=0)
         elif was_member:
             self._log.warn("this node was removed from its replica set")
-            member.note(left=member.set_id, formed=0)
+            self._voter.save(left=peers.set_id, formed=0)
 
     def _committed(self) -> None:
         """The last change of the members is committed."""
-        member = self._member
-        if member.leadership is not None and not member.is_member:
+        peers = self._peers
+        if self._primary.leads and not peers.is_member:
             # This primary has removed itself from the set.
-            member.election.step_down(member.leadership.best() or 0)
-        elif member.is_member and len(member.members) > 1:
+            successor, _ = self._primary.successor() or (0, 0)
+            self._voter.election.step_down(successor)
+        elif peers.is_member and len(peers.members) > 1:
             self._changed_at = 0
-            if member.identity.hard_state.formed != member.set_id:
-                member.note(formed=member.set_id)
+            if self._voter.identity.hard_state.formed != peers.set_id:
+                self._voter.save(formed=peers.set_id)
                 self._log.info(
                     "the replica set {set_id:016x} is formed: {members}",
-                    set_id=member.set_id,
-                    members=", ".join(sorted(map(in_short, member.membership.members.values()))),
+                    set_id=peers.set_id,
+                    members=", ".join(sorted(map(in_short, peers.membership.members.values()))),
                 )
 
     def _settle(self) -> None:
         """Create a set, or ask to join one."""
-        member, now = self._member, self._member.clock.seconds()
-        if member.set_id:
+        peers, now = self._peers, self._peers.clock.seconds()
+        if peers.set_id:
             self._due = now + ASK_SECONDS
-            if not member.is_member or member.election.primary is None:
+            if not peers.is_member or peers.primary is None:
                 self._ask()
             return
-        self._due = now + member.timing.round
-        is_new = not member.identity.hard_state.formed
-        if is_new and self._is_first() and member.unlinked_peer() is None:
-            members = Membership(member.identity.new_id(), {member.me: member.terms.address})
+        self._due = now + peers.options.timing.round
+        is_new = not self._voter.identity.hard_state.formed
+        if is_new and self._is_first() and self.unlinked_peer() is None:
+            members = Membership(self._voter.identity.new_id(), {peers.me: peers.options.address})
             self._log.info(
                 "no replica set was found: this node creates the set {set_id:016x}",
                 set_id=members.set_id,
             )
-            member.membership, member.is_logged = members, False
+            peers.membership, peers.is_logged = members, False
 
     def _is_first(self) -> bool:
         """Whether this node should create the set."""
-        member, terms = self._member, self._member.terms
-        needed = terms.told_of // 2 + 1 if terms.quorum == "majority" else 1
-        mine = member.hello()
-        others = [_rank(hello, node) for node, hello in member.hellos.items() if _may_create(hello)]
-        is_best = all(rank < _rank(mine, member.me) for rank in others)
-        return _may_create(mine) and is_best and 1 + len(member.hellos) >= needed
+        peers, options = self._peers, self._peers.options
+        needed = options.size // 2 + 1 if options.quorum == "majority" else 1
+        mine = self.hello()
+        others = [_rank(hello, node) for node, hello in peers.hellos.items() if _may_create(hello)]
+        is_best = all(rank < _rank(mine, peers.me) for rank in others)
+        return _may_create(mine) and is_best and 1 + len(peers.hellos) >= needed
 
     def _ask(self) -> None:
-        member = self._member
+        peers = self._peers
         # A member asks if there is a primary that does not know it: the last one was lost before it
         # had logged this member.
-        is_served = any(member.hellos[node].serves for node in member.connected)
-        if member.identity.hard_state.left != member.set_id and (is_served or not member.is_member):
-            for node in member.connected:
-                member.send(node, JoinRequest(member.election.number, member.set_id))
+        is_served = any(peers.hellos[node].serves for node in peers.connected)
+        if self._voter.identity.hard_state.left != peers.set_id and (
+            is_served or not peers.is_member
+        ):
+            for node in peers.connected:
+                peers.send(node, JoinRequest(peers.number, peers.set_id))
 
 
 def _may_create(hello: Hello) -> bool:

@@ -2,7 +2,7 @@
 member is *doubtful*.
 
 A doubtful member does not count: its vote counts only if all members vote, and its acknowledgements
-do not move the commit index (:mod:`nuntwist.cluster.replication.leadership`)::
+do not move the commit index (:mod:`nuntwist.cluster.replication.primary`)::
 
               the machine lost power, the log is shorter than it was, the data directory
               was copied, or a full sync is about to replace the state
@@ -69,13 +69,6 @@ class LogIntegrity:
             )
             self._identity.note(doubtful=True, reached=last)
 
-    def save_durable_index(self) -> None:
-        """At an orderly stop, write the last index that is on disk.
-
-        :raise OSError: it could not be written.
-        """
-        self._identity.note(reached=self._oplog.durable)
-
     def mark_truncated(self) -> None:
         """The log was truncated on purpose: the removed entries are not missing at the
         next start."""
@@ -121,8 +114,3 @@ class LogIntegrity:
         counts again."""
         if self._has_all and self.is_kept():
             self._note(doubtful=False)
-
-    def elected(self) -> None:
-        """This node is primary. If it was doubtful, all members have voted for it, so no other has
-        more."""
-        self._note(doubtful=False)

@@ -34,11 +34,14 @@ from typing import Annotated, Final
 
 from msgspec import Meta, MsgspecError, Struct, json
 
+from nuntwist.cluster.election.states import Timing
 from nuntwist.cluster.transport.frames import Message
 from nuntwist.values import Position
 
 MOST_MEMBERS: Final = 32
 """How many members a set may have."""
+CHECK_SECONDS: Final = 3600.0
+"""Time between two comparisons of the states. One takes about a second for a million keys."""
 
 _Id = Annotated[str, Meta(pattern=r"\A[0-9a-f]{16}\Z")]
 _Address = Annotated[str, Meta(pattern=r"\A[!-~]{1,255}\Z")]
@@ -103,16 +106,25 @@ class SetOptions:
     """Settings of the operator.
 
     :ivar address: where other nodes reach this one, ``host:port``.
-    :ivar told_of: how many nodes the set should have, this one included, by the configured
-        addresses.
+    :ivar others: the configured addresses of the other nodes.
     :ivar quorum: ``auto``, ``majority`` or ``none``: how many nodes elect a primary.
     :ivar fixed: the address of the only node that may be primary, for the election ``fixed``.
+    :ivar key: made from the secret of the set.
+    :ivar check_every: seconds between two comparisons of the states.
     """
 
-    address: str = "-"
-    told_of: int = 1
+    address: str
+    others: tuple[str, ...] = ()
     quorum: str = "auto"
     fixed: str | None = None
+    timing: Timing = field(default_factory=Timing)
+    key: bytes = field(default=b"", repr=False)
+    check_every: float = CHECK_SECONDS
+
+    @property
+    def size(self) -> int:
+        """How many nodes the set should have, by the configured addresses."""
+        return 1 + len(self.others)
 
 
 class _Kept(Struct):

@@ -1,6 +1,7 @@
-"""The connections of a node to the others of its set: one to each.
+"""The other nodes of the set, and the connections to them.
 
-Both ends of two connections apply the same rules, so they close the same one:
+There is one connection to each. Both ends of two connections apply the same rules, so they close
+the same one:
 
 - If two processes have the same node id, the one that was started first stays. The data directory
   was copied then; or the node was restarted, and the connection of its last process is not closed
@@ -12,12 +13,15 @@ Both ends of two connections apply the same rules, so they close the same one:
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections import defaultdict
+from collections.abc import Callable, Set
 from typing import Any, Final, Protocol
 
 from twisted.logger import Logger
 
 from nuntwist.addresses import in_short
+from nuntwist.cluster.membership.members import Hello, Membership, SetOptions
+from nuntwist.cluster.replication.sender import Progress
 from nuntwist.cluster.transport.handshake import Peer
 
 COPY_SECONDS: Final = 5.0
@@ -100,3 +104,92 @@ class LinkTable(dict[int, Link]):
             if link.peer is not None and link.peer.address == address:
                 return node
         return None
+
+
+class Peers:
+    """The set as one node knows it.
+
+    :param me: the id of this node.
+    :param options: the settings of the operator.
+    :param clock: IReactorTime.
+    :param membership: the members; its ``set_id`` is 0 while there is no set.
+    :ivar is_logged: whether the log has that list. A node that joins a set, or creates one, has
+        not logged it yet.
+    :ivar links: the connections, by node id.
+    :ivar hellos: the last ``Hello`` of each connected node, which may be of another set.
+    :ivar progress: all that this node knows of each other one as its primary.
+    :ivar handlers: functions that take the sender and a message, by the class of the message.
+    :ivar number: the current epoch, as the election has reported it.
+    :ivar primary: the id of its primary; None if there is none.
+    :ivar in_sync_with: the primary whose log this node's log continues; its own id if it is the
+        primary and takes writes, else None.
+    :ivar failed: why this node takes part no longer; None while it does.
+    :ivar on_in_sync: called when ``in_sync_with`` has changed.
+    """
+
+    def __init__(self, me: int, options: SetOptions, clock: Any, membership: Membership) -> None:
+        self.me = me
+        self.options = options
+        self.clock = clock
+        self.membership = membership
+        self.is_logged = True
+        self.links = LinkTable(me, clock.seconds)
+        self.hellos: dict[int, Hello] = {}
+        self.progress: defaultdict[int, Progress] = defaultdict(Progress)
+        self.handlers: dict[type, Callable[[int, Any], None]] = {}
+        self.number = 0
+        self.primary: int | None = None
+        self.in_sync_with: int | None = None
+        self.failed: str | None = None
+        self.on_in_sync: Callable[[], None] = lambda: None
+
+    @property
+    def set_id(self) -> int:
+        """The set this node belongs to, or wants to join; 0 for none."""
+        return self.membership.set_id
+
+    @property
+    def members(self) -> Set[int]:
+        """The ids of all members; this node may not be one."""
+        return self.membership.members.keys()
+
+    @property
+    def is_member(self) -> bool:
+        """Whether this node is a member of its set, by its own log."""
+        return self.is_logged and self.me in self.membership.members
+
+    @property
+    def connected(self) -> set[int]:
+        """The ids of the connected nodes of the set."""
+        set_id = self.membership.set_id
+        return {node for node, hello in self.hellos.items() if hello.set_id == set_id != 0}
+
+    @property
+    def learners(self) -> dict[int, str]:
+        """The addresses of the nodes that this primary is about to add, by id."""
+        return {node: self.address_of(node) for node, one in self.progress.items() if one.learns}
+
+    def send(self, node: int, message: Any) -> None:
+        """Send a message to a node; it is dropped if there is no connection."""
+        link = self.links.get(node)
+        if link is not None:
+            link.send(message)
+
+    def address_of(self, node: int) -> str:
+        """The address of a node; its id if the address is not known."""
+        if node == self.me:
+            return self.options.address
+        link = self.links.get(node)
+        if link is not None and link.peer is not None:
+            return link.peer.address
+        return self.membership.members.get(node) or f"{node:016x}"
+
+    def names(self, *nodes: int) -> str:
+        """The addresses of nodes, for the log."""
+        return ", ".join(sorted(in_short(self.address_of(node)) for node in nodes)) or "none"
+
+    def set_in_sync_with(self, node: int | None) -> None:
+        """Set ``in_sync_with``, and report a change."""
+        if node != self.in_sync_with:
+            self.in_sync_with = node
+            self.on_in_sync()

@@ -2,13 +2,11 @@
 
 For each secondary the primary has a sender, and the secondary has a receiver::
 
-    primary                                     secondary
-    PrimaryRole                                 SecondaryRole
-      Leadership (one epoch)
-        LogSender    ◀── LogSummary ──            LogReceiver: the epochs of my log
-                     ──── Truncate ──▶              remove what differs; LogSummary again
-                     ──── Append ────▶              append to the log, apply
-        CommitIndex  ◀── AppendReply ─              in the log, and on disk, up to here
+    Primary                                     Secondary
+      LogSender    ◀── LogSummary ──              LogReceiver: the epochs of my log
+                   ──── Truncate ──▶                remove what differs; LogSummary again
+                   ──── Append ────▶                append to the log, apply
+      commit index ◀── AppendReply ─                in the log, and on disk, up to here
 
 A secondary that was away catches up in the same way. If the log of the primary no longer reaches
 back far enough, it gets a full sync.
@@ -16,9 +14,8 @@ back far enough, it gets a full sync.
 Each ``Append`` carries the commit index of the primary. A secondary applies only committed entries,
 so it can truncate the others when another primary goes on without them.
 
-Reading order: ``messages``, ``sender``, ``receiver``, ``commit_index``, ``leadership`` (the primary
-in one epoch), ``primary_role`` and ``secondary_role`` (from one epoch to the next), ``replica``
-(how entries of the primary reach log and state).
+Reading order: ``messages``, ``sender`` and ``receiver`` (one stream), ``primary`` and ``secondary``
+(the two roles), ``replica`` (how entries of the primary reach log and state).
 
 Beside the log: ``read_index`` (linearizable reads), ``arbiters`` (which databases have an arbiter
 on any node), ``state_check`` (the states of the nodes are compared while they run).

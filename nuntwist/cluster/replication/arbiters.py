@@ -12,13 +12,11 @@ arbiter.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from nuntwist.cluster.member import Member, Part
+from nuntwist.cluster.membership.peers import Peers
 from nuntwist.cluster.transport.frames import Message
-
-if TYPE_CHECKING:
-    from nuntwist.engine.arbitration import Arbitration
+from nuntwist.engine.arbitration import Arbitration
 
 WAIT_SECONDS: Final = 1.0
 """How long a new primary waits for the lists of its members."""
@@ -30,61 +28,49 @@ class Arbiters(Message):
     databases: tuple[int, ...]
 
 
-class ArbitersOfSet(Part):
-    """The arbiters of one node, and on the primary those of all nodes.
+class ArbitersOfSet:
+    """The arbiters of one node, and on the primary those of all nodes."""
 
-    :param member: one of its message handlers is set.
-    :param arbitration: of this node.
-    """
-
-    def __init__(self, member: Member, arbitration: Arbitration) -> None:
-        self._member = member
+    def __init__(self, peers: Peers, arbitration: Arbitration) -> None:
+        self._peers = peers
         self._arbitration = arbitration
-        self._primary: int | None = None
         self._assume_until = 0.0
-        self._told: dict[int, frozenset[int]] = {}
-        self._sent: tuple[int, ...] = ()
-        member.handlers[Arbiters] = self._received
-        member.parts.append(self)
+        self._sent: Arbiters | None = None
+        peers.handlers[Arbiters] = self._received
         arbitration.elsewhere = self._has_arbiter
-        arbitration.on_changed = self._tell
+        arbitration.on_changed = self._changed
 
-    def follow(self, primary: int | None) -> None:
-        """This node follows another primary, is the primary, or has none."""
-        before, self._primary = self._primary, primary
-        self._told.clear()
-        if primary == self._member.me:
-            self._assume_until = self._member.clock.seconds() + WAIT_SECONDS
-        elif primary is not None:
-            self._sent = ()
-            self._tell()
-        elif before not in (None, self._member.me):
-            # This node needs a full sync, which takes a while: its arbiters are not sent anything.
-            assert before is not None
-            self._member.send(before, Arbiters(self._member.election.number, ()))
-        if primary is not None:
+    def follow(self) -> None:
+        """This node is in sync with another primary, is the primary, or is not in sync."""
+        peers, self._sent = self._peers, None
+        self._assume_until = peers.clock.seconds() + WAIT_SECONDS
+        for progress in peers.progress.values():
+            progress.arbiters = None
+        self._tell()
+        if peers.in_sync_with is not None:
             self._arbitration.send_again()
 
     def _has_arbiter(self, database: int) -> bool:
-        members = self._member.members
-        all_told = (self._told.keys() | {self._member.me}).issuperset(members)
-        if not all_told and self._member.clock.seconds() < self._assume_until:
+        peers = self._peers
+        if peers.clock.seconds() < self._assume_until and any(
+            peers.progress[node].arbiters is None for node in peers.members - {peers.me}
+        ):
             return True
-        return any(database in databases for databases in self._told.values())
+        return any(database in (one.arbiters or ()) for one in peers.progress.values())
 
     def _received(self, sender: int, message: Arbiters) -> None:
-        if self._primary == self._member.me and message.number == self._member.election.number:
-            self._told[sender] = frozenset(message.databases)
+        if message.number == self._peers.number:
+            self._peers.progress[sender].arbiters = message.databases
 
-    def unlinked(self, node: int) -> None:
-        """The arbiters of a node are gone with it."""
-        self._told[node] = frozenset()
+    def _changed(self) -> None:
+        if self._peers.in_sync_with is not None:
+            self._tell()
 
     def _tell(self) -> None:
-        member, primary = self._member, self._primary
-        if primary is None or primary == member.me:
-            return
-        databases = tuple(sorted(self._arbitration.databases))
-        if databases != self._sent or not databases:
-            self._sent = databases
-            member.send(primary, Arbiters(member.election.number, databases))
+        peers = self._peers
+        # A node that is not in sync, as in a full sync, sends its arbiters nothing.
+        databases = () if peers.in_sync_with is None else sorted(self._arbitration.databases)
+        message = Arbiters(peers.number, tuple(databases))
+        if peers.primary is not None and message != self._sent:
+            self._sent = message
+            peers.send(peers.primary, message)

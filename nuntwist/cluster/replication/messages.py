@@ -7,7 +7,6 @@ Each message carries the *number* of the epoch that the primary serves.
 ``Truncate``        primary: remove all entries after this index; they differ from my log
 ``Append``          primary: records that follow on this position, and the commit index
 ``AppendReply``     secondary: my log ends at this index, and is on disk up to that one
-``AppendRejected``  secondary: these records do not follow on my log
 ==================  ==============================================================================
 """
 
@@ -56,9 +55,3 @@ class AppendReply(Message):
 
     index: int
     durable: int
-
-
-class AppendRejected(Message):
-    """:ivar position: where the log of the sender ends."""
-
-    position: Position

@@ -16,7 +16,7 @@ from typing import Final
 
 from twisted.internet.defer import Deferred, fail
 
-from nuntwist.cluster.member import Member, Part
+from nuntwist.cluster.election.voter import Voter
 from nuntwist.cluster.transport.frames import Message
 from nuntwist.errors import CommandError
 
@@ -39,19 +39,16 @@ class ReadIndexReply(Message):
     index: int
 
 
-class ReadIndex(Part):
-    """The requests of one node, and its answers as the primary.
+class ReadIndex:
+    """The requests of one node, and its answers as the primary."""
 
-    :param member: its handlers are set.
-    """
-
-    def __init__(self, member: Member) -> None:
-        self._member = member
+    def __init__(self, voter: Voter) -> None:
+        self._voter = voter
+        self._peers = peers = voter.peers
         self._numbers = count(1)
         self._asked: dict[int, Deferred[int]] = {}
-        member.handlers[ReadIndexRequest] = self._confirm
-        member.handlers[ReadIndexReply] = self._confirmed
-        member.parts.append(self)
+        peers.handlers[ReadIndexRequest] = self._confirm
+        peers.handlers[ReadIndexReply] = self._confirmed
 
     def read_index(self) -> Deferred[int]:
         """Ask for the index that a read must wait for.
@@ -59,7 +56,7 @@ class ReadIndex(Part):
         :return: fires with the index; fails with CommandError if there is no primary, or the
             connection to it is lost. It can be cancelled.
         """
-        member = self._member
+        peers = self._peers
         if len(self._asked) >= MOST_WAITING:
             return fail(CommandError(TOO_MANY))
         question = next(self._numbers)
@@ -69,24 +66,19 @@ class ReadIndex(Part):
 
         done: Deferred[int] = Deferred(forget)
         self._asked[question] = done
-        primary = member.election.primary
-        if primary == member.me:
+        primary = peers.primary
+        if primary == peers.me:
             self._ask(lambda index: self._answered(question, index))
-        elif primary is not None and primary in member.links:
-            member.send(primary, ReadIndexRequest(member.election.number, question))
+        elif primary is not None and primary in peers.links:
+            peers.send(primary, ReadIndexRequest(peers.number, question))
         else:
             self._answered(question, 0)
         return done
 
-    def primary_changed(self) -> None:
-        """The primary has changed: no answer will come."""
+    def fail_all(self) -> None:
+        """The primary has changed, or is disconnected: no answer will come."""
         for number in tuple(self._asked):
             self._answered(number, 0)
-
-    def unlinked(self, node: int) -> None:
-        """Requests and answers on a connection may be lost with it."""
-        if node == self._member.election.primary:
-            self.primary_changed()
 
     # -- as the primary ----------------------------------------------------------------------
 
@@ -94,16 +86,16 @@ class ReadIndex(Part):
         number = message.number
 
         def answer(index: int) -> None:
-            self._member.send(sender, ReadIndexReply(number, message.question, index))
+            self._peers.send(sender, ReadIndexReply(number, message.question, index))
 
-        if number == self._member.election.number:
+        if number == self._peers.number:
             self._ask(answer)
         else:
             answer(0)
 
     def _ask(self, answer: Callable[[int], None]) -> None:
-        last = self._member.last.index
-        confirmed = self._member.election.confirm()
+        last = self._voter.last.index
+        confirmed = self._voter.election.confirm()
         confirmed.addCallbacks(lambda _: answer(last), lambda _: answer(0))
 
     # -- as the node that reads --------------------------------------------------------------

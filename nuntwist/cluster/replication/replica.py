@@ -51,8 +51,7 @@ class Replica:
 
     :param info: of the node; its role is set.
     :param on_lead: called with a new epoch in which this node is primary.
-    :ivar grown: called when more of the log is durable here.
-    :ivar troubled: called when the log of this node, the primary, begins to refuse writes.
+    :ivar committed: the highest commit index that this process has seen in its set.
     """
 
     _log = Logger()
@@ -66,19 +65,17 @@ class Replica:
         info: NodeInfo,
         on_lead: Callable[[Epoch], None],
     ) -> None:
-        self._pipeline = pipeline
-        self._state = state
-        self._catalogue = catalogue
+        self.pipeline = pipeline
+        self.state = state
+        self.catalogue = catalogue
         self._foreign_stamps = foreign_stamps
-        self._info = info
+        self.info = info
         self._on_lead = on_lead
         self._journal = pipeline.journal
         self._waiting: deque[Op] = deque()
         # Lists of members in the log that are not applied yet.
         self._members: list[Op] = []
-        self.grown: Callable[[], None] = lambda: None
-        self.troubled: Callable[[], None] = lambda: None
-        pipeline.on_durable = self._progressed
+        self.committed = 0
         self._journal.on_reset = self._forget
         self._note_members(chain.from_iterable(self._journal.oplog.read(self._journal.index)))
 
@@ -92,11 +89,6 @@ class Replica:
         self._waiting.clear()
         self._members.clear()
 
-    def _progressed(self) -> None:
-        if self.in_trouble and self._journal.not_primary is None:
-            self.troubled()
-        self.grown()
-
     @property
     def last(self) -> Position:
         """Where the log ends."""
@@ -107,17 +99,6 @@ class Replica:
     def durable(self) -> int:
         """The last index that is on disk here."""
         return self._journal.durable
-
-    @property
-    def committed(self) -> int:
-        """The commit index."""
-        committed: int = self._journal.committed
-        return committed
-
-    @property
-    def in_trouble(self) -> bool:
-        """Whether the log refuses writes, for a while or until a restart."""
-        return self._journal.oplog.refusal is not None
 
     def latest_epochs(self, count: int) -> Sequence[tuple[Epoch, int]]:
         """The last epochs of the log, ascending, each with the index of its first entry."""
@@ -134,7 +115,7 @@ class Replica:
         :raise StorageUnavailable: the log takes nothing new now.
         """
         journal = self._journal
-        self._pipeline.commit()
+        self.pipeline.commit()
         refusal = journal.oplog.refusal
         if refusal is not None:
             raise StorageUnavailable(refusal)
@@ -144,7 +125,7 @@ class Replica:
         journal.refuse(None)
         self._on_lead(epoch)
         index = journal.add(BEGIN_EPOCH, ADMIN_ID, b"", b"")[INDEX]
-        self._pipeline.commit()
+        self.pipeline.commit()
         return index
 
     def stand_by(self, primary: str | None) -> None:
@@ -153,16 +134,16 @@ class Replica:
 
         :param primary: the address of the primary; None if there is none.
         """
-        pipeline, led = self._pipeline, self._info.role == "Primary"
+        pipeline, led = self.pipeline, self.info.role == "Primary"
         pipeline.commit()
-        self._info.role = "StartingUp" if primary is None else "Secoundary"
+        self.info.role = "StartingUp" if primary is None else "Secoundary"
         self._journal.refuse(NO_PRIMARY if primary is None else NOT_PRIMARY)
         if led:
             pipeline.fail_writers()
 
     def pause(self) -> None:
         """Refuse writes of clients, as if there were no primary."""
-        self._pipeline.commit()
+        self.pipeline.commit()
         if self._journal.not_primary is None:
             self._journal.refuse(NO_PRIMARY)
 
@@ -175,21 +156,21 @@ class Replica:
         """
         if self._members and self._members[-1][INDEX] > self._journal.index:
             return self._members[-1][VALUE]
-        return self._catalogue.admin.value(MEMBERS_KEY)
+        return self.catalogue.admin.value(MEMBERS_KEY)
 
     @property
     def holds_data(self) -> bool:
         """Whether there is a database other than ``$admin``."""
-        return len(self._catalogue.by_name) > 1
+        return len(self.catalogue.by_name) > 1
 
     def configure(self, members: bytes) -> int:
         """Log a new list of members.
 
         :return: the index of that entry.
         """
-        pipeline, journal = self._pipeline, self._journal
+        pipeline, journal = self.pipeline, self._journal
         pipeline.commit()
-        admin = self._catalogue.admin
+        admin = self.catalogue.admin
         entry = admin.find(MEMBERS_KEY)
         version = 0 if entry is None else entry[VERSION] + 1
         # The members may have to change while clients may not write: that may end the refusal.
@@ -206,7 +187,7 @@ class Replica:
         :param records: they follow on the last entry of the log.
         :raise StorageUnavailable: the log takes nothing new now.
         """
-        self._pipeline.commit()
+        self.pipeline.commit()
         oplog = self._journal.oplog
         if oplog.refusal is not None:
             raise StorageUnavailable(oplog.refusal)
@@ -224,16 +205,17 @@ class Replica:
     def commit(self, index: int) -> None:
         """The commit index has advanced: apply the entries up to it."""
         journal = self._journal
+        self.committed = max(self.committed, index)
         journal.committed = max(journal.committed, index)
         self._apply(min(journal.committed, self.last.index))
-        self._pipeline.progress()
+        self.pipeline.progress()
 
     def _apply(self, last: int) -> None:
         """Apply the entries of the log up to an index."""
         journal, waiting = self._journal, self._waiting
         while journal.index < last:
             if waiting and waiting[0][INDEX] == journal.index + 1:
-                fast_path.apply_sets(journal, self._catalogue.by_id, waiting, last)
+                fast_path.apply_sets(journal, self.catalogue.by_id, waiting, last)
                 if journal.index == last:
                     return
             if waiting and waiting[0][INDEX] <= journal.index + 1:
@@ -257,18 +239,17 @@ class Replica:
     def _apply_one(self, op: Op) -> None:
         if op[INDEX] > self._journal.index:
             self._journal.index = op[INDEX]
-            self._state.apply(op)
+            self.state.apply(op)
 
     def be_alone(self) -> None:
         """The node is in no set any more: it alone decides what its log contains."""
         self._apply(self.last.index)
         self._journal.in_set = False
         self._journal.update()
-        self._pipeline.on_durable = lambda: None
 
     def reset(self) -> None:
         """The node joins another set: what was committed in the old one does not count there."""
-        self._journal.committed = 0
+        self.committed = self._journal.committed = 0
 
     def cut(self, index: int) -> None:
         """Truncate the log after an index, and keep the removed entries in a file.
@@ -278,7 +259,7 @@ class Replica:
         :raise ValueError: no record ends at that index. Nothing has changed.
         :raise CorruptData: the log is damaged. Nothing has changed.
         """
-        self._pipeline.commit()
+        self.pipeline.commit()
         journal = self._journal
         oplog = journal.oplog
         if index >= oplog.last.index:
@@ -294,7 +275,7 @@ class Replica:
         while self._waiting and self._waiting[-1][INDEX] > index:
             self._waiting.pop()
         self._members = [op for op in self._members if op[INDEX] <= index]
-        counters = self._pipeline.counters
+        counters = self.pipeline.counters
         counters.tails_cut += 1
         counters.operations_cut += count
         self._log.warn(

@@ -4,9 +4,9 @@ The secondary first sends a ``LogSummary``: the epochs of its log and where each
 that have an entry of the same epoch at the same index are equal up to there, so the summary tells
 where the logs diverge (:func:`common_index`)::
 
-    WAITING ─LogSummary─▶ nothing differs ──────────────▶ STREAMING ──rejected, new link──▶ WAITING
-                          it has other entries: Truncate ▶ WAITING for its next LogSummary
-                          the log begins after that point ▶ LACKING: it needs a full sync
+    LogSummary ──▶ nothing differs ──────────────────▶ records are streamed
+                   it has other entries ─────────────▶ Truncate; it sends another LogSummary
+                   this log begins after that point ─▶ it needs a full sync
 
 While streaming, records are sent as they are written, byte for byte, as long as the unacknowledged
 ones fit the window. The rest is read from the log again when there is room, so a slow secondary
@@ -20,19 +20,13 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from enum import Enum
+from dataclasses import dataclass
 from typing import Final
 
-from nuntwist.cluster.replication.messages import (
-    Append,
-    AppendRejected,
-    AppendReply,
-    LogSummary,
-    Truncate,
-)
+from nuntwist.cluster.replication.messages import Append, AppendReply, LogSummary, Truncate
 from nuntwist.interfaces import IOplog
 from nuntwist.oplog.record import HEAD_SIZE, read_head
-from nuntwist.values import NO_EPOCH, Epoch, Position
+from nuntwist.values import NO_EPOCH, Position
 
 WINDOW: Final = 4 << 20
 """Bytes of records in flight to one secondary, at most."""
@@ -46,53 +40,22 @@ PIECE: Final = 1 << 16
 while it appends them."""
 
 
-class Stage(Enum):
-    """The state of a sender."""
-
-    WAITING = "the secondary has not said what it has"
-    STREAMING = "records go out as they are written"
-    LACKING = "the secondary needs a full sync first"
-
-
 def common_index(log: IOplog, have: LogSummary) -> int | None:
     """Where the log of a secondary diverges from this one.
 
     :return: the last index up to which they are equal; None if this log no longer reaches back to
         it.
     """
-    common = _common(log, have)
-    return common if common is not None and common >= log.first - 1 else None
-
-
-def _common(log: IOplog, have: LogSummary) -> int | None:
-    end = have.position.index
+    ends, end = {}, log.last.index
+    for epoch, first in reversed(log.latest_epochs(log.count + 1)):
+        ends[epoch], end = end, first - 1
+    common = have.position.index
     for epoch, first in reversed(have.epochs):
-        index = min(end, log.last.index)
-        # Its operations of that epoch are those from ``first`` to ``end``.
-        while index >= first:
-            ours = log.epoch_at(index)
-            if ours is None:
-                return None
-            if ours == epoch:
-                return int(index)
-            if ours < epoch:
-                break
-            index = _before(log, ours, index)
-        end = first - 1
-    return 0 if end == 0 else None
-
-
-def _before(log: IOplog, epoch: Epoch, index: int) -> int:
-    """The last index with another epoch before ``index``; by bisection, because epochs ascend."""
-    low: int = log.first - 1
-    high = index
-    while high - low > 1:
-        middle = (low + high) // 2
-        if log.epoch_at(middle) == epoch:
-            high = middle
-        else:
-            low = middle
-    return low
+        if epoch in ends and ends[epoch] >= first:
+            common = min(common, ends[epoch])
+            return common if log.epoch_at(common) == epoch and common >= log.first - 1 else None
+        common = first - 1
+    return 0 if common == 0 and log.first == 1 else None
 
 
 def last_index(data: bytes) -> int:
@@ -116,7 +79,8 @@ class LogSender:
     :param send: sends a message to the secondary.
     :param seconds: monotonic time, in seconds.
     :ivar lacks: called when the secondary needs a full sync.
-    :ivar stage: see the module's header.
+    :ivar is_streaming: whether the log of the secondary is a prefix of this one, which reaches back
+        to its end.
     :ivar answered: when the records were sent that were acknowledged last, in seconds.
     :ivar took: how long their acknowledgement took, in seconds.
     :ivar applied: where the log of the secondary ends.
@@ -146,7 +110,7 @@ class LogSender:
         self._sent = 0
         self._committed = 0
         self.lacks: Callable[[], object] = lambda: None
-        self.stage = Stage.WAITING
+        self.is_streaming = False
         self.applied = 0
         self.durable = 0
         self.target: int = log.last.index
@@ -167,10 +131,10 @@ class LogSender:
         if common is None:
             self._lack()
         elif common < have.position.index:
-            self.stage = Stage.WAITING
+            self.is_streaming = False
             self._send(Truncate(self._number, common))
         else:
-            self.stage = Stage.STREAMING
+            self.is_streaming = True
             self._sent = self.applied = common
             self.flow()
             if not self._under_way:
@@ -178,7 +142,7 @@ class LogSender:
 
     def acknowledged(self, applied: AppendReply) -> None:
         """The secondary acknowledged records."""
-        if self.stage is not Stage.STREAMING or applied.index > self._sent:
+        if not self.is_streaming or applied.index > self._sent:
             return
         self.applied = max(self.applied, applied.index)
         self.durable = max(self.durable, min(applied.durable, applied.index))
@@ -198,15 +162,11 @@ class LogSender:
             least = min(self._most, LEAST_WINDOW)
             self._window = max(least, self._window - size // 2)
 
-    def refused(self, refused: AppendRejected) -> None:
-        """The secondary could not append the records; it sends a new ``LogSummary``."""
-        self.stage = Stage.WAITING
-
     # -- what happens here -------------------------------------------------------------------
 
     def written(self, first: int, last: int, data: bytes) -> None:
         """Records were written to the log here."""
-        if self.stage is not Stage.STREAMING:
+        if not self.is_streaming:
             return
         if self._sent == first - 1 and self._fits(len(data)):
             self._send_records(last, data)
@@ -216,15 +176,13 @@ class LogSender:
     def committed(self, index: int) -> None:
         """Send the commit index, with the next records or alone."""
         self._committed = max(self._committed, index)
-        if self.stage is Stage.STREAMING:
+        if self.is_streaming:
             self._tell()
 
     def flow(self) -> None:
         """Send what the log has and the secondary lacks, while there is room in the window."""
         while (
-            self.stage is Stage.STREAMING
-            and self._sent < self._log.last.index
-            and self._bytes < self._window
+            self.is_streaming and self._sent < self._log.last.index and self._bytes < self._window
         ):
             try:
                 data = self._log.records(self._sent, min(PIECE, self._window - self._bytes))
@@ -238,7 +196,7 @@ class LogSender:
             self._send_records(last_index(data), data)
 
     def _lack(self) -> None:
-        self.stage = Stage.LACKING
+        self.is_streaming = False
         self.lacks()
 
     def _fits(self, size: int) -> bool:
@@ -256,3 +214,42 @@ class LogSender:
 
     def _position(self, index: int) -> Position:
         return Position(self._log.epoch_at(index) or NO_EPOCH, index)
+
+
+@dataclass(slots=True, eq=False)
+class Progress:
+    """All that a primary knows of one secondary.
+
+    :ivar stream: sends it the log; None until it has sent a summary in this epoch, over this
+        connection.
+    :ivar summary: one that came before this node began its epoch.
+    :ivar acknowledged: up to where it has acknowledged the log in earlier streams. If it returns
+        with less, it has lost data.
+    :ivar incomplete: whether it is connected, and may lack entries that it acknowledged.
+    :ivar learns: whether it has asked to become a member, and is none yet.
+    :ivar arbiters: the ids of the databases with an arbiter there; None until it has told them.
+    :ivar checksum: of its state at the last check, until that is compared.
+    :ivar agreed: the last index at which its state was equal to that of this node.
+    :ivar differs: whether its state was found to differ, and it had no full sync since.
+    """
+
+    stream: LogSender | None = None
+    summary: LogSummary | None = None
+    acknowledged: Position | None = None
+    incomplete: bool = False
+    learns: bool = False
+    arbiters: tuple[int, ...] | None = None
+    checksum: int | None = None
+    agreed: int | None = None
+    differs: bool = False
+
+    @property
+    def counted(self) -> int:
+        """The index up to which it counts for the commit index."""
+        return 0 if self.stream is None or self.incomplete else self.stream.durable
+
+    @property
+    def has_caught_up(self) -> bool:
+        """Whether it has, on disk, all entries that existed when its stream began."""
+        stream = self.stream
+        return stream is not None and stream.is_streaming and stream.durable >= stream.target

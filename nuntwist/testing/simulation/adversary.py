@@ -288,7 +288,7 @@ def _has_all(node: SimulatedNode) -> bool:
     """Whether a node is a member that has everything that it has acknowledged."""
     if not node.running or node.stopping:
         return False
-    standing = node.member.identity.hard_state
+    standing = node.member.voter.identity.hard_state
     return standing.formed != 0 and not standing.doubtful
 
 

@@ -140,7 +140,7 @@ class Cluster:
         primary = self.primary()
         if primary is None:
             return []
-        members = primary.member.members
+        members = primary.member.peers.members
         return [node for node in self.living if node.node_id in members]
 
     def endpoint_from(

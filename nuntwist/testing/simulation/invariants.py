@@ -25,7 +25,6 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
 from nuntwist.cluster.election.states import State
-from nuntwist.cluster.replication.leadership import Leadership
 from nuntwist.database.view import checksum
 from nuntwist.oplog.record import split
 from nuntwist.testing.simulation.acknowledged_writes import AcknowledgedWrites, Violation
@@ -50,7 +49,7 @@ class _Seen:
     log: list[tuple[int, bytes]] = field(default_factory=list)
     last: Position = START
     role: tuple[State, int] | None = None
-    leadership: Leadership | None = None
+    leads: bool = False
     applied: int = -1
 
 
@@ -93,7 +92,7 @@ class Invariants:
             raise Violation(f"node {node.place} has found states that differ: a false alarm")
 
     def _check_journal(self, node: SimulatedNode, seen: _Seen) -> None:
-        journal, leadership = node.node.pipeline.journal, node.member.leadership
+        journal, primary = node.node.pipeline.journal, node.member.primary
         last, known = seen.last.index, seen.log
         # 0 after a change to another set: nothing of the old one is committed there.
         committed = journal.committed if journal.majority and journal.committed else last
@@ -103,9 +102,9 @@ class Invariants:
                 f" {journal.committed} committed, and {last} the end of the log"
             )
         # A primary that removes itself commits that and steps down in one event.
-        leadership, seen.leadership = leadership or seen.leadership, leadership
-        if leadership is not None:
-            at = bisect_right(known, leadership.commits.index, key=_INDEX)
+        led, seen.leads = seen.leads, primary.leads
+        if led or primary.leads:
+            at = bisect_right(known, primary.committed, key=_INDEX)
             while at and known[at - 1][1] not in self._committed:
                 at -= 1
                 self._committed.add(known[at][1])
@@ -122,7 +121,7 @@ class Invariants:
 
     def _check_new_primary(self, node: SimulatedNode) -> None:
         number = node.machine.number
-        set_id = node.member.set_id
+        set_id = node.member.peers.set_id
         first = self._primaries.setdefault((set_id, number), node.node_id)
         if first != node.node_id:
             raise Violation(f"epoch {number} has two primaries: {first} and {node.node_id}")

@@ -49,12 +49,12 @@ class Changes:
         primary = self._cluster.primary()
         if primary is None or self.under_way:
             return False
-        leadership = primary.member.leadership
+        changes = primary.member.primary.changes
         members = self._cluster.members()
         return (
-            leadership is not None
-            and leadership.is_settled
-            and len(members) == len(leadership.membership.members) >= 3
+            changes is not None
+            and changes.changed_at <= primary.member.primary.committed
+            and len(members) == len(changes.membership.members) >= 3
         )
 
     def join(self) -> None:

@@ -34,7 +34,6 @@ from nuntwist.snapshots.storage.disk import DiskStorage
 from nuntwist.testing import EPOCH_2026, PASSWORD, USER
 from nuntwist.testing.clock import Process
 from nuntwist.testing.simulation.network import Network, SimulatedEndpoint
-from nuntwist.values import Epoch
 
 CHECK_SECONDS = 2.0
 """Time between two comparisons of the state; so short that each run has some."""
@@ -50,13 +49,6 @@ GENERATION = 1_000
 """The difference between the ids of a node and of its successor at the same place."""
 
 _KEY = b"k" * 32
-
-
-class _Elsewhere:
-    """The election of the node itself, which has nothing to do: the member elects."""
-
-    def start(self, elected: Callable[[Epoch], None]) -> None:
-        """Do nothing."""
 
 
 class SimulatedNode:
@@ -121,12 +113,12 @@ class SimulatedNode:
     @property
     def set_id(self) -> int:
         """The id of its set."""
-        return self.member.set_id
+        return self.member.peers.set_id
 
     @property
     def machine(self) -> Bully:
         """The state machine of its election."""
-        election = self.member.election
+        election = self.member.voter.election
         assert isinstance(election, BullyElection)
         return election.machine
 
@@ -208,7 +200,7 @@ class SimulatedNode:
             oplog=oplog,
             storage=storage,
             secrets=ScryptSecrets(execute, random.Random(self.place).randbytes, log_n=1),
-            election=_Elsewhere(),
+            next_epoch=identity.next_epoch,
             wall=self.wall,
             call_later=process.callLater,
             seconds=process.seconds,

@@ -1,0 +1,109 @@
+"""A node as its election sees it: what the election may read, store and report."""
+
+from __future__ import annotations
+
+import random
+from collections import deque
+from collections.abc import Callable, Set
+from dataclasses import dataclass, field
+from typing import Final
+
+from twisted.logger import Logger, LogLevel
+
+from nuntwist.cluster.election.hard_state import Identity
+from nuntwist.cluster.membership.peers import Peers
+from nuntwist.interfaces import IElection, IOplog
+from nuntwist.values import Epoch, Position
+
+TRANSITIONS: Final = 100
+"""How many lines ``debug elections`` shows."""
+
+_log = Logger()
+
+
+@dataclass(eq=False)
+class Voter:
+    """The argument of :meth:`nuntwist.interfaces.IElectionKind.make`.
+
+    :ivar peers: the members, and the connections to them.
+    :ivar identity: the hard state.
+    :ivar started: when the node was started, in milliseconds since 1970.
+    :ivar updated: lets the node act on a change. The election calls it when it has set ``number``
+        and ``primary``.
+    :ivar on_failed: called when the hard state cannot be written. The node leaves its set then.
+    :ivar stopping: whether the node hands over for good.
+    :ivar election: that of the current set.
+    :ivar transitions: the last changes of the election, for ``debug elections``.
+
+    An election may set these:
+
+    :ivar on_update: called after each event that may have changed the members or the connections.
+    :ivar on_log_received: called with the id and the epoch of a primary that has sent a part of its
+        log or state. That counts as a heartbeat, because a real one may have to wait behind it.
+    :ivar on_log_acknowledged: called when a secondary has acknowledged a part of the log, with its
+        id, the epoch, and when that part was sent.
+    """
+
+    peers: Peers
+    identity: Identity
+    oplog: IOplog
+    chance: random.Random
+    started: int
+    updated: Callable[[], None]
+    on_failed: Callable[[OSError], None]
+    stopping: bool = False
+    election: IElection = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.on_update: Callable[[], None] = lambda: None
+        self.on_log_received: Callable[[int, int], None] = lambda *_: None
+        self.on_log_acknowledged: Callable[[int, int, float], None] = lambda *_: None
+        self.transitions: deque[str] = deque(maxlen=TRANSITIONS)
+        self._began = self.peers.clock.seconds()
+
+    @property
+    def last(self) -> Position:
+        """Where the log ends."""
+        last: Position = self.oplog.last
+        return last
+
+    @property
+    def epoch(self) -> Epoch:
+        """The highest epoch on disk; a new one must be higher."""
+        return self.identity.epoch
+
+    @property
+    def reluctant(self) -> bool:
+        """Whether another node should be primary, because this one stops or cannot write."""
+        return self.stopping or self.oplog.refusal is not None
+
+    @property
+    def doubtful(self) -> Set[int]:
+        """The ids of nodes whose log may lack entries that they acknowledged."""
+        found = {node for node, progress in self.peers.progress.items() if progress.incomplete}
+        return found | {self.peers.me} if self.identity.hard_state.doubtful else found
+
+    def save(self, **changes: int | bool) -> None:
+        """Change fields of the hard state."""
+        try:
+            self.identity.note(**changes)
+        except OSError as error:
+            self.on_failed(error)
+
+    def save_epoch(self, epoch: Epoch) -> bool:
+        """Write an epoch to disk, before it is used.
+
+        :return: whether it is there. If not, the node may neither vote nor lead.
+        """
+        try:
+            self.identity.raise_epoch(epoch, self.oplog.durable)
+        except OSError as error:
+            self.on_failed(error)
+            return False
+        return True
+
+    def record(self, line: str, level: LogLevel = LogLevel.info) -> None:
+        """Log a change of the election, also for ``debug elections``."""
+        now = self.started / 1000.0 + self.peers.clock.seconds() - self._began
+        self.transitions.append(f"{now:.3f} {line}")
+        _log.emit(level, "election: {line}", line=line)
