@@ -10,7 +10,7 @@ SEEDS ?= 1000
 TARGET ?=
 SECONDS_EACH ?= 60
 
-.PHONY: help run test campaign simulate fuzz demo bench bench-compare format clean
+.PHONY: help run test campaign simulate fuzz demo bench bench-compare docs format clean
 
 help:
 	@echo "make run            start a node (ARGS='--tcp-address :4014' passes options)"
@@ -20,6 +20,7 @@ help:
 	@echo "make fuzz           odd input for every parser (TARGET=archive SECONDS_EACH=3600)"
 	@echo "make demo           a throw-away node with a database, and a page to look at"
 	@echo "make bench          measure beside Redis; make bench-compare REV=v0.1.0"
+	@echo "make docs           write the tables of commands, methods and settings into docs/reference"
 	@echo "make format         format the sources"
 	@echo "make clean          remove what these commands made (not the data in dbs)"
 
@@ -66,6 +67,9 @@ bench: $(VENV)/.bench-installed
 bench-compare: $(VENV)/.bench-installed
 	@test -n "$(REV)" || { echo "say which revision: make bench-compare REV=v0.1.0" >&2; exit 1; }
 	$(BIN)/python -m benchmarks compare $(REV) $(ARGS)
+
+docs: $(VENV)/.run-installed
+	$(BIN)/python docs/generate.py
 
 format: $(VENV)/.test-installed
 	$(BIN)/ruff check --fix .

@@ -18,7 +18,7 @@ from typing import Any
 
 from nuntwist.addresses import PROXIED, UNIX, has_tls, is_elsewhere, is_local, is_unix
 from nuntwist.errors import ConfigError
-from nuntwist.settings import SETTINGS, WELL_KNOWN, NodeConfig, Setting
+from nuntwist.settings import SETTINGS, WELL_KNOWN, NodeConfig
 
 __all__ = ["SETTINGS", "NodeConfig", "every_interface", "make_config"]
 
@@ -40,6 +40,13 @@ OF_NUNDB = {
     "NUN_TCP_JOIN_ADDR": "NUN_EXTERNAL_ADDR",
 }
 """Variables of NunDB that have no effect here, and what to use instead."""
+GONE = {
+    "NUN_CLIENT_MEMORY": "it follows from NUN_MAX_CONNECTIONS.",
+    "NUN_MAX_BODY": "it follows from NUN_MAX_LINE.",
+    "NUN_MAX_DATABASES": "only admins create databases, as many as they like.",
+    "NUN_MAX_KEYS": "it follows from NUN_MAX_DATABASE_SIZE.",
+}
+"""Former settings, and what became of them."""
 
 
 def make_config(options: Mapping[str, str | None], environment: Mapping[str, str]) -> NodeConfig:
@@ -55,17 +62,21 @@ def make_config(options: Mapping[str, str | None], environment: Mapping[str, str
     values: dict[str, Any] = {}
     sources: dict[str, str] = {}
     for one in SETTINGS:
-        found = _given(one, options, environment)
-        if found is None:
-            continue
-        source, text = found
-        try:
-            values[one.field] = one.read(text)
-        except ValueError as error:
-            raise ConfigError(f"{source} is {text!r}: {error}.") from None
-        sources[one.field] = source
-    _check_credentials(values, sources)
-    config = NodeConfig(**_with_defaults(values))
+        given = {
+            f"--{one.option}": options.get(one.option),
+            one.variable: environment.get(one.variable),
+        }
+        for source, text in given.items():
+            if text or (text is not None and one.field in _LISTENERS):
+                try:
+                    values[one.field], sources[one.field] = one.read(text), source
+                except ValueError as error:
+                    raise ConfigError(f"{source} is {text!r}: {error}.") from None
+                break
+        if one.field in _LISTENERS and "user" in values:
+            values.setdefault(one.field, one.read(every_interface(one.default)))
+    config = NodeConfig(**values, credentials_configured="user" in values)
+    _check_credentials(config, sources)
     _check_listeners(config, sources)
     _check_s3(config, sources)
     return dataclasses.replace(config, warnings=tuple(_warnings(config, sources, environment)))
@@ -78,43 +89,21 @@ def _check_names(environment: Mapping[str, str]) -> None:
         if name.startswith("NUN_") and environment[name] and name not in known:
             near = difflib.get_close_matches(name, variables, 1)
             hint = f"did you mean {near[0]}?" if near else "see docs/reference/settings.md."
+            hint = GONE.get(name, hint)
             raise ConfigError(f"The environment variable {name} is not a setting: {hint}")
 
 
-def _given(
-    one: Setting, options: Mapping[str, str | None], environment: Mapping[str, str]
-) -> tuple[str, str] | None:
-    """The source of a setting and its text; None if it was not given."""
-    empty_counts = one.field in _LISTENERS
-    option = options.get(one.option)
-    if option is not None and (option or empty_counts):
-        return f"--{one.option}", option
-    variable = environment.get(one.variable)
-    if variable is not None and (variable or empty_counts):
-        return one.variable, variable
-    return None
-
-
-def _check_credentials(values: dict[str, Any], sources: dict[str, str]) -> None:
-    if ("user" in values) != ("password" in values):
-        given, missing = "user", "password (NUN_PWD or --pwd)"
-        if "password" in values:
-            given, missing = "password", "user (NUN_USER or --user)"
-        raise ConfigError(f"{sources[given]} is set but no {missing} is: give both or neither.")
-    for name in ("user", "password"):
-        # `auth USER PWD` cannot send these characters, so the admin could not log in.
-        if re.search(r"[\r\n]" if name == "password" else r"[\r\n;\s]", values.get(name, "")):
-            what = "a line break" if name == "password" else "spaces, line breaks or semicolons"
+def _check_credentials(config: NodeConfig, sources: dict[str, str]) -> None:
+    for name, other, how, forbidden, what in (
+        ("user", "password", "NUN_PWD or --pwd", r"[;\s]", "spaces, line breaks or semicolons"),
+        ("password", "user", "NUN_USER or --user", r"[\r\n]", "a line break"),
+    ):
+        if name in sources and other not in sources:
+            raise ConfigError(
+                f"{sources[name]} is set but no {other} ({how}) is: give both or neither."
+            )
+        if re.search(forbidden, getattr(config, name)):
             raise ConfigError(f"{sources[name]} holds {what}, which no client could send.")
-    values["credentials_configured"] = "user" in values
-
-
-def _with_defaults(values: dict[str, Any]) -> dict[str, Any]:
-    """With credentials, the default is to listen on all interfaces."""
-    if not values["credentials_configured"]:
-        return values
-    listeners = [one for one in SETTINGS if one.field in _LISTENERS]
-    return {one.field: one.read(every_interface(one.default)) for one in listeners} | values
 
 
 def every_interface(address: str) -> str:

@@ -5,7 +5,7 @@ the metrics page.
 from __future__ import annotations
 
 from bisect import bisect_left
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from typing import Final
 
 BOUNDS: Final = (
@@ -35,56 +35,62 @@ class Histogram:
         self.sum += seconds
 
 
+def _event(metric: str, help: str = "", reason: str = "") -> int:
+    return field(default=0, metadata={"metric": metric, "help": help, "reason": reason})
+
+
 @dataclass(slots=True)
 class Counters:
     """Totals since the start, and averages."""
 
-    # Connections: open ones, refused because of a limit, and closed ones by reason.
-    connections: int = 0
-    refused_connections: int = 0
-    watchers_closed: int = 0  # The client read too slowly.
-    messages_dropped: int = 0  # Published, and not sent to a client that reads slowly.
-    watches_closed: int = 0  # All subscriptions took too much memory, and theirs most.
-    unfinished_closed: int = 0  # The same for unfinished input.
-    signed_out: int = 0  # Their user or token was revoked.
-    late_handshakes: int = 0  # Or the headers of an HTTP request took too long.
-    late_commands: int = 0  # Or an unfinished message or body did.
-    idle_closed: int = 0
-    cut_off: int = 0  # They did not close when asked to.
-    proxies_refused: int = 0  # Not from a trusted proxy, or without its header.
-    pages_refused: int = 0  # Because of the origin of the page.
-    nodes_refused: int = 0  # Without a valid certificate, if one is required.
-    failed_handshakes: int = 0  # Of TLS, for another reason.
-    slowed: int = 0  # How often a connection was delayed because of its rate.
+    connections: int = 0  # Open ones.
 
-    # Logins: wrong, delayed after failures from their address, not checked because too many waited.
-    failed_logins: int = 0
-    delayed_logins: int = 0
-    refused_logins: int = 0
-    tokens_expired: int = 0  # Signed tokens, while a session used them.
-    watches_taken: int = 0  # Subscriptions that ended because permissions changed.
+    # Connections that were closed, by the reason that the metric shows.
+    watchers_closed: int = _event("connections_closed", reason="slow_reader")
+    watches_closed: int = _event("connections_closed", reason="watch_limit")
+    unfinished_closed: int = _event("connections_closed", reason="input_limit")
+    late_handshakes: int = _event("connections_closed", reason="handshake_timeout")
+    late_commands: int = _event("connections_closed", reason="command_timeout")
+    idle_closed: int = _event("connections_closed", reason="idle_timeout")
+    cut_off: int = _event("connections_closed", reason="close_timeout")
+    signed_out: int = _event("connections_closed", reason="access_revoked")
 
-    # Writes and replication.
-    tails_cut: int = 0  # How often the end of the log was cut off because the set does not have it.
-    operations_cut: int = 0
-    stamps_ahead: int = 0  # Operations of the primary over 10 s ahead of the clock here.
-    full_syncs: int = 0
-    full_sync_changed_watches: int = 0  # Watched keys that had another value after one.
-    states_differed: int = 0  # How often a secondary was found to differ from its primary.
-    quota_refusals: int = 0
+    # Connections that were refused, by the reason that the metric shows.
+    refused_connections: int = _event("connections_refused", reason="connection_limit")
+    proxies_refused: int = _event("connections_refused", reason="proxy")
+    pages_refused: int = _event("connections_refused", reason="origin")
+    nodes_refused: int = _event("connections_refused", reason="node_certificate")
+    failed_handshakes: int = _event("connections_refused", reason="tls")
 
-    # Commands: those of the fast path, all others by word (``invalid``: no command), errors.
+    command_errors: int = _event("command_errors", "Commands that were answered with an error.")
+    snapshots_taken: int = _event("snapshots", "Rounds of snapshots that succeeded.")
+    snapshots_failed: int = _event("snapshot_failures", "Rounds of snapshots that failed.")
+    messages_dropped: int = _event("messages_dropped", "Messages not sent to a slow reader.")
+    slowed: int = _event("rate_limited", "Waits of connections (NUN_COMMAND_RATE).")
+    quota_refusals: int = _event("quota_refusals", "Writes refused because of a quota.")
+    failed_logins: int = _event("failed_logins", "Logins with a wrong name, password or token.")
+    delayed_logins: int = _event("delayed_logins", "Logins that waited after failures.")
+    refused_logins: int = _event("refused_logins", "Logins refused because too many waited.")
+    tokens_expired: int = _event("expired_tokens", "Signed tokens that expired while in use.")
+    watches_taken: int = _event("revoked_watches", "Watches ended by a change of permissions.")
+    tails_cut: int = _event("log_rollbacks", "Times that a failover cut the end of the log.")
+    operations_cut: int = _event("rolled_back_operations", "Operations that were cut off the log.")
+    full_syncs: int = _event("full_syncs", "Full syncs that this node has taken from its primary.")
+    full_sync_changed_watches: int = _event(
+        "full_sync_changed_watches", "Watched keys that a full sync has changed."
+    )
+    states_differed: int = _event("state_mismatches", "Times that data differed from the primary.")
+    stamps_ahead: int = _event("clock_skewed_operations", "Operations dated over 10 s ahead.")
+
+    # Commands: those of the fast path, all others by word (``invalid``: no command).
     gets: int = 0
     sets: int = 0
     commands: dict[str, int] = field(default_factory=dict)
-    command_errors: int = 0
     command_time: float = 0.0  # Moving average, in ms.
     latency: Histogram = field(default_factory=Histogram)  # From read to answer, one read in 128.
     timed_since: float | None = None  # When the read that is being timed began.
 
-    # Rounds of snapshots; when the last one succeeded (since 1970), and how long it took.
-    snapshots_taken: int = 0
-    snapshots_failed: int = 0
+    # When the last round of snapshots succeeded (since 1970), and how long it took.
     snapshot_at: float = 0.0
     snapshot_seconds: float = 0.0
 
@@ -95,6 +101,10 @@ class Counters:
     def note_command(self, word: str) -> None:
         """Count a command."""
         self.commands[word] = self.commands.get(word, 0) + 1
+
+
+EVENTS: Final = {one.name: one.metadata for one in fields(Counters) if one.metadata}
+"""The counters of events: the metric of each, with a help text or the label ``reason``."""
 
 
 @dataclass(slots=True)

@@ -33,7 +33,7 @@ class Setting(NamedTuple):
     :ivar variable: the environment variable.
     :ivar read: gives the value of a text; raises ValueError with the reason.
     :ivar default: the default, as an operator would write it.
-    :ivar help: a short description.
+    :ivar help: for the reference; ``--help`` shows its first sentence.
     :ivar option: the long option without dashes; empty if there is only the variable.
     :ivar short: the one-letter option, if there is one.
     :ivar field: the name of the field in the configuration.
@@ -214,6 +214,8 @@ def prefix(text: str) -> str:
 
 WELL_KNOWN = "nun-pwd"
 """The default password, the same as NunDB's."""
+BYTES_A_KEY = 32
+"""Of the quota of a database. Each key takes 300 bytes of memory, however short it is."""
 _LEVELS = ("debug", "info", "warn", "error", "critical")
 _LEVELS_ELSEWHERE = {
     "trace": "debug",
@@ -226,8 +228,7 @@ _LEVELS_ELSEWHERE = {
 
 @dataclass(frozen=True, slots=True)
 class NodeConfig:
-    """The configuration of a node. docs/reference/settings.md explains it, and a test compares
-    its tables with this one.
+    """The configuration of a node. ``make docs`` writes the reference from these fields.
 
     Its ``repr`` shows no secrets.
 
@@ -239,7 +240,8 @@ class NodeConfig:
     # fmt: off
     user: str = setting("NUN_USER", str, "nun", "Name of the admin", option="user", short="u")
     password: str = setting(
-        "NUN_PWD", str, WELL_KNOWN, "Password of the admin", option="pwd", short="p", secret=True,
+        "NUN_PWD", str, WELL_KNOWN, "Password of the admin, and token of `$admin`",
+        option="pwd", short="p", secret=True,
     )
     dbs_dir: str = setting("NUN_DBS_DIR", path, "dbs", "Data directory", option="dbs-dir")
     websocket_endpoints: tuple[str, ...] = setting(
@@ -295,13 +297,15 @@ class NodeConfig:
     )
     allowed_origins: tuple[str, ...] = setting(
         "NUN_ALLOWED_ORIGINS", origins, "",
-        "Origins of the web pages that may connect, a comma list",
+        "Origins of the pages that may connect, a comma list such as `https://www.example.com`."
+        " `null` is a page from a file. The node's page needs one under a host name without TLS",
     )
     trusted_proxies: tuple[str, ...] = setting(
         "NUN_TRUSTED_PROXIES", networks, "", "Addresses and networks of your proxies, a comma list",
     )
     max_connections: int = setting(
-        "NUN_MAX_CONNECTIONS", whole(1, 10_000_000), "20000", "How many clients may be connected",
+        "NUN_MAX_CONNECTIONS", whole(1, 10_000_000), "20000",
+        "How many clients may be connected. It takes as many open files and 200 more",
         option="max-connections",
     )
     max_connections_of_one: int = setting(
@@ -310,29 +314,16 @@ class NodeConfig:
     )
     command_rate: int = setting(
         "NUN_COMMAND_RATE", whole(0, 10_000_000), "0",
-        "Commands a second of one connection; 0 for any number",
-    )
-    client_memory: int = setting(
-        "NUN_CLIENT_MEMORY", size(MIB, 1024 * GIB), "256MiB",
-        "Memory for output that the clients have not read yet, of all together",
+        "Commands a second of one connection; 0 for any number. A faster one is read more slowly",
     )
     max_line: int = setting(
-        "NUN_MAX_LINE", size(64, GIB), "1MiB", "Longest command, over TCP and WebSocket",
+        "NUN_MAX_LINE", size(64, GIB), "1MiB", "Longest command, and so the longest value",
         option="max-line",
-    )
-    max_body: int = setting(
-        "NUN_MAX_BODY", size(64, GIB), "8MiB", "Longest body of an HTTP request", option="max-body",
-    )
-    max_databases: int = setting(
-        "NUN_MAX_DATABASES", whole(0, 1_000_000_000), "0",
-        "How many databases there may be; 0 for any number",
-    )
-    max_keys: int = setting(
-        "NUN_MAX_KEYS", whole(0, 10**15), "0", "Keys of each database; 0 for any number"
     )
     max_database_size: int = setting(
         "NUN_MAX_DATABASE_SIZE", size(0, 1 << 50), "0",
-        "Bytes of the keys and values of each database; 0 for any number",
+        "Bytes of the keys and values of each database; 0 for any number. It allows one key for"
+        f" each {BYTES_A_KEY} bytes",
     )
 
     replicate_addresses: tuple[str, ...] = setting(
@@ -362,14 +353,18 @@ class NodeConfig:
         "NUN_ELECTION_TIMEOUT", whole(100, 3_600_000), "1000",
         "How long an election may take, in milliseconds", option="election-timeout",
     )
-    election: str = setting("NUN_ELECTION", election_kind, "bully", "How a primary is found")
+    election: str = setting(
+        "NUN_ELECTION", election_kind, "bully",
+        "`bully`, a plugin, or the `HOST:PORT` of the only node that may be primary",
+    )
     election_quorum: str = setting(
         "NUN_ELECTION_QUORUM", one_of("auto", "majority", "none"), "auto",
-        "Who may elect: auto, majority or none",
+        "Who may elect: `majority`; `auto`, also a first node alone; `none`, any node (unsafe)",
     )
 
     storage_strategy: str = setting(
-        "NUN_STORAGE_STRATEGY", kind("disk", "s3"), "disk", "Where snapshots are kept: disk or s3",
+        "NUN_STORAGE_STRATEGY", kind("disk", "s3"), "disk",
+        "Where snapshots are kept: disk, s3 or a plugin",
     )
     storage_read_strategy: str = setting(
         "NUN_STORAGE_READ_STRATEGY", kind("disk", "s3"), "",
@@ -416,6 +411,21 @@ class NodeConfig:
             return self.external_address
         found = (host_and_port(endpoint) for endpoint in self.tcp_endpoints)
         return next((address for address in found if address is not None), "")
+
+    @property
+    def max_body(self) -> int:
+        """Bytes of the body of an HTTP request."""
+        return max(8 * MIB, self.max_line)
+
+    @property
+    def max_keys(self) -> int:
+        """Keys of one database; 0 for any number."""
+        return math.ceil(self.max_database_size / BYTES_A_KEY)
+
+    @property
+    def client_memory(self) -> int:
+        """Bytes of unsent output of all clients; room for some of the longest values at least."""
+        return max(256 * MIB * self.max_connections // 20_000, 64 * MIB, 8 * self.max_line)
 
     @property
     def fixed_primary(self) -> str:

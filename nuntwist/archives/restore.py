@@ -43,7 +43,6 @@ from nuntwist.database.database import (
     TOKEN_KEY,
     Database,
 )
-from nuntwist.database.limits import refuse_database
 from nuntwist.database.versions import version_of
 from nuntwist.engine.apply import StateMachine
 from nuntwist.engine.expiry import AT_ONCE
@@ -171,10 +170,6 @@ class Restore:
                 raise CommandError(b"invalid database name: " + printable(database.name))
             if self._mode == NEW:
                 self._check_free(database.name)
-        by_name = self._catalogue.by_name
-        coming = {m.name for m in head.databases if self._is_wanted(m.name)} - by_name.keys()
-        if coming:
-            refuse_database(self._pipeline.limits.quota, len(by_name) - 1, len(coming))
 
     def _check_free(self, name: bytes) -> None:
         """Refuse to replace an existing database.

@@ -13,10 +13,14 @@ Every change of a key goes through ``Pipeline.change``, and every change of a da
 changes of one command are in the log together. A command that has to hash a token decides after
 that (``common.with_hash``).
 
-To add a command: add its row to the table and to the reference, and write its handler. The table
-checks one right: a command that writes and reads checks ``client.may(b"r", key)`` itself. Test it
-in ``tests/unit/test_commands.py``. Add its answer to docs/guide/clients.md, an example of it to
-``tests/unit/test_docs.py``, and a line to CHANGELOG.md.
+To add a command, such as ``getset KEY VALUE``:
+
+1. Add its row to the table: ``_row("getset KEY [VALUE...]", "database w writes", "…", answer=…)``.
+2. Write ``getset(self, client, key, value)`` in the class of its subject, here ``writing.Writing``.
+   The table checks one right, so this handler checks ``client.may(b"r", key)`` itself.
+3. Test it in ``tests/unit/test_commands.py``.
+
+Then ``make docs`` writes it into the reference.
 """
 
 from __future__ import annotations
@@ -37,5 +41,5 @@ def handlers(*subjects: object) -> dict[str, Handler]:
 
 def _method(word: str, subjects: Sequence[object]) -> Handler:
     name = word.replace("-", "_")
-    handler: Handler = next(getattr(one, name) for one in subjects if hasattr(one, name))
-    return handler
+    method = next(getattr(one, name) for one in subjects if hasattr(one, name))
+    return lambda client, arguments: method(client, *arguments)

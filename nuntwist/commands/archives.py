@@ -41,9 +41,8 @@ class Archives:
         self.backups.drop_all()
         self.restores.drop_all()
 
-    def backup_begin(self, client: Client, arguments: tuple[bytes]) -> Deferred[Reply]:
+    def backup_begin(self, client: Client, names: bytes) -> Deferred[Reply]:
         """Begin a backup of databases as they are now; of all if none is named."""
-        (names,) = arguments
         self.backups.check_room()
         by_name = self.catalogue.by_name
         databases = all_named(self.catalogue, names) or [by_name[name] for name in sorted(by_name)]
@@ -60,32 +59,29 @@ class Archives:
 
         return backup.ready().addCallbacks(ready, failed)
 
-    def backup_read(self, client: Client, arguments: tuple[int]) -> Reply:
+    def backup_read(self, client: Client, number: int) -> Reply:
         """Return the next piece of a backup."""
-        (number,) = arguments
         piece = self.backups.find(number).read()
         if piece:
             return Reply((b"backup-data " + binascii.b2a_base64(piece),))
         self.backups.drop(number)
         return Reply((b"backup-end\n",))
 
-    def backup_drop(self, client: Client, arguments: tuple[int]) -> Reply:
+    def backup_drop(self, client: Client, number: int) -> Reply:
         """End a backup early."""
-        self.backups.drop(arguments[0])
+        self.backups.drop(number)
         return OK
 
-    def restore_begin(self, client: Client, arguments: tuple[bytes, bytes]) -> Reply:
+    def restore_begin(self, client: Client, mode: bytes, names: bytes) -> Reply:
         """Begin a restore."""
-        mode, names = arguments
         if mode not in MODES:
             raise CommandError(b"restore-begin takes new, force or merge: " + shorten(mode))
         self.restores.check_room()
         number = self.restores.add(self.begin_restore(mode, names_in(names)))
         return Reply((b"restore %d\n" % number,))
 
-    def restore_write(self, client: Client, arguments: tuple[int, bytes]) -> Deferred[Reply]:
+    def restore_write(self, client: Client, number: int, text: bytes) -> Deferred[Reply]:
         """Take the next piece of a restore; an error ends it."""
-        number, text = arguments
         restore = self.restores.find(number)
         try:
             piece = binascii.a2b_base64(text, strict_mode=True)
@@ -95,9 +91,8 @@ class Archives:
         written.addErrback(self._drop_restore, number)
         return written.addCallback(lambda _: OK)
 
-    def restore_commit(self, client: Client, arguments: tuple[int]) -> Deferred[Reply]:
+    def restore_commit(self, client: Client, number: int) -> Deferred[Reply]:
         """Complete a restore: its databases appear."""
-        (number,) = arguments
 
         def done(counts: tuple[int, int]) -> Reply:
             self.restores.drop(number)
@@ -108,9 +103,9 @@ class Archives:
         answered: Deferred[Reply] = committed.addCallback(done)
         return answered
 
-    def restore_drop(self, client: Client, arguments: tuple[int]) -> Reply:
+    def restore_drop(self, client: Client, number: int) -> Reply:
         """End a restore early."""
-        self.restores.drop(arguments[0])
+        self.restores.drop(number)
         return OK
 
     def _drop_restore(self, reason: Failure, number: int) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
@@ -63,6 +63,11 @@ def all_named(catalogue: Catalogue, text: bytes) -> list[Database]:
     return [catalogue.by_name[name] for name in names]
 
 
+def listing(title: bytes, names: Iterable[bytes]) -> Reply:
+    """The answer that lists names, with a comma before each."""
+    return Reply((b"%b %b\n" % (title, b"".join(b"," + name for name in names)),))
+
+
 def depends_on(client: Client, entry: Op | None) -> Op | None:
     """Let the output of a session wait until an entry is visible; returns the entry."""
     if entry is not None and entry[INDEX] > client.needed:
@@ -107,6 +112,15 @@ def refuse_if_dropped(catalogue: Catalogue, database: Database) -> None:
         raise CommandError(NO_SUCH_DATABASE)
 
 
+def refuse_long_key(pipeline: Pipeline, database: Database, key: bytes) -> None:
+    """Refuse a new key that is too long; one that was imported stays in use.
+
+    :raise CommandError: it is too long.
+    """
+    if len(key) > pipeline.limits.key and database.value(key) is None:
+        raise CommandError(b"key too long: the limit is %d bytes" % pipeline.limits.key)
+
+
 def refuse_over_quota(pipeline: Pipeline, database: Database, *writes: Write) -> None:
     """Refuse writes for which a database has no room. Count them, and log the first one.
 
@@ -123,13 +137,10 @@ def refuse_over_quota(pipeline: Pipeline, database: Database, *writes: Write) ->
         usage.told_at = now
         _log.warn(
             "the database {name} is full, its writes are refused: {keys} keys of {size} bytes"
-            " (NUN_MAX_KEYS {most_keys}, NUN_MAX_DATABASE_SIZE {most_size}; 0: any); remove keys"
-            " or raise the quota",
+            "; remove keys, or raise NUN_MAX_DATABASE_SIZE",
             name=database.name.decode(),
             keys=usage.keys,
             size=usage.size,
-            most_keys=usage.quota.keys,
-            most_size=usage.quota.size,
         )
     usage.full = True
     raise CommandError(refusal)

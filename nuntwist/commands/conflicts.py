@@ -35,20 +35,19 @@ class Conflicts:
     catalogue: Catalogue
     arbitration: Arbitration
 
-    def arbiter(self, client: Client, arguments: tuple[()]) -> Reply:
+    def arbiter(self, client: Client) -> Reply:
         """Make this session an arbiter, and send it the open conflicts: a limited number, and the
         next ones as those are decided."""
         database = selected(client)
         if not client.may_arbitrate:
             return DENIED
         if client not in database.arbiters:
-            if self.arbitration.count >= self.pipeline.limits.arbiters:
-                raise CommandError(
-                    b"too many arbiters: a node takes %d" % self.pipeline.limits.arbiters
-                )
+            if self.arbitration.count >= (most := self.pipeline.limits.arbiters):
+                raise CommandError(b"too many arbiters: a node takes %d" % most)
             database.add_arbiter(client)
         if self.pipeline.journal.refusal is None:
-            self._clean(database)
+            for decided in tuple(database.resolved):
+                self.pipeline.change(database, REMOVE, decided)
         depends_on_all(client, database)
         return Reply(tuple(entry[VALUE] or b"" for entry in self.arbitration.begin(client)))
 
@@ -80,10 +79,11 @@ class Conflicts:
             change(database, SET, key, old, IN_RESOLUTION)
         return Reply(error=b"$$conflitct unresolved " + conflict)
 
-    def resolve(self, client: Client, arguments: tuple[bytes, bytes, bytes, int, bytes]) -> Reply:
+    def resolve(
+        self, client: Client, number: bytes, name: bytes, key: bytes, version: int, value: bytes
+    ) -> Reply:
         """Apply the decision of an arbiter: settle one conflict, and the key if it was the last
         one."""
-        number, name, key, version, value = arguments
         database = named(self.catalogue, name)
         if not client.admin:
             if database is not client.database:
@@ -104,8 +104,3 @@ class Conflicts:
         else:
             change(database, SET, key, value, max(version + 1, kept))
         return OK
-
-    def _clean(self, database: Database) -> None:
-        """Remove the keys of decided conflicts."""
-        for key in tuple(database.resolved):
-            self.pipeline.change(database, REMOVE, key)

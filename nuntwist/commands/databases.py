@@ -6,10 +6,9 @@ from dataclasses import dataclass
 
 from twisted.internet.defer import Deferred
 
-from nuntwist.commands.common import all_named, named, selected, with_hash
+from nuntwist.commands.common import all_named, named, with_hash
 from nuntwist.database.catalogue import STRATEGIES, Catalogue
 from nuntwist.database.database import Database
-from nuntwist.database.limits import refuse_database
 from nuntwist.engine.apply import StateMachine
 from nuntwist.engine.dispatch import Outcome
 from nuntwist.engine.pipeline import Pipeline
@@ -38,47 +37,40 @@ class Databases:
     secrets: ScryptSecrets
     snapshots: Snapshotter
 
-    def create_db(self, client: Client, arguments: tuple[bytes, bytes, bytes]) -> Outcome:
+    def create_db(self, client: Client, name: bytes, token: bytes, strategy: bytes) -> Outcome:
         """Create a database."""
-        name, token, strategy = arguments
         if name.startswith(b"$") or b"|" in name:
             raise CommandError(b"invalid database name: " + shorten(name))
         if strategy not in STRATEGIES:
             raise CommandError(b"unknown strategy: " + shorten(strategy))
-        if name in self.catalogue.by_name:
-            raise CommandError(b"database already exists")
         if len(name) > self.pipeline.limits.key:
             raise CommandError(b"name too long: the limit is %d bytes" % self.pipeline.limits.key)
-        self._refuse_another()
+        self._refuse_existing(name)
 
         def create(stored: bytes) -> Reply:
-            if name in self.catalogue.by_name:
-                raise CommandError(b"database already exists")
-            self._refuse_another()
+            self._refuse_existing(name)
             self.state.decide(CREATE_DATABASE, None, name, strategy + b" " + stored)
             return CREATED
 
         return with_hash(self.secrets, self.pipeline, client, token, create)
 
-    def drop_db(self, client: Client, arguments: tuple[bytes]) -> Reply:
+    def drop_db(self, client: Client, name: bytes) -> Reply:
         """Remove a database. Sessions that watch a key of it are closed; others have no database
         selected."""
-        (name,) = arguments
         database = named(self.catalogue, name)
         if database is self.catalogue.admin:
             raise CommandError(b"$admin cannot be dropped")
         self.state.decide(DROP_DATABASE, database.number, name)
         return DROPPED
 
-    def snapshot(self, client: Client, arguments: tuple[bytes, bytes]) -> Outcome:
+    def snapshot(self, client: Client, reclaim: bytes, names: bytes) -> Outcome:
         """Write snapshots; answered when they are durable."""
-        reclaim, names = arguments
         if reclaim not in (b"", b"true", b"false"):
             raise CommandError(b"snapshot takes true or false, then names: " + shorten(reclaim))
         if not names:
             if client.database is None:
                 raise CommandError(b"No database selected")
-            return self._take([selected(client)], reclaim == b"true")
+            return self._take([client.database], reclaim == b"true")
         return self.snapshot_named(names, reclaim == b"true")
 
     def snapshot_named(self, names: bytes, whole: bool) -> Deferred[Reply]:
@@ -91,9 +83,6 @@ class Databases:
     def _take(self, databases: list[Database], whole: bool) -> Deferred[Reply]:
         return self.snapshots.take(databases, whole).addCallback(lambda _: OK)
 
-    def _refuse_another(self) -> None:
-        try:
-            refuse_database(self.pipeline.limits.quota, len(self.catalogue.by_name) - 1)
-        except CommandError:
-            self.pipeline.counters.quota_refusals += 1
-            raise
+    def _refuse_existing(self, name: bytes) -> None:
+        if name in self.catalogue.by_name:
+            raise CommandError(b"database already exists")

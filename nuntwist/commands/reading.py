@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from nuntwist.commands.common import depends_on, depends_on_all, selected
+from nuntwist.commands.common import depends_on, depends_on_all, listing, refuse_long_key, selected
 from nuntwist.database.database import is_secret, shown
 from nuntwist.database.listing import Listing
 from nuntwist.database.permissions import matching
@@ -27,24 +27,21 @@ class Reading:
 
     pipeline: Pipeline
 
-    def get(self, client: Client, arguments: tuple[bytes]) -> Reply:
+    def get(self, client: Client, key: bytes) -> Reply:
         """Read a key."""
-        (key,) = arguments
         entry = depends_on(client, selected(client).find(key))
         value = None if entry is None else entry[VALUE]
         return Reply((b"value %b\n" % _shown(key, value),))
 
-    def get_safe(self, client: Client, arguments: tuple[bytes]) -> Reply:
+    def get_safe(self, client: Client, key: bytes) -> Reply:
         """Read a key and its version."""
-        (key,) = arguments
         entry = depends_on(client, selected(client).find(key))
         value = None if entry is None else entry[VALUE]
         version = _VERSION_OF_NOTHING if entry is None or value is None else entry[VERSION]
         return Reply((b"value-version %d %b\n" % (version, _shown(key, value)),))
 
-    def keys(self, client: Client, arguments: tuple[bytes]) -> Outcome:
+    def keys(self, client: Client, pattern: bytes) -> Outcome:
         """List keys, sorted; a large database in slices."""
-        (pattern,) = arguments
         database = selected(client)
         permissions = client.permissions
         listed = None if permissions is None or permissions.lists_all else permissions.lists
@@ -54,14 +51,12 @@ class Reading:
         chosen = matching(pattern, found)
         chosen = sorted(chosen if listed is None else filter(listed, chosen))
         depends_on_all(client, database)
-        return Reply((b"keys %b\n" % b"".join(b"," + key for key in chosen),))
+        return listing(b"keys", chosen)
 
-    def watch(self, client: Client, arguments: tuple[bytes]) -> Reply:
+    def watch(self, client: Client, key: bytes) -> Reply:
         """Send this session each change of a key from now on."""
-        (key,) = arguments
         _refuse_other_pattern(b"watch", key)
-        if len(key) > self.pipeline.limits.key and selected(client).value(key) is None:
-            raise CommandError(b"key too long: the limit is %d bytes" % self.pipeline.limits.key)
+        refuse_long_key(self.pipeline, selected(client), key)
         if client.revoked:
             # The session was closed for the memory of its subscriptions.
             raise CommandError(TOO_MANY % self.pipeline.limits.watch_total)
@@ -71,14 +66,13 @@ class Reading:
             raise CommandError(TOO_MANY % self.pipeline.limits.watch_total)
         return OK
 
-    def unwatch(self, client: Client, arguments: tuple[bytes]) -> Reply:
+    def unwatch(self, client: Client, key: bytes) -> Reply:
         """End a subscription."""
-        (key,) = arguments
         _refuse_other_pattern(b"unwatch", key)
         subscriptions.unsubscribe(client, selected(client), key)
         return OK
 
-    def unwatch_all(self, client: Client, arguments: tuple[()]) -> Outcome:
+    def unwatch_all(self, client: Client) -> Outcome:
         """End all subscriptions of this session to the selected database; many of them in steps."""
         database = selected(client)
         if len(client.watching.get(database, ())) > subscriptions.AT_ONCE:

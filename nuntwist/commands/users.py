@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from twisted.internet.defer import Deferred
 
-from nuntwist.commands.common import depends_on_all, refuse_if_dropped, selected, with_hash
+from nuntwist.commands.common import depends_on_all, listing, refuse_if_dropped, selected, with_hash
 from nuntwist.commands.writing import Writing
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import (
@@ -51,25 +51,22 @@ class Users:
     secrets: ScryptSecrets
     signing_keys: SigningKeys
 
-    def create_user(self, client: Client, arguments: tuple[bytes, bytes]) -> Outcome:
+    def create_user(self, client: Client, name: bytes, token: bytes) -> Outcome:
         """Create a user, or change the token of one."""
-        name, token = arguments
-        return self.writing.write_secure(
+        return self.writing.write_key(
             client, selected(client), USER_PREFIX + name, token, ANY_VERSION
         )
 
-    def set_permissions(self, client: Client, arguments: tuple[bytes, bytes]) -> Outcome:
+    def set_permissions(self, client: Client, name: bytes, listed: bytes) -> Outcome:
         """Set the permissions of a user, or of all sessions with the database's token."""
-        name, listed = arguments
         key = PERMISSION_PREFIX + name
-        return self.writing.write_secure(client, selected(client), key, listed, ANY_VERSION)
+        return self.writing.write_key(client, selected(client), key, listed, ANY_VERSION)
 
-    def drop_user(self, client: Client, arguments: tuple[bytes]) -> Reply:
+    def drop_user(self, client: Client, name: bytes) -> Reply:
         """Remove a user and its permissions, and close its sessions.
 
         With signed tokens, a user need not exist, nor be connected to this node.
         """
-        (name,) = arguments
         database = selected(client)
         is_there = database.user_token(name) is not None
         if not is_there and (name in RESERVED_NAMES or database.value(SIGNING_KEYS) is None):
@@ -81,40 +78,34 @@ class Users:
             self._sign_out(database, name)
         return OK
 
-    def list_users(self, client: Client, arguments: tuple[()]) -> Outcome:
+    def list_users(self, client: Client) -> Outcome:
         """List the users of the selected database; a large one is read a shard a turn."""
         database = selected(client)
         found: list[bytes] = []
 
-        def look() -> Iterator[None]:
+        def steps() -> Iterator[None]:
             for shard in database.shards:
-                found.extend(
-                    key for key in visible(shard, hidden=True) if key.startswith(USER_PREFIX)
-                )
-                yield None
+                found.extend(key for key in visible(shard, True) if key.startswith(USER_PREFIX))
+                if database.key_count() > self.pipeline.limits.keys_at_once:
+                    yield None
 
-        def answer(_: object = None) -> Reply:
-            names = b"".join(b"," + key[len(USER_PREFIX) :] for key in sorted(found))
+        def answer(_: object) -> Reply:
             depends_on_all(client, database)
-            return Reply((b"users-list %b\n" % names,))
+            return listing(b"users-list", (key.removeprefix(USER_PREFIX) for key in sorted(found)))
 
-        if database.key_count() > self.pipeline.limits.keys_at_once:
-            return self.pipeline.streams.work(look()).addCallback(answer)
-        for _ in look():
-            pass
-        return answer()
+        return self.pipeline.streams.work(steps()).addCallback(answer)
 
-    def get_permissions(self, client: Client, arguments: tuple[bytes]) -> Reply:
+    def get_permissions(self, client: Client, name: bytes) -> Reply:
         """The permissions of a user, or of all sessions with the database's token."""
-        (name,) = arguments
         database = selected(client)
         listed = database.value(PERMISSION_PREFIX + name)
         depends_on_all(client, database)
         return Reply((b"permissions %b\n" % (EMPTY if listed is None else listed),))
 
-    def set_token(self, client: Client, arguments: tuple[bytes, bytes, bytes]) -> Deferred[Reply]:
+    def set_token(
+        self, client: Client, option: bytes, second: bytes, third: bytes
+    ) -> Deferred[Reply]:
         """Change the token of a database or a user; existing sessions are kept or closed."""
-        option, second, third = arguments
         _refuse_option(b"set-token", option)
         user, token = (second, third) if third else (None, second)
         database = selected(client)
@@ -133,10 +124,9 @@ class Users:
 
         return with_hash(self.secrets, self.pipeline, client, token, change)
 
-    def set_signing_keys(self, client: Client, arguments: tuple[bytes, bytes]) -> Outcome:
+    def set_signing_keys(self, client: Client, option: bytes, given: bytes) -> Outcome:
         """Change or remove the keys for signed tokens; sessions with such a token are kept or
         closed."""
-        option, given = arguments
         _refuse_option(b"set-signing-keys", option)
         database = selected(client)
         if database is self.catalogue.admin:
@@ -157,7 +147,7 @@ class Users:
             return change(None)
         return self.signing_keys.to_keep(keys_from(given)).addCallback(change)
 
-    def get_signing_keys(self, client: Client, arguments: tuple[()]) -> Outcome:
+    def get_signing_keys(self, client: Client) -> Outcome:
         """The algorithms and names of the keys."""
         database = selected(client)
         kept = database.value(SIGNING_KEYS)
@@ -168,8 +158,7 @@ class Users:
         def tell(keys: Keys | None) -> Reply:
             if keys is None:
                 raise CommandError(NOT_OPENED)
-            listed = "".join(f",{name}" for name in keys.names()).encode()
-            return Reply((b"signing-keys %b\n" % listed,))
+            return listing(b"signing-keys", map(str.encode, keys.names()))
 
         return self.signing_keys.keys(kept, database.name).addCallback(tell)
 
@@ -183,9 +172,5 @@ class Users:
 
 
 def _refuse_option(word: bytes, option: bytes) -> None:
-    """Check that an option is ``keep`` or ``close``.
-
-    :raise CommandError: it is neither.
-    """
     if option not in (b"keep", b"close"):
         raise CommandError(b"%b takes keep or close: %b" % (word, shorten(option)))

@@ -6,7 +6,13 @@ import binascii
 from dataclasses import dataclass
 from typing import Final
 
-from nuntwist.commands.common import refuse_if_dropped, refuse_over_quota, selected, with_hash
+from nuntwist.commands.common import (
+    refuse_if_dropped,
+    refuse_long_key,
+    refuse_over_quota,
+    selected,
+    with_hash,
+)
 from nuntwist.commands.conflicts import Conflicts
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import (
@@ -61,24 +67,20 @@ class Writing:
     secrets: ScryptSecrets
     conflicts: Conflicts
 
-    def set(self, client: Client, arguments: tuple[bytes, bytes]) -> Outcome:
+    def set(self, client: Client, key: bytes, value: bytes) -> Outcome:
         """Set a key, whatever its version."""
-        key, value = arguments
         return self.write_key(client, selected(client), key, value, ANY_VERSION)
 
-    def set_safe(self, client: Client, arguments: tuple[bytes, int, bytes]) -> Outcome:
+    def set_safe(self, client: Client, key: bytes, version: int, value: bytes) -> Outcome:
         """Set a key if its version allows it."""
-        key, version, value = arguments
         return self.write_key(client, selected(client), key, value, version)
 
-    def increment(self, client: Client, arguments: tuple[bytes, int]) -> Outcome:
+    def increment(self, client: Client, key: bytes, amount: int) -> Outcome:
         """Add to a number."""
-        key, amount = arguments
         return self.increment_key(client, selected(client), key, amount)
 
-    def remove(self, client: Client, arguments: tuple[bytes]) -> Outcome:
+    def remove(self, client: Client, key: bytes) -> Outcome:
         """Remove a key."""
-        (key,) = arguments
         return self.remove_key(client, selected(client), key)
 
     def write_key(
@@ -90,11 +92,11 @@ class Writing:
         :raise CommandError: it is refused.
         """
         self.refuse_reserved_key(database, key)
-        self.refuse_too_long(database, key, value)
+        refuse_long_key(self.pipeline, database, key)
         if asked > HIGHEST_ASKED:
             refuse_jump(version_of(database.find(key)), asked)
         if key.startswith(b"$$"):
-            return self.write_secure(client, database, key, value, asked)
+            return self._write_secure(client, database, key, value, asked)
         entry = database.find(key)
         version = _decide(database, version_of(entry), asked)
         if version is None:
@@ -133,61 +135,36 @@ class Writing:
         set_lifetime(self.pipeline, database, self.pipeline.change(database, REMOVE, key))
         return OK
 
-    def write_secure(
+    def _write_secure(
         self, client: Client, database: Database, key: bytes, value: bytes, asked: int
     ) -> Outcome:
-        """Set a key that begins with ``$$``. A token is hashed first."""
-        self.refuse_too_long(database, key, value)
+        """Set a key that begins with ``$$``. A token is hashed first, and no arbiter is asked."""
+
+        def store(stored: bytes) -> Reply:
+            refuse_if_dropped(self.catalogue, database)
+            current = version_of(database.find(key))
+            version = _decide(database, current, asked)
+            version = current + 1 if version is None else version
+            self.pipeline.change(database, SET, key, stored, version)
+            return OK
+
         if key.startswith(USER_PREFIX):
-            self._refuse_user(database, key[len(USER_PREFIX) :])
+            name = key.removeprefix(USER_PREFIX)
+            if database is self.catalogue.admin:
+                raise CommandError(b"$admin has no users")
+            if not name or name in RESERVED_NAMES or b"," in name or b" " in name:
+                # It could not log in, or would be ambiguous in a list.
+                raise CommandError(b"no user can be called " + shorten(name))
         if key.startswith(PERMISSION_PREFIX):
             check_list(value)
         if not is_secret(key):
-            return self._set_secure(database, key, value, asked)
+            return store(value)
         if not value:
             raise CommandError(b"a token cannot be empty")
         if b" " in value:
             # Such a token could not be sent to log in.
             raise CommandError(SPACES)
-        return with_hash(
-            self.secrets,
-            self.pipeline,
-            client,
-            value,
-            lambda stored: self._set_secure(database, key, stored, asked),
-        )
-
-    def _set_secure(self, database: Database, key: bytes, value: bytes, asked: int) -> Reply:
-        refuse_if_dropped(self.catalogue, database)
-        current = version_of(database.find(key))
-        version = next_version(current, asked)
-        if version is None:
-            if database.strategy == b"none":
-                raise CommandError(b"Invalid version!")
-            version = current + 1
-        self.pipeline.change(database, SET, key, value, version)
-        return OK
-
-    def refuse_too_long(self, database: Database, key: bytes, value: bytes) -> None:
-        """Refuse a key or value that is too long; an existing key may be.
-
-        :raise CommandError: the key is too long, or the value.
-        """
-        limits = self.pipeline.limits
-        if len(key) > limits.key and database.value(key) is None:
-            raise CommandError(b"key too long: the limit is %d bytes" % limits.key)
-        if limits.value and len(value) > limits.value:
-            raise CommandError(b"value too long: the limit is %d bytes" % limits.value)
-
-    def _refuse_user(self, database: Database, name: bytes) -> None:
-        """Refuse a user name that cannot log in or would be ambiguous in a list.
-
-        :raise CommandError: the name is refused.
-        """
-        if database is self.catalogue.admin:
-            raise CommandError(b"$admin has no users")
-        if not name or name in RESERVED_NAMES or b"," in name or b" " in name:
-            raise CommandError(b"no user can be called " + shorten(name))
+        return with_hash(self.secrets, self.pipeline, client, value, store)
 
     def refuse_reserved_key(self, database: Database, key: bytes) -> None:
         """Refuse a change of a key that only the server writes.
@@ -206,15 +183,17 @@ class Writing:
             if key == TOKEN_KEY:
                 raise CommandError(b"the token of $admin is the admin password: configure it")
         if key.startswith(SERVER_PREFIXES):
-            raise CommandError(b"the server alone writes keys that begin with %b" % _own(key))
+            prefix = next(filter(key.startswith, SERVER_PREFIXES))
+            raise CommandError(b"the server alone writes keys that begin with " + prefix)
 
-    def replay(self, client: Client, arguments: tuple[int, int, int, bytes, bytes]) -> Outcome:
+    def replay(
+        self, client: Client, number: int, stamp: int, version: int, key: bytes, value: bytes
+    ) -> Outcome:
         """Write an operation that a failover has cut off the log, unless the key has changed since.
 
         With the strategy ``newer`` the stamps decide, otherwise the versions, as with ``set-safe``.
         The write gets a new version and a new stamp.
         """
-        number, stamp, version, key, value = arguments
         database = self.catalogue.by_id.get(number)
         if database is None:
             # One that is created again under its name has another number.
@@ -252,10 +231,6 @@ def _decide(database: Database, current: int, asked: int) -> int | None:
     if database.strategy == b"arbiter":
         return None
     raise CommandError(b"Invalid version!")
-
-
-def _own(key: bytes) -> bytes:
-    return next(prefix for prefix in SERVER_PREFIXES if key.startswith(prefix))
 
 
 def _decoded(text: bytes) -> bytes:

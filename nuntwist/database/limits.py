@@ -14,7 +14,6 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
-from nuntwist.errors import CommandError
 from nuntwist.values import INDEX, KEY, VALUE, Op
 
 _ROOM_AGAIN: Final = 0.95
@@ -27,12 +26,10 @@ TELL_SECONDS: Final = 60.0
 class Quota:
     """The quotas of a node; 0 for unlimited.
 
-    :ivar databases: how many, without ``$admin``.
     :ivar keys: of one database.
     :ivar size: bytes of the keys and values of one database.
     """
 
-    databases: int = 0
     keys: int = 0
     size: int = 0
 
@@ -130,16 +127,6 @@ class Usage:
         )
 
 
-def refuse_database(quota: Quota, there: int, coming: int = 1) -> None:
-    """Check the quota for databases.
-
-    :param there: how many there are, without ``$admin``.
-    :raise CommandError: it is used up.
-    """
-    if quota.databases and there + coming > quota.databases:
-        raise CommandError(b"quota of %d databases is used up" % quota.databases)
-
-
 OUTPUT_LIMIT: Final = 16 << 20
 """Bytes that may wait for one session, or four times the longest command if that is more."""
 RESOLVED_SECONDS: Final = 86_400.0
@@ -152,8 +139,7 @@ class Limits:
 
     :ivar line: bytes of one command, WebSocket message or HTTP command.
     :ivar key: bytes of a key that is set or watched.
-    :ivar value: bytes of a value that is set; 0 for no limit but that of the line.
-    :ivar quota: how many databases there may be, and how large each may be.
+    :ivar quota: how large each database may be.
     :ivar output_high_water: bytes of replies that one session may produce in a turn. Its next
         commands wait until a later turn, and until those replies were read.
     :ivar output_limit: bytes that wait for one session, above which it is closed.
@@ -190,7 +176,6 @@ class Limits:
 
     line: int = 1 << 20
     key: int = 4096
-    value: int = 0
     quota: Quota = UNLIMITED
     output_high_water: int = 256 << 10
     output_limit: int = OUTPUT_LIMIT

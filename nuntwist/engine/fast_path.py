@@ -37,7 +37,7 @@ from nuntwist.values import ADMIN_ID, DATABASE, INDEX, KEY, SET, VALUE, VERSION,
 if TYPE_CHECKING:
     from nuntwist.counters import Counters
     from nuntwist.database.database import Database
-    from nuntwist.database.limits import Limits, Usage
+    from nuntwist.database.limits import Limits
     from nuntwist.engine.journal import Journal
     from nuntwist.engine.scheduler import Scheduler
     from nuntwist.sessions.session import Client
@@ -113,8 +113,6 @@ def single(pipeline: Core, client: Client, lines: list[bytes]) -> bool:
     if (client.user is not None or database.permissions) and not client.unrestricted():
         return False
     if client.has_concern:
-        return False
-    if 0 < pipeline.limits.value < len(line):
         return False
     if line[:4] == GET:
         return _get(pipeline, client, database, line[4:])
@@ -266,8 +264,9 @@ def _sets(
         return at
     usage, longest = database.usage, pipeline.limits.key
     new, free = 0, stop
-    if usage is not None or pipeline.limits.value:
-        free, stop = _fitting(usage, pipeline.limits.value, lines, at, stop)
+    if usage is not None:
+        # In the loop these checks would cost 5 % even without a quota.
+        free, stop = usage.free_keys(), usage.fits(lines, at, stop)
     number, listed = database.number, bool(database.scans)
     add_op = journal.ops.append
     replaced: list[Op | None] = []
@@ -316,24 +315,6 @@ def _sets(
             usage.note_all(replaced, journal.ops[before - index :])
     client.room = room
     return at
-
-
-def _fitting(
-    usage: Usage | None, largest: int, lines: list[bytes], at: int, stop: int
-) -> tuple[int, int]:
-    """Check the limits for values and databases, before the loop of ``_sets``: in it the checks
-    would cost 5 % even without such limits.
-
-    :param largest: the limit of a value; 0 for none.
-    :return: how many new keys there may be, and the place of the first line that may be too much,
-        or that is no ``set``.
-    """
-    if largest:
-        for place in range(at, stop):
-            if len(lines[place]) > largest or lines[place][:4] != b"set ":
-                stop = place
-                break
-    return (stop, stop) if usage is None else (usage.free_keys(), usage.fits(lines, at, stop))
 
 
 def apply_sets(journal: Journal, by_id: Mapping[int, Database], ops: deque[Op], last: int) -> None:

@@ -45,7 +45,7 @@ def run(pipeline: Pipeline, client: Client, lines: list[bytes], at: int, stop: i
     database, journal, encoding = client.database, pipeline.journal, client.encoding
     if database is None or database.number == ADMIN_ID or database.usage or database.scans:
         return at
-    if journal.refusal or client.has_concern or client.watch_count or pipeline.limits.value:
+    if journal.refusal or client.has_concern or client.watch_count:
         return at
     if (client.user is not None or database.permissions) and not client.unrestricted():
         return at

@@ -151,7 +151,7 @@ _REPLACED: Final = {
 
 
 class Method(NamedTuple):
-    """One method of the dialect; docs/reference/json.md lists them as this table does.
+    """One method of the dialect; ``make docs`` writes their table into the reference.
 
     :ivar command: None if the parameters contain it.
     :ivar takes: its main parameters, optional ones in brackets.

@@ -169,7 +169,7 @@ class Writing:
                 raise CommandError(b"not_found: there is no such key")
             if bytes(one.value)[:1] == b"{":
                 text = merge(to_json(held), text)
-        longest = self._limits.value or self._limits.line
+        longest = self._limits.line
         if len(text) > longest:
             raise CommandError(b"value too long: the limit is %d bytes" % longest)
         return text

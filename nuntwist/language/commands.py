@@ -1,14 +1,13 @@
 """The command table: each command of the language, as data.
 
-The parser, the permission check, ``list-commands`` and ``help`` follow from this table, and a test
-compares it with docs/reference/commands.md. What a command does is in :mod:`nuntwist.commands`.
+The parser, the permission check, ``list-commands``, ``help`` and the reference (``make docs``)
+follow from this table. What a command does is in :mod:`nuntwist.commands`.
 
 The style (a command is data: arity, rights, write flag) follows Valkey's ``src/commands/*.json``.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import Enum, IntFlag
 from typing import Final
@@ -75,6 +74,7 @@ class Command:
     :param help: one line.
     :param aliases: other words for the same command.
     :param cluster: whether it is meant for other nodes.
+    :param answer: the forms of its message to a client, with ``|`` between them.
     """
 
     word: str
@@ -87,6 +87,7 @@ class Command:
     waits: bool = False
     aliases: tuple[str, ...] = ()
     cluster: bool = False
+    answer: str = ""
 
     @property
     def synopsis(self) -> str:
@@ -99,7 +100,7 @@ _NUMBERS: Final = frozenset({"N", "ID", "STAMP", "POSITION", "DB-ID", "KEEP_BYTE
 _SECRETS: Final = frozenset({"TOKEN", "PWD", "VALUE", "VALUE64", "BASE64", "COMMAND", "KEYS"})
 
 
-def _row(usage: str, needs: str, help: str, missing: str = "") -> Command:
+def _row(usage: str, needs: str, help: str, missing: str = "", answer: str = "") -> Command:
     """Make a command.
 
     :param usage: its word with aliases (``use-db|use``), then the names of its arguments.
@@ -126,6 +127,7 @@ def _row(usage: str, needs: str, help: str, missing: str = "") -> Command:
         waits="waits" in properties,
         aliases=tuple(aliases),
         cluster="cluster" in properties,
+        answer=answer,
     )
 
 
@@ -147,7 +149,10 @@ _NEEDS: Final = {
 
 # fmt: off
 TABLE: tuple[Command, ...] = (
-    _row("auth [USER] [PWD...]", "anyone waits", "Makes this connection an admin's."),
+    _row(
+        "auth [USER] [PWD...]", "anyone waits", "Makes this connection an admin's.",
+        answer="valid auth|invalid auth",
+    ),
     _row(
         "use-db|use DB USER_OR_TOKEN [TOKEN...]", "anyone waits",
         "Selects a database with its token, as one of its users, or (as jwt) with a signed token.",
@@ -156,14 +161,17 @@ TABLE: tuple[Command, ...] = (
     _row(
         "create-db DB TOKEN [STRATEGY=none]", "admin writes waits",
         "Creates a database; the strategy for conflicts is none, newer or arbiter.",
-        "create-db must be followed by a token",
+        "create-db must be followed by a token", answer="create-db success",
     ),
     _row(
         "drop-db DB", "admin writes waits",
         "Removes a database with all it holds; closes connections that watch a key of it.",
     ),
-    _row("get KEY", "database r", "Reads a key."),
-    _row("get-safe KEY", "database r", "Reads a key and its version."),
+    _row("get KEY", "database r", "Reads a key.", answer="value VALUE|value <Empty>"),
+    _row(
+        "get-safe KEY", "database r", "Reads a key and its version.",
+        answer="value-version VERSION VALUE",
+    ),
     _row("set KEY [VALUE...]", "database w writes", "Sets a key."),
     _row(
         "set-safe KEY VERSION [VALUE...]", "database w writes",
@@ -179,6 +187,7 @@ TABLE: tuple[Command, ...] = (
     _row(
         "keys|ls [PATTERN]", "database waits",
         "Lists keys: all, x* those that begin, *x that end, x that contain.",
+        answer="keys ,KEY,KEY|keys ",
     ),
     _row(
         "watch KEY", "database r",
@@ -269,12 +278,13 @@ TABLE: tuple[Command, ...] = (
         " and value in base64. Sent by nun-db oplog replay.",
     ),
     _row("list-commands", "admin", "Lists the words of all commands."),
-    _row("help [WORD]", "anyone", "Explains commands, one line each."),
-    _row("ping", "anyone", "Answers pong."),
+    _row("help [WORD]", "anyone", "Explains commands, one line each.", answer="help TEXT"),
+    _row("ping", "anyone", "Tests the connection.", answer="pong"),
     _row(
         "write-concern [CONCERN...]", "anyone waits",
         "Which nodes must have what this connection writes before it is answered: primary or"
-        " majority, and for how many milliseconds to wait; or default.",
+        " majority, and for how many milliseconds to wait; or default. Without one it is shown.",
+        answer="write-concern TEXT",
     ),
     _row(
         "read-concern CONCERN", "anyone waits",
@@ -318,13 +328,7 @@ TABLE: tuple[Command, ...] = (
 # fmt: on
 
 
-def _words() -> Iterator[tuple[bytes, Command]]:
-    for command in TABLE:
-        for word in (command.word, *command.aliases):
-            yield word.encode(), command
-
-
-BY_WORD: dict[bytes, Command] = dict(_words())
+BY_WORD = {word.encode(): one for one in TABLE for word in (one.word, *one.aliases)}
 """Every word of the language, aliases too, with its command."""
 
 

@@ -12,7 +12,7 @@ one gives the address of the client for the log, or None if the connection stays
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from functools import partial
 from typing import Any, Final
 
@@ -38,15 +38,14 @@ EVENTS: Final = {
         "connections refused as there were too many (NUN_MAX_CONNECTIONS,"
         " NUN_MAX_CONNECTIONS_PER_ADDRESS, ulimit -n)"
     ),
-    "slowed": "connections slowed down to {limit:g} commands a second (NUN_COMMAND_RATE)",
+    "slowed": "connections slowed down to {rate:g} commands a second (NUN_COMMAND_RATE)",
     "unfinished_closed": (
-        "connections closed as unfinished commands had over {limit:,.0f} bytes in total (half of"
-        " NUN_CLIENT_MEMORY)"
+        "connections closed as unfinished commands had over {input_total:,} bytes in total"
     ),
-    "late_handshakes": "connections closed as their handshake took over {limit:g} s",
-    "late_commands": "connections closed as a command had not ended after {limit:g} s",
+    "late_handshakes": "connections closed as their handshake took over {handshake:g} s",
+    "late_commands": "connections closed as a command had not ended after {command:g} s",
     "idle_closed": "WebSocket connections closed as they did not answer a ping in time",
-    "cut_off": "closed connections aborted as the client had taken nothing for {limit:g} s",
+    "cut_off": f"closed connections aborted as the client took nothing for {CLOSING_SECONDS:g} s",
     "proxies_refused": "connections refused on a port for proxies (haproxy:)",
     "pages_refused": "web pages refused because of their origin (NUN_ALLOWED_ORIGINS)",
     "nodes_refused": "connections of nodes refused because of their certificate (NUN_PEER_CA)",
@@ -249,13 +248,6 @@ class ConnectionPolicy:
     ) -> None:
         settings = settings or PolicySettings()
         self._counters = counters
-        self._limits = {
-            "slowed": settings.rate,
-            "unfinished_closed": settings.input_total,
-            "late_handshakes": settings.handshake,
-            "late_commands": settings.command,
-            "cut_off": CLOSING_SECONDS,
-        }
         self._throttles = {name: LogThrottle(seconds, partial(self._log, name)) for name in EVENTS}
         self.settings, self.call_later, self.seconds = settings, call_later, seconds
         self.trusted = TrustedProxies(settings.proxies)
@@ -332,5 +324,5 @@ class ConnectionPolicy:
             self.report(event, address)
 
     def _log(self, event: str, count: int, last: str, reason: str) -> None:
-        text = EVENTS[event] + ": {count}, the last one from {last}" + ": {reason}" * bool(reason)
-        _log.warn(text, count=count, last=last, reason=reason, limit=self._limits.get(event, 0.0))
+        text = EVENTS[event].format(**asdict(self.settings)) + ": {count}, the last one from {last}"
+        _log.warn(text + ": {reason}" * bool(reason), count=count, last=last, reason=reason)

@@ -19,10 +19,8 @@ from nuntwist.commands import handlers
 from nuntwist.commands.archives import Archives
 from nuntwist.commands.cluster import Cluster
 from nuntwist.commands.conflicts import Conflicts
+from nuntwist.commands.connection import Connection
 from nuntwist.commands.databases import Databases
-from nuntwist.commands.debug import Debug
-from nuntwist.commands.general import General
-from nuntwist.commands.logins import Attempts, Logins
 from nuntwist.commands.reading import Reading
 from nuntwist.commands.status import Status
 from nuntwist.commands.users import Users
@@ -118,14 +116,13 @@ class Node:
             Transfers("restore", call_later),
             partial(Restore, self.state, pipeline, catalogue, self.snapshots.take_if_due),
         )
-        attempts = Attempts(self.login_throttle, pipeline, call_later)
-        pipeline.dispatcher.handlers = self._handlers(attempts)
+        pipeline.dispatcher.handlers = self._handlers(call_later)
         self.presence = add_dialect(
             *(pipeline, catalogue, self.expiry, info.address.encode()),
             *(self._reachable, wall, call_later),
         )
 
-    def _handlers(self, attempts: Attempts) -> dict[str, Handler]:
+    def _handlers(self, call_later: Callable[..., Any]) -> dict[str, Handler]:
         """Build the commands, each subject from what it uses."""
         pipeline, catalogue, secrets = self.pipeline, self.catalogue, self.secrets
         signing_keys = SigningKeys(secrets)
@@ -141,11 +138,12 @@ class Node:
             Cluster(replica_set, pipeline.dispatcher, catalogue, writing, databases),
             conflicts,
             databases,
-            Debug(replica_set, catalogue, pipeline.streams, self.info),
-            General(pipeline.concerns),
-            Logins(attempts, catalogue, self.info, secrets, signing_keys, self.access),
+            Connection(
+                *(pipeline, catalogue, self.info, secrets, signing_keys),
+                *(self.access, self.login_throttle, call_later),
+            ),
             Reading(pipeline),
-            Status(replica_set, pipeline, catalogue, self.snapshots),
+            Status(replica_set, pipeline, catalogue, self.snapshots, self.info),
             Users(pipeline, catalogue, writing, secrets, signing_keys),
             writing,
         )

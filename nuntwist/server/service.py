@@ -471,7 +471,7 @@ def _limits(config: NodeConfig) -> Limits:
         presence_grace=config.presence_grace,
         replay=config.max_oplog_bytes // 4,
         partitions=config.s3_number_of_partitions,
-        quota=Quota(config.max_databases, config.max_keys, config.max_database_size),
+        quota=Quota(config.max_keys, config.max_database_size),
     )
 
 

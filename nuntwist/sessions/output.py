@@ -318,7 +318,7 @@ class Delivery:
         for client in sorted(self._waiting_for, key=lambda one: one.unsent, reverse=True):
             waits -= client.unsent
             del self._waiting_for[client]
-            self._cut_off(client, limit, " for all together (NUN_CLIENT_MEMORY)")
+            self._cut_off(client, limit, " for all together (by NUN_MAX_CONNECTIONS)")
             # Nothing more is kept for it until its transport reports the end.
             client.unsent = max(client.unsent, self._limits.output_limit + 1)
             if waits <= limit - (limit >> 6):

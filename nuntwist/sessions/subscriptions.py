@@ -268,7 +268,7 @@ class SubscriptionMemory:
     def _close(self, client: Client) -> None:
         self._log.warn(
             "closed {peer}: its {count} watches take {size} bytes, and all together may take"
-            " {limit}; see what it watches, or raise NUN_CLIENT_MEMORY",
+            " {limit}; see what it watches, or raise NUN_MAX_CONNECTIONS",
             peer=client.peer,
             count=client.watch_count,
             size=client.watched_bytes,

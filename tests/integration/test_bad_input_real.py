@@ -223,9 +223,9 @@ def test_ws_fragments_over_the_limit_end_with_their_reason(shared: Process) -> N
 
 @pytest.mark.parametrize("chunked", [False, True], ids=["length", "chunked"])
 def test_http_a_body_over_the_limit_is_refused(start: Start, chunked: bool) -> None:
-    node = start("--max-body", "64KiB")
+    node = start()
     node.create("d")
-    body = b"use-db d tok; set k " + b"x" * 100_000
+    body = b"use-db d tok; set k v;" + b" " * (8 << 20)
     with socket.create_connection(node.address("HTTP"), LIMIT) as raw:
         if chunked:
             head = b"Transfer-Encoding: chunked\r\n\r\n"

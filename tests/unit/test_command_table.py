@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import pathlib
-
 import pytest
 
 from nuntwist.language.commands import BY_WORD, TABLE, Command, Kind, Needs, help_line, help_message
 from nuntwist.testing import MemoryNode
 
-PAGE = pathlib.Path(__file__).parents[2] / "docs/reference/commands.md"
 each_command = pytest.mark.parametrize("command", TABLE, ids=lambda command: command.word)
 
 
@@ -62,29 +59,6 @@ def test_help_has_a_line_a_command() -> None:
     lines = message.decode().splitlines()
     assert lines == ["help ", *map(help_line, TABLE)]
     assert help_message(b"nope") is None
-
-
-BAR = "\\|"
-
-
-def row(command: Command) -> str:
-    needs = {
-        Needs.NOTHING: "",
-        Needs.ADMIN: "admin",
-        Needs.DATABASE: "database",
-        Needs.ADMIN | Needs.DATABASE: "admin, database",
-        Needs.ADMIN_OR_DATABASE: "admin or database",
-    }[command.needs]
-    words = ", ".join(f"`{word}`" for word in (command.synopsis, *command.aliases))
-    needs += f", {command.right}" if command.right else ""
-    cells = (words, needs, command.help)
-    return f"| {' | '.join([cell.replace('|', BAR) for cell in cells])} |"
-
-
-def test_the_page_has_the_row_of_every_command() -> None:
-    """First those for clients, then those between nodes."""
-    rows = [line for line in PAGE.read_text().splitlines() if line.startswith("| `")]
-    assert rows == [row(command) for command in sorted(TABLE, key=lambda one: one.cluster)]
 
 
 def test_list_commands_lists_every_word() -> None:

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
-import re
 from collections.abc import Mapping
-from pathlib import Path
 
 import pytest
 
@@ -15,7 +13,6 @@ from nuntwist.settings import GIB, KIB, MIB, size
 
 CREDENTIALS = {"NUN_USER": "ada", "NUN_PWD": "lovelace"}
 KEYS = {"NUN_S3_KEY_ID": "id", "NUN_S3_SECRET_KEY": "hush2"}
-PAGE = Path(__file__).parents[2] / "docs/reference/settings.md"
 
 
 def refused(options: Mapping[str, str | None], environment: Mapping[str, str]) -> str:
@@ -72,13 +69,9 @@ def test_every_setting_reaches_its_field() -> None:
         "NUN_DECLUTTER_INTERVAL": "1.5",
         "NUN_PRESENCE_GRACE": "2.5",
         "NUN_MAX_LINE": "2k",
-        "NUN_MAX_BODY": "3 KiB",
-        "NUN_CLIENT_MEMORY": "7MB",
         "NUN_MAX_CONNECTIONS": "11",
         "NUN_MAX_CONNECTIONS_PER_ADDRESS": "12",
         "NUN_COMMAND_RATE": "19",
-        "NUN_MAX_DATABASES": "18",
-        "NUN_MAX_KEYS": "19",
         "NUN_MAX_DATABASE_SIZE": "20M",
         "NUN_TRUSTED_PROXIES": "10.0.0.7, 2001:db8::/32,unix",
         "NUN_ALLOWED_ORIGINS": "https://A.example/, http://[::1]:8080,null,Node1:3012",
@@ -98,7 +91,7 @@ def test_every_setting_reaches_its_field() -> None:
         assert getattr(config, name) == value, name
         assert value != getattr(NodeConfig(), name) or name == "storage_read_strategy", name
     assert config.replicate_addresses == ("a:1", "b:2")
-    assert (config.max_oplog_bytes, config.max_line, config.max_body) == (2 * MIB, 2048, 3072)
+    assert (config.max_oplog_bytes, config.max_line) == (2 * MIB, 2048)
     assert config.fixed_primary == "d:4"
     assert config.declutter_seconds == 1.5
     assert config.node_address == "c:3"
@@ -125,6 +118,7 @@ def test_empty_means_not_given() -> None:
         ("NUN_DB_DIR", "did you mean NUN_DBS_DIR?"),
         ("NUN_PASSWORD", "did you mean NUN_PWD?"),
         ("NUN_TCP_ADRR", "did you mean NUN_TCP_ADDR?"),
+        ("NUN_MAX_KEYS", "it follows from NUN_MAX_DATABASE_SIZE."),
         ("NUN_COLOUR_OF_THE_SKY", "see docs/reference/settings.md."),
     ],
 )
@@ -247,7 +241,7 @@ def test_credentials_that_no_client_could_send() -> None:
             "NUN_STORAGE_STRATEGY is 's3' but no bucket",
         ),
         ({}, {"NUN_S3_KEY_ID": "id"}, "NUN_S3_KEY_ID is set but NUN_S3_SECRET_KEY is not: "),
-        ({"max-body": "1TiB"}, {}, "--max-body is '1TiB': "),
+        ({"max-line": "1TiB"}, {}, "--max-line is '1TiB': "),
     ],
 )
 def test_a_bad_value_is_named(
@@ -389,10 +383,12 @@ def test_sizes() -> None:
     ]
 
 
-def test_the_page_has_every_setting_with_its_option_and_default() -> None:
-    rows = re.findall(r"^\| `NUN_\w+` \|.*$", PAGE.read_text(), re.MULTILINE)
-    for setting, row in zip(SETTINGS, rows, strict=True):
-        option = f"`--{setting.option}`" if setting.option else "-"
-        option += f", `-{setting.short}`" if setting.short else ""
-        default = f"`{setting.default}`" if setting.default else "-"
-        assert row.startswith(f"| `{setting.variable}` | {option} | {default} | {setting.help}")
+def test_limits_that_follow_from_others() -> None:
+    def limits(**environment: str) -> tuple[int, int, int]:
+        config = make_config({}, environment)
+        return config.max_body // MIB, config.client_memory // MIB, config.max_keys
+
+    assert limits() == (8, 256, 0)
+    assert limits(NUN_MAX_CONNECTIONS="40000", NUN_MAX_DATABASE_SIZE="1MiB") == (8, 512, 32_768)
+    assert limits(NUN_MAX_CONNECTIONS="5", NUN_MAX_DATABASE_SIZE="1") == (8, 64, 1)
+    assert limits(NUN_MAX_LINE="100MiB") == (100, 800, 0)

@@ -351,9 +351,9 @@ def take_each_answer(patch: Patch) -> None:
     """An answer to what is decided already counts."""
     usual = Conflicts.resolve
 
-    def resolve(self: Any, client: Any, arguments: Any) -> Any:
+    def resolve(self: Any, client: Any, *arguments: Any) -> Any:
         try:
-            return usual(self, client, arguments)
+            return usual(self, client, *arguments)
         except Exception:
             _, _, key, version, value = arguments
             self.pipeline.change(client.database, SET, key, value, version + 1)

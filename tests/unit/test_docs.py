@@ -8,8 +8,10 @@ from pathlib import Path
 import jwt
 import pytest
 
+from docs import generate
 from nuntwist.config import ELSEWHERE, OF_NUNDB, SETTINGS
 from nuntwist.database.limits import OUTPUT_LIMIT, Limits
+from nuntwist.language.commands import BY_WORD, TABLE, Needs
 from nuntwist.language.parser import TIMEOUT_MS
 from nuntwist.net.limits import PolicySettings
 from nuntwist.testing import EPOCH_2026, LineConnection, MemoryNode
@@ -54,9 +56,24 @@ def test_variables_that_are_named_exist(page: Path) -> None:
     assert set(VARIABLE.findall(page.read_text())) <= known
 
 
+def test_the_reference_is_current() -> None:
+    texts = [page.read_text() for page in generate.PAGES]
+    assert {found[1] for found in generate.PLACE.findall("".join(texts))} == set(generate.TABLES)
+    for text in texts:
+        assert text == generate.generated(text), "run: make docs"
+
+
+@pages
+def test_sections_that_are_linked_exist(page: Path) -> None:
+    for target, anchor in re.findall(r"\]\((?!https?:)([^)#\s]*)#([^)]*)\)", page.read_text()):
+        text = (page.parent / (target or page.name)).read_text().lower()
+        titles = re.findall(r"^#+ (.*)", text, re.MULTILINE)
+        assert anchor in [re.sub(r"[^\w -]", "", title).replace(" ", "-") for title in titles]
+
+
 def test_fixed_limits_are_those_of_the_code() -> None:
     page = (ROOT / "docs/reference/settings.md").read_text()
-    rows = page.partition("## Fixed limits")[2].partition("## Credentials")[0]
+    rows = page.partition("## Fixed limits")[2]
     limits, rules = Limits(), PolicySettings()
     told = (
         f"| a key | {limits.key >> 10} KiB |",
@@ -100,7 +117,9 @@ def rows(page: Path, heading: str) -> dict[str, str]:
 def forms(cell: str) -> list[str]:
     """What stands between backticks, as patterns: a word in capitals stands for any text."""
     found = re.findall(r"`(.+?)`", cell)
-    return [re.sub(r"\b[A-Z]+\b", "[^ ]+", re.escape(text).replace(r"\ ", " ")) for text in found]
+    return [
+        re.sub(r"\b[A-Z]+\b", "[^ ]+", re.escape(text).replace("TEXT", "(?s:.+)")) for text in found
+    ]
 
 
 def fits(message: str, patterns: list[str]) -> bool:
@@ -111,30 +130,32 @@ CLOSING = re.compile("(?:ok|error (.*)) \n", re.DOTALL)
 
 
 def test_the_answers_are_those_of_the_table() -> None:
-    table = rows(ROOT / "docs/guide/clients.md", "command | message")
     node = MemoryNode(user="admin", password="password")
     client = node.ws()
     refused = client.ask("get a")
     assert refused == ["error no-db-selected\n", "error error no-db-selected\n \n"]
     assert [bool(CLOSING.fullmatch(frame)) for frame in refused] == [False, True]
-    tried = set()
+    # Each command of clients, with "1" for what it needs.
+    others = [
+        " ".join([one.word, *("1" for argument in one.arguments if argument.default is None)])
+        for one in TABLE
+        if not one.needs & Needs.ADMIN
+    ]
     for command in (
         *("auth admin wrong", "auth admin password", "create-db d t", "use-db d t", "keys z*"),
         *("get a", "set a 1", "set-safe a 1 2", "increment a", "get a", "get-safe a", "keys"),
         *("watch b", "unwatch b", "unwatch-all", "remove a", "ping"),
+        *others,
     ):
-        word = command.split()[0]
-        (cell,) = [cell for said, cell in table.items() if re.search(rf"`{word}[ `]", said)]
+        answers = generate.code(BY_WORD[command.split()[0].encode()].answer.split("|"))
         *messages, closing = client.ask(command)
         assert CLOSING.fullmatch(closing), command
-        assert len(messages) == (cell != "none"), command
-        assert all(fits(message, forms(cell)) for message in messages), command
-        tried.add(word)
-    assert tried == {word for said in table for word in re.findall(r"`([a-z-]+)", said)}
+        assert len(messages) == bool(answers), command
+        assert all(fits(message, forms(answers)) for message in messages), command
 
 
 def test_the_events_are_those_of_the_table() -> None:
-    table = rows(ROOT / "docs/guide/clients.md", "event | message")
+    table = rows(ROOT / "docs/reference/commands.md", "event | message")
     node = MemoryNode()
     secret = "0c6b1f0f6f5b4a0fbd3d0a9b7e3c1d52"
     admin = node.admin("create-db d t arbiter", "use-db d t", f"set-signing-keys keep {secret}")

@@ -12,18 +12,7 @@ from tests.unit.test_docs import ROOT, blocks
 PAGE = ROOT / "docs/reference/json.md"
 
 
-def table_of_methods() -> str:
-    def names(text: str) -> str:
-        return ", ".join(f"`{name}`" for name in text.split())
-
-    return "".join(
-        f"| `{name}` | {names(one.takes)} | {names(one.gives)} | {one.help} |\n"
-        for name, one in METHODS.items()
-    )
-
-
-def test_the_methods_are_those_of_the_table() -> None:
-    assert table_of_methods() in PAGE.read_text(), "Put this into the page:\n" + table_of_methods()
+def test_each_parameter_is_explained() -> None:
     for method in METHODS.values():
         fields = method.params.__struct_fields__
         assert set(re.findall(r"\w+", method.takes)) <= set(fields)

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.internet.task import Clock
 
-from nuntwist.commands.logins import TOO_MANY_FAILURES
+from nuntwist.commands.connection import TOO_MANY_FAILURES
 from nuntwist.database.limits import Limits
 from nuntwist.sessions.login_throttle import (
     ADDRESSES,

@@ -11,13 +11,10 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from twisted.internet.defer import execute
 
-from nuntwist.counters import BOUNDS, Counters, Histogram
+from nuntwist.counters import BOUNDS, EVENTS, Counters, Histogram
 from nuntwist.database.limits import Limits
 from nuntwist.files import MemoryFiles
 from nuntwist.net.web.monitoring import (
-    CLOSED,
-    COUNTED,
-    REFUSED,
     Metrics,
 )
 from nuntwist.net.websocket import WebSocketFactory
@@ -76,7 +73,7 @@ def test_names_and_texts_follow_the_conventions() -> None:
 
 def test_every_counter_is_shown() -> None:
     numbers = {f.name for f in dataclasses.fields(Counters) if f.type == "int"} - SHOWN_OTHERWISE
-    assert numbers == {*CLOSED.values(), *REFUSED.values(), *COUNTED}
+    assert numbers == set(EVENTS)
 
 
 def test_the_documents_name_metrics_that_are() -> None:

@@ -18,7 +18,6 @@ from nuntwist.testing import LineConnection, MemoryNode
 from nuntwist.values import INDEX, KEY, VALUE
 from tests.unit.forwarding_set import answers, at
 from tests.unit.memory_set import MemorySet
-from tests.unit.test_backup import backup, restore
 
 OK = "ok \n"
 # The token of a database is one of its keys.
@@ -142,38 +141,6 @@ def test_the_admin_database_has_no_quota_and_users_none() -> None:
     assert admin.ask("set k v") == OK
 
 
-# -- databases --
-
-
-def test_so_many_databases_and_no_more() -> None:
-    node = node_with(Quota(databases=2))
-    admin = node.admin()
-    refusal = "error quota of 2 databases is used up \n"
-    assert admin.ask("create-db e t") == "create-db success\nok \n"
-    assert admin.ask("create-db f t") == refusal
-    assert admin.ask("drop-db e") == "drop-db success\nok \n"
-    assert admin.ask("create-db f t") == "create-db success\nok \n"
-    # Two at once, while their tokens are hashed.
-    admin.ask("drop-db f")
-    one, other = node.admin(), node.admin()
-    one.send("create-db g t")
-    other.send("create-db h t")
-    said = sorted((one.received(), other.received()))
-    assert said == ["create-db success\nok \n", refusal]
-    assert node.node.counters.quota_refusals == 2
-
-
-def test_a_restore_makes_no_more_databases_than_there_may_be() -> None:
-    source = node_with()
-    source.admin("create-db e t").close()
-    archive = backup(source)
-    node = MemoryNode(limits=Limits(quota=Quota(databases=1)))
-    assert restore(node.admin(), archive) == ["error quota of 1 databases is used up "]
-    assert node.admin().ask("create-db d t") == "create-db success\nok \n"
-    # Those that are there may be replaced.
-    assert restore(node.admin(), backup(source, "d"), "force")[-1] == OK.strip("\n")
-
-
 # -- lengths --
 
 
@@ -194,16 +161,6 @@ def test_a_key_may_be_so_long(more: str) -> None:
     admin = node.admin("use-db d t")
     assert admin.ask(f"create-user {long} x") == refusal
     assert admin.ask(f"create-db {long} t") == "error name too long: the limit is 16 bytes \n"
-
-
-def test_a_value_may_be_so_long() -> None:
-    client = using(node_with(value=8))
-    refusal = "error value too long: the limit is 8 bytes \n"
-    for command in ("set k {}", "set-safe k 9 {}"):
-        assert client.ask(command.format("v" * 9)) == refusal
-        assert client.ask(f"set a v\n{command.format('v' * 9)}\nset b v") == OK + refusal + OK
-    assert client.ask("set k " + "v" * 8) == OK
-    assert client.ask("get k\nget k") == 2 * f"value {'v' * 8}\nok \n"
 
 
 def test_a_longer_key_that_is_there_stays_in_use() -> None:

@@ -317,9 +317,9 @@ def decide_what_is_decided(patch: Patch) -> None:
     """An answer that comes too late counts, too."""
     usual = Conflicts.resolve
 
-    def resolve(self: Any, client: Any, arguments: Any) -> Any:
+    def resolve(self: Any, client: Any, *arguments: Any) -> Any:
         try:
-            return usual(self, client, arguments)
+            return usual(self, client, *arguments)
         except CommandError:
             _, _, key, version, value = arguments
             self.pipeline.change(client.database, SET, key, value, version + 1)

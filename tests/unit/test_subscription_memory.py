@@ -25,7 +25,7 @@ def told() -> Iterator[list[str]]:
     lines: list[str] = []
 
     def note(event: LogEvent) -> None:
-        if "NUN_CLIENT_MEMORY" in (event.get("log_format") or ""):
+        if "NUN_MAX_CONNECTIONS" in (event.get("log_format") or ""):
             lines.append(formatEvent(event))
 
     globalLogPublisher.addObserver(note)

@@ -23,6 +23,7 @@ from __future__ import annotations
 import platform
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from itertools import accumulate
 from typing import Any, Final
 from urllib.parse import urlsplit
 
@@ -40,7 +41,7 @@ from twisted.web.server import Request
 
 from nuntwist import __version__
 from nuntwist.addresses import in_short, is_loopback
-from nuntwist.counters import BOUNDS, Histogram
+from nuntwist.counters import BOUNDS, EVENTS
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.engine.replica_set import ReplicaSet, SetView
@@ -53,48 +54,6 @@ from nuntwist.values import stamp_milliseconds
 
 CONTENT_TYPE: Final = b"text/plain; version=0.0.4; charset=utf-8"
 """Of the format that every release of Prometheus reads."""
-CLOSED: Final = {
-    "slow_reader": "watchers_closed",
-    "watch_limit": "watches_closed",
-    "input_limit": "unfinished_closed",
-    "handshake_timeout": "late_handshakes",
-    "command_timeout": "late_commands",
-    "idle_timeout": "idle_closed",
-    "close_timeout": "cut_off",
-    "access_revoked": "signed_out",
-}
-"""Why connections were closed, each with its counter."""
-REFUSED: Final = {
-    "connection_limit": "refused_connections",
-    "proxy": "proxies_refused",
-    "origin": "pages_refused",
-    "node_certificate": "nodes_refused",
-    "tls": "failed_handshakes",
-}
-"""Why connections were refused, each with its counter."""
-COUNTED: Final = {
-    "command_errors": ("command_errors", "Commands that were answered with an error."),
-    "snapshots_taken": ("snapshots", "Rounds of snapshots that succeeded."),
-    "snapshots_failed": ("snapshot_failures", "Rounds of snapshots that failed."),
-    "messages_dropped": ("messages_dropped", "Published messages not sent to a slow reader."),
-    "slowed": ("rate_limited", "Times that a connection had to wait (NUN_COMMAND_RATE)."),
-    "quota_refusals": ("quota_refusals", "Writes and new databases refused because of a quota."),
-    "failed_logins": ("failed_logins", "Logins with a wrong name, password or token."),
-    "delayed_logins": ("delayed_logins", "Logins that waited after failures of their address."),
-    "refused_logins": ("refused_logins", "Logins refused because too many tokens were checked."),
-    "tokens_expired": ("expired_tokens", "Signed tokens that expired while they were in use."),
-    "watches_taken": ("revoked_watches", "Watches that ended because permissions changed."),
-    "tails_cut": ("log_rollbacks", "Times that the end of the log was cut off after a failover."),
-    "operations_cut": ("rolled_back_operations", "Operations that were cut off the log."),
-    "full_syncs": ("full_syncs", "Full syncs that this node has taken from its primary."),
-    "full_sync_changed_watches": (
-        "full_sync_changed_watches",
-        "Watched keys that a full sync has changed.",
-    ),
-    "states_differed": ("state_mismatches", "Times that the data differed from the primary's."),
-    "stamps_ahead": ("clock_skewed_operations", "Operations dated over 10 s ahead of this node."),
-}
-"""Other counters: each with the name of its metric and the help text."""
 
 
 class Metrics(Collector):
@@ -143,11 +102,13 @@ class Metrics(Collector):
             "command",
             dict(sorted(commands.items())),
         )
-        yield _histogram(
+        latency = counters.latency
+        yield HistogramMetricFamily(
             "nuntwist_command_latency_seconds",
             "Time from reading commands to sending their answers, for one read in 128. Commands"
             " that wait for something else, such as logins and backups, are left out.",
-            counters.latency,
+            list(zip([*map(str, BOUNDS), "+Inf"], accumulate(latency.buckets), strict=True)),
+            latency.sum,
         )
         tcp, websocket = len(self._lines.clients), len(self._frames.clients)
         http = max(0, counters.connections - tcp - websocket)
@@ -158,14 +119,16 @@ class Metrics(Collector):
             "transport",
             {"tcp": tcp, "websocket": websocket, "http": http},
         )
-        for name, text, reasons in (
-            ("connections_closed", "Connections that the node has closed.", CLOSED),
-            ("connections_refused", "Connections that were refused.", REFUSED),
-        ):
-            counts = {reason: getattr(counters, field) for reason, field in reasons.items()}
+        reasons: dict[str, dict[str, int]] = {}
+        for field, event in EVENTS.items():
+            count = getattr(counters, field)
+            if event["reason"]:
+                reasons.setdefault(event["metric"], {})[event["reason"]] = count
+            else:
+                yield CounterMetricFamily(f"nuntwist_{event['metric']}", event["help"], count)
+        for name, counts in reasons.items():
+            text = f"Connections that the node has {name.removeprefix('connections_')}."
             yield _labelled(CounterMetricFamily, name, text, "reason", counts)
-        for field, (name, text) in COUNTED.items():
-            yield CounterMetricFamily(f"nuntwist_{name}", text, getattr(counters, field))
         for name, text, value in self._gauges(view):
             yield GaugeMetricFamily(f"nuntwist_{name}", text, value)
         others = {in_short(one.address): one for one in view.replicas if not one.is_self}
@@ -179,15 +142,12 @@ class Metrics(Collector):
     def _gauges(self, view: SetView) -> Iterator[tuple[str, str, float]]:
         """Single values: name, help text, value."""
         pipeline, catalogue, counters = self._pipeline, self._catalogue, self._pipeline.counters
-        watched, journal, oplog = (
-            pipeline.subscription_memory,
-            pipeline.journal,
-            pipeline.journal.oplog,
-        )
+        watched, journal = pipeline.subscription_memory, pipeline.journal
+        oplog = journal.oplog
         unfinished = self._policy.input_memory.total
         yield "watchers", "Connections that watch at least one key.", watched.watchers
         yield "watches", "Watched keys, counted once for each connection.", watched.count
-        yield "watches_bytes", "Memory of all watches (NUN_CLIENT_MEMORY).", watched.total
+        yield "watches_bytes", "Memory of all watches.", watched.total
         yield "output_pending_bytes", "Bytes that wait for slow clients.", pipeline.delivery.pending
         yield "input_unfinished_bytes", "Bytes of commands that are not complete.", unfinished
 
@@ -231,14 +191,6 @@ def _labelled(kind: Any, name: str, text: str, label: str, values: Mapping[str, 
         family.add_metric([key], value)
     metric: Metric = family
     return metric
-
-
-def _histogram(name: str, text: str, histogram: Histogram) -> Metric:
-    buckets, count = [], 0
-    for bound, more in zip([*map(str, BOUNDS), "+Inf"], histogram.buckets, strict=True):
-        count += more
-        buckets.append((bound, count))
-    return HistogramMetricFamily(name, text, buckets, histogram.sum)
 
 
 ROUTES: Final = frozenset((b"/metrics", b"/healthz", b"/readyz"))

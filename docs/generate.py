@@ -1,0 +1,89 @@
+"""Writes the tables of docs/reference from those in the code: ``make docs``.
+
+A page marks the place of a table with two comments, the first of which names it.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from pathlib import Path
+
+from nuntwist.jsonrpc.parser import METHODS
+from nuntwist.language.commands import TABLE, Command, Needs
+from nuntwist.settings import SETTINGS
+
+PAGES = sorted((Path(__file__).parent / "reference").glob("*.md"))
+PLACE = re.compile(r"(<!-- make docs: (\w+) -->\n).*?(<!-- end -->)", re.DOTALL)
+SECTIONS = {
+    "NUN_USER": "The node",
+    "NUN_PUBLIC_DIR": "Clients and limits",
+    "NUN_REPLICATE_ADDR": "Replica sets",
+    "NUN_STORAGE_STRATEGY": "Snapshots and S3",
+}
+"""The heading of each group of settings, by its first one."""
+
+
+def row(*cells: str) -> str:
+    return "| " + " | ".join(cell.replace("|", r"\|") for cell in cells) + " |"
+
+
+def head(title: str, columns: Sequence[str]) -> str:
+    return f"\n## {title}\n\n{row(*columns)}\n|{'---|' * len(columns)}"
+
+
+def code(names: Iterable[str | None], between: str = ", ") -> str:
+    return between.join(f"`{name}`" for name in names if name)
+
+
+def command_row(command: Command) -> str:
+    text = command.help
+    if command.right:
+        text += f" Needs `{command.right}`."
+    if command.answer:
+        text += f" Answer: {code(command.answer.split('|'), ' or ')}."
+    return row(code([command.synopsis, *command.aliases]), text)
+
+
+def commands() -> Iterator[str]:
+    titles = {
+        Needs.NOTHING: "For every connection",
+        Needs.DATABASE: "With a database",
+        Needs.ADMIN_OR_DATABASE: "With a database",
+        Needs.ADMIN | Needs.DATABASE: "For admins, with a database",
+        Needs.ADMIN: "For admins",
+    }
+    groups: dict[str, list[Command]] = {title: [] for title in titles.values()}
+    for command in TABLE:
+        title = "Between nodes, and for admins" if command.cluster else titles[command.needs]
+        groups.setdefault(title, []).append(command)
+    for title, group in groups.items():
+        yield head(title, ["command", "what it does"])
+        yield from map(command_row, group)
+
+
+def methods() -> Iterator[str]:
+    yield head("Methods", ["method", "parameters", "result", "what it does"])
+    for name, one in METHODS.items():
+        yield row(code([name]), code(one.takes.split()), code(one.gives.split()), one.help)
+
+
+def settings() -> Iterator[str]:
+    for one in SETTINGS:
+        if one.variable in SECTIONS:
+            yield head(SECTIONS[one.variable], ["variable, option", "default", "what it sets"])
+        options = one.option and f"--{one.option}", one.short and f"-{one.short}"
+        yield row(code([one.variable, *options]), code([one.default]), one.help)
+
+
+TABLES = {"commands": commands, "methods": methods, "settings": settings}
+
+
+def generated(text: str) -> str:
+    """The text of a page, with its tables as the code has them now."""
+    return PLACE.sub(lambda at: at[1] + "\n".join([*TABLES[at[2]](), "", at[3]]), text)
+
+
+if __name__ == "__main__":
+    for page in PAGES:
+        page.write_text(generated(page.read_text()))
