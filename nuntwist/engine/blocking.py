@@ -17,9 +17,9 @@ still the primary, and until all that it had logged by then is committed.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -32,6 +32,10 @@ from nuntwist.language import parser
 from nuntwist.language.parser import TIMEOUT_MS, Concern
 from nuntwist.language.replies import NO_LONGER_PRIMARY, Reply, failure
 from nuntwist.sessions.session import Client
+
+NOT_MET: Final = b"outcome unknown: write concern not met in %d ms"
+NOT_CONFIRMED: Final = b"no primary has confirmed the read in %d ms"
+BEHIND: Final = b"this node has not caught up with its primary in %d ms"
 
 
 def is_blocking(request: parser.Request) -> bool:
@@ -72,11 +76,11 @@ class BlockingCommands:
     def run(self, client: Client, request: parser.Request) -> None:
         """Run a command; the current batch must be empty."""
         writes, concerns = request.command.writes, self._concerns
-        if client.has_concern and not writes and request.command.right and client.linearizable:
+        if not writes and request.command.right and client.linearizable:
             self._read_late(client, request)
             return
         outcome = self._dispatcher.outcome(client, request)
-        if client.has_concern and writes and concerns.holds(client, writes):
+        if writes and client.concern is not None:
             outcome, writes = concerns.outcome(client, outcome), False
         self.answer(client, outcome, writes)
 
@@ -134,8 +138,8 @@ class WriteConcerns:
     :param call_later: IReactorTime.callLater.
     :ivar default: the concern of the node.
     :ivar read_index: asks the primary for the index that a linearizable read has to wait for; a
-        Deferred that fires with it, or fails with CommandError, and can be cancelled. None on a
-        node alone.
+        Deferred that fires with it, or fails with CommandError, and can be cancelled. On a node
+        alone it fires at once.
     """
 
     def __init__(
@@ -146,7 +150,7 @@ class WriteConcerns:
         self._call_later = call_later
         self._writers: dict[Deferred[None], None] = {}
         self.default = Concern(False, TIMEOUT_MS)
-        self.read_index: Callable[[], Deferred[int]] | None = None
+        self.read_index: Callable[[], Deferred[int]] = lambda: succeed(0)
 
     # -- whose concern rules -----------------------------------------------------------------
 
@@ -159,13 +163,11 @@ class WriteConcerns:
 
     def time_of(self, client: Client) -> int:
         """For how many milliseconds the writes of a session wait."""
-        return _time_of(self.of(client))
+        return self.of(client).milliseconds or TIMEOUT_MS
 
     def holds(self, client: Client, writes: bool) -> bool:
         """Whether a read or a write of a key by this session waits for a concern of its own."""
-        if not writes:
-            return client.linearizable and self.read_index is not None
-        return client.concern is not None
+        return client.concern is not None if writes else client.linearizable
 
     # -- writes ------------------------------------------------------------------------------
 
@@ -181,46 +183,42 @@ class WriteConcerns:
     def _after(self, client: Client, reply: Reply) -> Any:
         if reply.error is not None:
             return reply
-        journal = self._journal
-        index = journal.index
+        journal, milliseconds = self._journal, self.time_of(client)
         self._commit()
+        met = self._when_stored(journal.index, self.of(client).majority)
+        self._writers[met] = None
 
-        def answer(result: Any) -> Reply:
-            # The concern is met, so the answer does not wait until the operation is visible to all.
+        def answer(result: Failure | None) -> Reply | Failure:
+            del self._writers[met]
+            # The wait is over, so the answer does not wait until the operation is visible to all.
             client.needed = min(client.needed, journal.visible)
-            return reply if not isinstance(result, Failure) else failure(_text_of(result))
+            return result or reply
 
-        return self.when_met(index, self.of(client)).addBoth(answer)
+        return self._within(met, milliseconds, NOT_MET).addBoth(answer)
 
-    def when_met(self, index: int, concern: Concern) -> Deferred[Any]:
-        """Wait for a write concern.
-
-        :return: fires with None when it is met; fails with CommandError, whose text is for the
-            writer, after the timeout or when this node is no longer primary.
-        """
-        text = b"outcome unknown: write concern not met in %d ms" % _time_of(concern)
-        return self._wait(index, concern, text, True)
-
-    def _wait(self, index: int, concern: Concern, text: bytes, writer: bool) -> Deferred[Any]:
+    def _when_stored(self, index: int, by_majority: bool) -> Deferred[None]:
         journal = self._journal
+        return journal.when(
+            lambda: (
+                index <= min(journal.index, journal.committed if by_majority else journal.durable)
+            )
+        )
 
-        def is_met() -> bool:
-            reached = journal.committed if concern.majority else journal.durable
-            return index <= min(reached, journal.index)
+    def _within(self, done: Deferred[Any], milliseconds: int, error: bytes) -> Deferred[Any]:
+        """Limit a wait. All its failures become CommandErrors.
 
-        done: Deferred[Any] = journal.when(is_met)
+        :param error: for a timeout, with ``%d`` for the time.
+        """
         if done.called:
             return done
-        timer = self._call_later(_time_of(concern) / 1000.0, _fail, done, text)
-        if writer:
-            self._writers[done] = None
+        timer = self._call_later(milliseconds / 1000.0, done.cancel)
 
         def ended(result: Any) -> Any:
             if timer.active():
                 timer.cancel()
-            self._writers.pop(done, None)
             if isinstance(result, Failure) and not result.check(CommandError):
-                raise CommandError(NO_LONGER_PRIMARY)
+                is_late = result.check(CancelledError)
+                raise CommandError(error % milliseconds if is_late else NO_LONGER_PRIMARY)
             return result
 
         return done.addBoth(ended)
@@ -228,7 +226,8 @@ class WriteConcerns:
     def fail_writers(self) -> None:
         """This node is no longer primary: the outcome of the waiting writes is unknown."""
         for done in tuple(self._writers):
-            _fail(done, NO_LONGER_PRIMARY)
+            if not done.called:
+                done.errback(CommandError(NO_LONGER_PRIMARY))
 
     # -- reads -------------------------------------------------------------------------------
 
@@ -239,34 +238,7 @@ class WriteConcerns:
 
         :return: fires with None; fails with CommandError, whose text is for the reader.
         """
-        assert self.read_index is not None
-        concern = Concern(True, self.default.milliseconds)
-        text = b"no primary has confirmed the read in %d ms" % _time_of(concern)
-        asked = self.read_index()
-        timer = self._call_later(_time_of(concern) / 1000.0, asked.cancel)
-
-        def in_time(result: Any) -> Any:
-            if timer.active():
-                timer.cancel()
-            if isinstance(result, Failure) and result.check(CancelledError):
-                raise CommandError(text)
-            return result
-
-        answered: Deferred[Any] = asked.addBoth(in_time)
-        behind = b"this node has not caught up with its primary in %d ms" % _time_of(concern)
-        return answered.addCallback(lambda index: self._wait(index, concern, behind, False))
-
-
-def _fail(done: Deferred[Any], text: bytes) -> None:
-    if not done.called:
-        done.errback(CommandError(text))
-
-
-def _text_of(reason: Failure) -> bytes:
-    error: Any = reason.value
-    text: bytes = error.message
-    return text
-
-
-def _time_of(concern: Concern) -> int:
-    return concern.milliseconds or TIMEOUT_MS
+        milliseconds = self.default.milliseconds or TIMEOUT_MS
+        return self._within(self.read_index(), milliseconds, NOT_CONFIRMED).addCallback(
+            lambda index: self._within(self._when_stored(index, True), milliseconds, BEHIND)
+        )
