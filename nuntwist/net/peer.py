@@ -33,8 +33,7 @@ from nuntwist.cluster.transport.frames import FrameError, FrameReader, Idle, Mes
 from nuntwist.cluster.transport.handshake import (
     LONGEST,
     NOT_THE_SAME_SECRET,
-    Accepting,
-    Connecting,
+    Handshake,
     Peer,
     Stage,
 )
@@ -97,7 +96,7 @@ class PeerProtocol(Protocol):
         front of a node that is down.
     """
 
-    handshake: Connecting | Accepting
+    handshake: Handshake
     handler: PeerHandler
     clock: Any
     beat: float
@@ -114,7 +113,7 @@ class PeerProtocol(Protocol):
     _has_answered = _is_settled = _has_ended = False
 
     def __post_init__(self) -> None:
-        self.connecting = isinstance(self.handshake, Connecting)
+        self.connecting = self.handshake.connecting
         self._reader = FrameReader()
 
     @property
@@ -128,8 +127,8 @@ class PeerProtocol(Protocol):
         set_socket_options(self.transport, VANISHED_MS)
         self._made_at = self.heard = self.clock.seconds()
         self._set_timer(self.beat, self._check)
-        if isinstance(self.handshake, Connecting):
-            self.transport.write(self.handshake.begin())
+        if self.connecting:
+            self.transport.write(self.handshake.opening)
 
     def dataReceived(self, data: bytes) -> None:
         if self._has_ended:

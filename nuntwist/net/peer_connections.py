@@ -37,9 +37,8 @@ from nuntwist.cluster.transport.handshake import (
     ITSELF,
     NOT_THE_SAME_SECRET,
     SAME_SECRET,
-    Accepting,
-    Connecting,
-    Self,
+    Handshake,
+    Peer,
 )
 from nuntwist.errors import reason_of
 from nuntwist.net.limits import LogThrottle
@@ -160,7 +159,7 @@ def _log_refused(count: int, peer: str, why: str) -> None:
 class PeerConnections:
     """All connections to other nodes.
 
-    :ivar me: gives the description of this node for the handshake.
+    :ivar me: describes this node for the handshake.
     :ivar key: see :func:`nuntwist.cluster.transport.handshake.peer_key`.
     :ivar handler: is told of links and their messages.
     :ivar links: the nodes that are linked.
@@ -170,7 +169,7 @@ class PeerConnections:
     :ivar beat: as for :class:`~nuntwist.net.peer.PeerProtocol`; so are ``silence`` and ``secrets``.
     """
 
-    me: Callable[[], Self]
+    me: Peer
     key: bytes
     handler: PeerHandler
     links: LinkTable
@@ -192,12 +191,12 @@ class PeerConnections:
 
     def _make(
         self,
-        side: type[Connecting | Accepting],
+        connecting: bool,
         settled: Callable[[PeerProtocol, str | None], object],
         gone: Callable[[PeerProtocol], object],
     ) -> PeerProtocol:
         link = PeerProtocol(
-            side(self.me(), self.key, self.chance),
+            Handshake(self.me, self.key, self.chance, connecting),
             *(self.handler, self.clock, self.beat, self.silence, settled, gone, self.secrets),
         )
         self._open[link] = None
@@ -234,7 +233,7 @@ class PeerConnections:
             return None
         if len(self._handshakes) >= MAX_HANDSHAKES:
             next(iter(self._handshakes)).drop("too many handshakes have begun")
-        link = self._make(Accepting, self._accepted, self._gone)
+        link = self._make(False, self._accepted, self._gone)
         self._handshakes[link] = None
         return link
 
@@ -315,7 +314,7 @@ class PeerConnections:
 
     def _build(self, address: _Address, _: object) -> PeerProtocol:
         settled, lost = partial(self._settled, address), partial(self._lost, address)
-        address.link = link = self._make(Connecting, settled, lost)
+        address.link = link = self._make(True, settled, lost)
         if address.unlinked is None:
             address.unlinked = SILENT
         if self._is_linked(address):

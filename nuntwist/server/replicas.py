@@ -21,7 +21,7 @@ from nuntwist.cluster.full_sync.install import Installer
 from nuntwist.cluster.member import Member
 from nuntwist.cluster.membership.members import CHECK_SECONDS, SetOptions
 from nuntwist.cluster.replication.replica import Replica
-from nuntwist.cluster.transport.handshake import Self, peer_key
+from nuntwist.cluster.transport.handshake import Peer, peer_key
 from nuntwist.config import NodeConfig
 from nuntwist.errors import StartError
 from nuntwist.files import Files
@@ -151,7 +151,7 @@ class Replicas(Alone):
         node.pipeline.journal.majority = majority = config.write_concern == "majority"
         node.pipeline.concerns.default = Concern(majority, TIMEOUT_MS)
         self._connections = connections = PeerConnections(
-            lambda: Self(identity.node_id, member.peers.set_id, address, member.run),
+            Peer(identity.node_id, address, member.run),
             *(world.key, member, member.peers.links, world.endpoint, reactor, world.chance),
             *(timing.beat, 2 * timing.suspicion),
             LoginThrottle(node.limits.failed_logins, reactor.seconds),

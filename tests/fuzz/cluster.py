@@ -10,7 +10,7 @@ from twisted.python.failure import Failure
 from nuntwist.cluster.election.hard_state import FILE_NAME, Identity
 from nuntwist.cluster.membership.members import MOST_MEMBERS, decode_members
 from nuntwist.cluster.transport.frames import FrameError, FrameReader, Message, encode
-from nuntwist.cluster.transport.handshake import Accepting, Connecting, Self
+from nuntwist.cluster.transport.handshake import Handshake, Peer
 from nuntwist.errors import CorruptData, StartError
 from nuntwist.files import MemoryFiles
 from nuntwist.net.peer import PeerProtocol
@@ -61,9 +61,9 @@ class _Seen:
         self.told.append("gone")
 
 
-def _side(accepts: bool) -> Connecting | Accepting:
-    me, chance = Self(2, 7, "b:2") if accepts else Self(1, 7, "a:1"), random.Random(accepts)
-    return (Accepting if accepts else Connecting)(me, KEY, chance)
+def _side(accepts: bool) -> Handshake:
+    me, chance = Peer(2, "b:2") if accepts else Peer(1, "a:1"), random.Random(accepts)
+    return Handshake(me, KEY, chance, not accepts)
 
 
 def link(data: bytes) -> None:
@@ -81,7 +81,7 @@ def link(data: bytes) -> None:
                 protocol.connectionLost(Failure(ConnectionDone()))
                 assert not clock.getDelayedCalls()
             results.append([one for one in seen.told if not isinstance(one, bytes)])
-            peers = [one for one in seen.told if isinstance(one, Self)]
+            peers = [one for one in seen.told if isinstance(one, Peer)]
             assert len(peers) <= 1
             assert all(len(peer.address) <= 255 and peer.address.isascii() for peer in peers)
         assert all(result == results[0] for result in results)
@@ -99,8 +99,7 @@ def link_repair(data: bytes, lengths: bool) -> bytes:
 def handshake_lines() -> tuple[bytes, bytes]:
     """What a right other side says to one that has connected, and to one that accepts."""
     connecting, accepting = _side(False), _side(True)
-    assert isinstance(connecting, Connecting)
-    said, answered = [connecting.begin()], []
+    said, answered = [connecting.opening], []
     while said[-1]:
         answered.append(accepting.receive(said[-1][:-1]))
         if not answered[-1]:

@@ -26,7 +26,7 @@ from twisted.logger import LogEvent, globalLogPublisher
 
 from nuntwist.cluster.election.messages import Vote
 from nuntwist.cluster.replication.messages import Append
-from nuntwist.cluster.transport.handshake import Self
+from nuntwist.cluster.transport.handshake import Peer
 from nuntwist.net.limits import ConnectionPolicy
 from nuntwist.net.listeners import ListeningReactor
 from nuntwist.net.peer import CLOSING_SECONDS, QUIET_SHARE, PeerProtocol
@@ -151,7 +151,7 @@ class Place:
         self.messages: list[object] = []
         self.node = MemoryNode()
         self.peering = PeerConnections(
-            lambda: Self(number, 0, self.address),
+            Peer(number, self.address),
             *(key, self, Links(self), lambda address: peer_endpoint(reactor, address, 1)),
             *(reactor, random.Random(number), BEAT, SILENCE),
         )
@@ -366,7 +366,7 @@ def test_a_partition_is_noticed_and_its_end_too(
         (b"GET / HTTP/1.1\r\n\r\n", b"error this port takes commands, not HTTP"),
         (b"peer rubbish\n", b"refused that is no line of the handshake\n"),
         (b"peer " + b"x" * 1_000, b""),
-        (b"peer 2 0\n", b"refused version 3 is spoken here, not 2\n"),
+        (b"peer 2 0\n", b"refused version 4 is spoken here, not 2\n"),
     ],
 )
 @pytest_twisted.inlineCallbacks

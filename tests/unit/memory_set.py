@@ -13,7 +13,7 @@ from nuntwist.cluster.election.kinds import BULLY
 from nuntwist.cluster.election.states import State, Timing
 from nuntwist.cluster.member import Member
 from nuntwist.cluster.membership.members import CHECK_SECONDS, SetOptions
-from nuntwist.cluster.transport.handshake import Accepting, Connecting, Self
+from nuntwist.cluster.transport.handshake import Handshake, Peer
 from nuntwist.database.limits import Limits
 from nuntwist.files import MemoryFiles
 from nuntwist.interfaces import IElectionKind, IOplog
@@ -172,12 +172,12 @@ class MemorySet:
             return
         pipes = Pipe(self, one), Pipe(self, other)
         pipes[0].other, pipes[1].other = pipes[1], pipes[0]
-        for pipe, side in zip(pipes, (Connecting, Accepting), strict=True):
+        for pipe, connecting in zip(pipes, (True, False), strict=True):
             member = self.members[pipe.place]
             address = self.names.get(pipe.place, f"node-{pipe.place}:3014")
-            me = Self(member.peers.me, 0, address, member.run)
+            me = Peer(member.peers.me, address, member.run)
             pipe.protocol = PeerProtocol(
-                side(me, KEY, self.chance),
+                Handshake(me, KEY, self.chance, connecting),
                 self.members[pipe.place],
                 self.clock,
                 self.timing.beat,

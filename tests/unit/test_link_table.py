@@ -12,7 +12,7 @@ from nuntwist.cluster.transport.handshake import Peer
 
 class OneLink:
     def __init__(self, made_here: bool, node: int = 2, run: int = 1, address: str = "b:1") -> None:
-        self.connecting, self.peer = made_here, Peer(node, 0, address, run)
+        self.connecting, self.peer = made_here, Peer(node, address, run)
 
 
 def table(me: int = 1) -> Any:

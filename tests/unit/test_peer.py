@@ -14,10 +14,8 @@ from nuntwist.cluster.election.messages import Heartbeat, Vote
 from nuntwist.cluster.transport.frames import Message, encode
 from nuntwist.cluster.transport.handshake import (
     LONGEST,
-    Accepting,
-    Connecting,
+    Handshake,
     Peer,
-    Self,
 )
 from nuntwist.net.peer import HANDSHAKE_SECONDS, QUIET_SHARE, PeerProtocol
 from nuntwist.testing import HeapClock, MemoryTransport
@@ -59,8 +57,8 @@ class Wire:
         chance = random.Random(1)
         self.seen = Seen(), Seen()
         shakes = (
-            Connecting(Self(1, 0, "a:1"), KEY, chance),
-            Accepting(Self(2, 0, "b:2"), key, chance),
+            Handshake(Peer(1, "a:1"), KEY, chance, True),
+            Handshake(Peer(2, "b:2"), key, chance, False),
         )
         self.ends = [
             PeerProtocol(shake, seen, self.clock, BEAT, SILENCE, seen.settled)
@@ -119,7 +117,7 @@ def warnings() -> Any:
 def test_from_the_first_line_to_messages(size: int, greeting: bytes) -> None:
     wire = Wire(greeting=greeting)
     wire.pump(size)
-    assert [seen.peers for seen in wire.seen] == [[Peer(2, 0, "b:2")], [Peer(1, 0, "a:1")]]
+    assert [seen.peers for seen in wire.seen] == [[Peer(2, "b:2")], [Peer(1, "a:1")]]
     for end in wire.ends:
         end.send(Vote(3))
         end.send(Heartbeat(4, 0.5))
@@ -186,8 +184,8 @@ def test_a_handshake_that_takes_too_long_is_ended() -> None:
     accepting = wire.ends[1]
     # The other has a patience of its own.
     wire.ends[0]._clear_timer()
-    shake = Connecting(Self(1, 0, "a:1"), KEY, random.Random(1))
-    for at, byte in enumerate(shake.begin()[: round(HANDSHAKE_SECONDS)]):
+    shake = Handshake(Peer(1, "a:1"), KEY, random.Random(1), True)
+    for at, byte in enumerate(shake.opening[: round(HANDSHAKE_SECONDS)]):
         # What comes in between does not make it longer.
         accepting.dataReceived(bytes([byte]))
         wire.run(1.0 if at else 0.9)

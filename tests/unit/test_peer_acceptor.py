@@ -10,7 +10,7 @@ from twisted.logger import LogEvent, globalLogPublisher
 
 from nuntwist.cluster.membership.peers import LinkTable
 from nuntwist.cluster.transport.frames import Idle, encode
-from nuntwist.cluster.transport.handshake import ITSELF, Connecting, Self
+from nuntwist.cluster.transport.handshake import ITSELF, Handshake, Peer
 from nuntwist.net.limits import LOG_SECONDS
 from nuntwist.net.peer import (
     CLOSING_SECONDS,
@@ -45,7 +45,7 @@ class Port:
         throttle = LoginThrottle(LIMIT, clock.seconds)
         self.doors = PeerConnections(
             *(
-                lambda: Self(1, 7, "here:1"),
+                Peer(1, "here:1"),
                 KEY,
                 self,
                 LinkTable(1, clock.seconds),
@@ -97,8 +97,8 @@ class Caller(Connection):
 
         :return: why one has refused the other.
         """
-        shake = Connecting(Self(number, 7, "there:1"), key, random.Random(number))
-        lines = shake.begin()
+        shake = Handshake(Peer(number, "there:1"), key, random.Random(number), True)
+        lines = shake.opening
         while lines:
             if shake.peer is not None:
                 lines += then

@@ -1,4 +1,4 @@
-"""Connecting to other nodes: when it is tried again, when it is not, and what the log tells."""
+"""Handshake to other nodes: when it is tried again, when it is not, and what the log tells."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from twisted.internet.error import ConnectionDone, ConnectionRefusedError, Timeo
 from twisted.logger import LogEvent, globalLogPublisher
 from twisted.python.failure import Failure
 
-from nuntwist.cluster.transport.handshake import ITSELF, Accepting, Self
+from nuntwist.cluster.transport.handshake import ITSELF, Handshake, Peer
 from nuntwist.net.peer import CLOSING_SECONDS, PeerProtocol
 from nuntwist.net.peer_connections import (
     CHECK_SECONDS,
@@ -78,7 +78,7 @@ class There:
         if self.says:
             protocol.dataReceived(b"ok \n" + self.says)
             return
-        other = Accepting(Self(self.node, 7, f"there:{self.node}"), self.key, random.Random(5))
+        other = Handshake(Peer(self.node, f"there:{self.node}"), self.key, random.Random(5), False)
         while data := transport.value():
             transport.clear()
             for line in data.splitlines():
@@ -122,10 +122,9 @@ class World:
         self.links: set[int] = set()
         self.theirs: set[int] = set()
         self.at: dict[str, int] = {}
-        self.set_id = 1
         self.there: dict[str, There] = {}
         self.peering = PeerConnections(
-            *(lambda: Self(1, self.set_id, "here:1"), KEY, self, Links(self), self.endpoint_for),
+            *(Peer(1, "here:1"), KEY, self, Links(self), self.endpoint_for),
             *(self.clock, random.Random(3), BEAT, SILENCE),
         )
 
@@ -363,18 +362,6 @@ def test_a_refusal_is_told_with_what_helps(
     there.lose_all()
     world.run(60.0)
     assert max(gaps(there)[-10:]) <= LONGEST_DELAY + LATER
-
-
-def test_what_it_says_of_itself_is_as_it_is_now(world: World) -> None:
-    there = world.to("a:1")
-    world.run(2.0)
-    world.set_id = 0xABC
-    there.lose_all()
-    world.run(1.0)
-    welcomes = [line.split()[2] for line in there.told if line.startswith(b"welcome")]
-    assert welcomes == [b"%016x" % 1, b"%016x" % 0xABC]
-    first_lines = {line for line in there.told if line.startswith(b"peer ")}
-    assert len(first_lines) == 2
 
 
 def test_an_address_that_is_none_harms_no_other(world: World, events: list[LogEvent]) -> None:

@@ -11,28 +11,26 @@ from hypothesis import strategies as st
 
 from nuntwist.cluster.transport.handshake import (
     LONGEST,
-    Accepting,
-    Connecting,
+    Handshake,
     Peer,
-    Self,
     Stage,
     peer_key,
 )
 
 KEY, OTHER_KEY = b"k" * 32, b"o" * 32
-A, B = Self(0xA, 7, "a:3014"), Self(0xB, 7, "b:3014")
+A, B = Peer(0xA, "a:3014"), Peer(0xB, "b:3014")
 
 
 def pair(
-    key: bytes = KEY, other_key: bytes = KEY, a: Self = A, b: Self = B, seed: int = 1
-) -> tuple[Connecting, Accepting]:
+    key: bytes = KEY, other_key: bytes = KEY, a: Peer = A, b: Peer = B, seed: int = 1
+) -> tuple[Handshake, Handshake]:
     chance = random.Random(seed)
-    return Connecting(a, key, chance), Accepting(b, other_key, chance)
+    return Handshake(a, key, chance, True), Handshake(b, other_key, chance, False)
 
 
-def talk(connecting: Connecting, accepting: Accepting) -> list[bytes]:
+def talk(connecting: Handshake, accepting: Handshake) -> list[bytes]:
     """All lines, in order."""
-    said, line = [], connecting.begin()
+    said, line = [], connecting.opening
     sides = [accepting, connecting]
     while line:
         assert line.endswith(b"\n")
@@ -50,16 +48,9 @@ def test_two_nodes_of_a_set() -> None:
     said = talk(connecting, accepting)
     words = [line.split()[0] for line in said]
     assert words == [b"peer", b"peer", b"prove", b"proof", b"welcome"]
-    assert (connecting.stage, connecting.peer) == (Stage.WELCOME, Peer(0xB, 7, "b:3014"))
-    assert (accepting.stage, accepting.peer) == (Stage.WELCOME, Peer(0xA, 7, "a:3014"))
+    assert (connecting.stage, connecting.peer) == (Stage.WELCOME, Peer(0xB, "b:3014"))
+    assert (accepting.stage, accepting.peer) == (Stage.WELCOME, Peer(0xA, "a:3014"))
     assert connecting.refusal is accepting.refusal is None
-
-
-def test_who_is_of_no_set_is_let_in() -> None:
-    connecting, accepting = pair(a=Self(0xA, 0, "-"))
-    talk(connecting, accepting)
-    assert accepting.peer == Peer(0xA, 0, "-")
-    assert connecting.peer == Peer(0xB, 7, "b:3014")
 
 
 def test_who_connects_with_another_secret_is_refused_without_a_proof() -> None:
@@ -70,7 +61,7 @@ def test_who_connects_with_another_secret_is_refused_without_a_proof() -> None:
     assert connecting.refusal == "the other node says: the two nodes do not have the same secret"
     # And it was told nothing of the set, nor given anything to try guesses on.
     assert [line.split()[0] for line in said] == [b"peer", b"peer", b"prove", b"refused"]
-    assert not any(b"3014" in line or b"%016x" % 7 in line for line in said)
+    assert not any(b"3014" in line for line in said)
 
 
 @pytest.mark.parametrize("last", [False, True])
@@ -80,27 +71,18 @@ def test_who_guesses_a_proof_is_refused(last: bool) -> None:
     _, accepting = pair()
     for line in (said[0], said[2])[: 1 + last]:
         accepting.receive(line[:-1])
-    guess = b"welcome %b %016x x:1" % (b"0" * 64, 7) if last else b"prove " + b"0" * 64
+    guess = b"welcome %b x:1" % (b"0" * 64) if last else b"prove " + b"0" * 64
     assert accepting.receive(guess) == b"refused the two nodes do not have the same secret\n"
     assert accepting.peer is None
 
 
 def test_who_only_poses_as_a_node_is_told_nothing_of_the_set() -> None:
     connecting, _ = pair()
-    first = connecting.begin()
-    prove = connecting.receive(b"peer 3 %016x %016x %032x" % (0xB, 1, 5))
-    guess = b"proof %b %016x b:3014" % (b"0" * 64, 7)
+    first = connecting.opening
+    prove = connecting.receive(b"peer 4 %016x %016x %032x" % (0xB, 1, 5))
+    guess = b"proof %b b:3014" % (b"0" * 64)
     assert connecting.receive(guess) == b"refused the two nodes do not have the same secret\n"
     assert b"3014" not in first + prove
-
-
-def test_sets_are_told_to_who_has_proved_that_it_has_the_secret() -> None:
-    """Which of two sets stays is decided by those who know that they may talk."""
-    connecting, accepting = pair(b=Self(0xB, 8, "b:3014"))
-    said = talk(connecting, accepting)
-    assert not any(b"%016x" % 8 in line or b"%016x" % 7 in line for line in said[:3])
-    told = [side.peer.set_id if side.peer else None for side in (connecting, accepting)]
-    assert told == [8, 7]
 
 
 def test_a_node_does_not_talk_to_itself() -> None:
@@ -110,24 +92,24 @@ def test_a_node_does_not_talk_to_itself() -> None:
 
 def test_another_process_with_the_same_node_id_is_told_apart() -> None:
     """A copy of a data directory was started: who says so has to have the secret."""
-    connecting, accepting = pair(b=Self(0xA, 7, "b:3014", 5))
+    connecting, accepting = pair(b=Peer(0xA, "b:3014", 5))
     talk(connecting, accepting)
-    assert connecting.peer == Peer(0xA, 7, "b:3014", 5)
-    assert accepting.peer == Peer(0xA, 7, "a:3014", 0)
+    assert connecting.peer == Peer(0xA, "b:3014", 5)
+    assert accepting.peer == Peer(0xA, "a:3014", 0)
 
 
 @pytest.mark.parametrize("rest", [b"", b" x", b" %016x %032x" % (0xC, 5), b" \xff some more"])
 def test_another_version_is_told_which_one_is_spoken(rest: bytes) -> None:
     """Whatever else that version says in its first line."""
     for side in pair():
-        assert side.receive(b"peer 1" + rest) == b"refused version 3 is spoken here, not 1\n"
+        assert side.receive(b"peer 1" + rest) == b"refused version 4 is spoken here, not 1\n"
         assert side.stage is Stage.REFUSED
 
 
 @pytest.mark.parametrize("more", [b" ", b" x", b"0", b" %064x" % 0])
 def test_a_first_line_is_no_longer_than_it_must_be(more: bytes) -> None:
     connecting, accepting = pair()
-    answer = accepting.receive(connecting.begin()[:-1] + more)
+    answer = accepting.receive(connecting.opening[:-1] + more)
     assert answer == b"refused that is no line of the handshake\n"
 
 
@@ -137,20 +119,19 @@ def test_what_was_recorded_does_not_help_later() -> None:
     accepting.receive(said[0][:-1])
     assert accepting.receive(said[2][:-1]).startswith(b"refused")
     connecting, _ = pair(seed=3)
-    connecting.begin()
     connecting.receive(said[1][:-1])
     assert connecting.receive(said[3][:-1]).startswith(b"refused")
 
 
 def test_what_a_node_says_cannot_be_sent_back_to_it() -> None:
     """Somebody without the secret lets two connections of one node answer each other."""
-    connecting, accepting = pair(b=Self(0xA, 7, "a:3014"))
-    greeting = connecting.begin()[:-1].replace(b"%016x" % 0xA, b"%016x" % 0xC)
+    connecting, accepting = pair(b=Peer(0xA, "a:3014"))
+    greeting = connecting.opening[:-1].replace(b"%016x" % 0xA, b"%016x" % 0xC)
     answer = accepting.receive(greeting)[:-1]
     assert connecting.receive(answer) == b"refused that is the node itself\n"
     # With another id in its own first line, what it proves is about other first lines.
-    connecting, accepting = pair(b=Self(0xA, 7, "a:3014"))
-    greeting = connecting.begin()[:-1].replace(b"%016x" % 0xA, b"%016x" % 0xC)
+    connecting, accepting = pair(b=Peer(0xA, "a:3014"))
+    greeting = connecting.opening[:-1].replace(b"%016x" % 0xA, b"%016x" % 0xC)
     answer = accepting.receive(greeting)[:-1].replace(b"%016x" % 0xA, b"%016x" % 0xC)
     prove = connecting.receive(answer)
     assert prove.startswith(b"prove")
@@ -167,9 +148,8 @@ def test_a_proof_sent_back_is_no_welcome() -> None:
     answer = accepting.receive(proof[:-1].replace(b"proof", b"welcome", 1))
     assert answer == b"refused the two nodes do not have the same secret\n"
     assert accepting.peer is None
-    connecting.begin()
     prove = connecting.receive(said[1][:-1])
-    back = b"proof" + prove[:-1].removeprefix(b"prove") + b" %016x b:3014" % 7
+    back = b"proof" + prove[:-1].removeprefix(b"prove") + b" b:3014"
     assert connecting.receive(back) == b"refused the two nodes do not have the same secret\n"
 
 
@@ -180,7 +160,7 @@ def test_each_side_takes_its_own_words_only() -> None:
         connecting, accepting = pair()
         for number, line in enumerate(said[:place]):
             (connecting if number % 2 else accepting).receive(line[:-1])
-        to: Connecting | Accepting = connecting if place % 2 else accepting
+        to: Handshake = connecting if place % 2 else accepting
         line = said[place][:-1].replace(said[place].split()[0], word, 1)
         assert to.receive(line) == b"refused that is no line of the handshake\n"
 
@@ -189,14 +169,14 @@ def test_every_byte_is_as_the_module_says() -> None:
     """Another program could be written by its header, and older nodes go on understanding it."""
     said = talk(*pair())
     chance = random.Random(1)
-    one = b"peer 3 000000000000000a 0000000000000000 " + chance.randbytes(16).hex().encode()
-    other = b"peer 3 000000000000000b 0000000000000000 " + chance.randbytes(16).hex().encode()
+    one = b"peer 4 000000000000000a 0000000000000000 " + chance.randbytes(16).hex().encode()
+    other = b"peer 4 000000000000000b 0000000000000000 " + chance.randbytes(16).hex().encode()
 
     def proof(word: bytes, told: bytes) -> bytes:
         text = word + b"\n" + one + b"\n" + other + b"\n" + told
         return hmac.new(KEY, text, "sha256").hexdigest().encode()
 
-    ours, theirs = b"0000000000000007 a:3014", b"0000000000000007 b:3014"
+    ours, theirs = b"a:3014", b"b:3014"
     assert said == [
         one + b"\n",
         other + b"\n",
@@ -212,11 +192,9 @@ def test_what_is_told_with_a_proof_cannot_be_changed() -> None:
         said = talk(connecting, accepting)
         connecting, accepting = pair()
         for number, line in enumerate(said[: place + 1]):
-            to: Connecting | Accepting = connecting if number % 2 else accepting
+            to: Handshake = connecting if number % 2 else accepting
             if number == place:
                 line = line.replace(b"a:3014", changed).replace(b"b:3014", changed)
-            if number == 0:
-                connecting.begin()
             answer = to.receive(line[:-1])
         assert answer == b"refused the two nodes do not have the same secret\n"
 
@@ -262,7 +240,6 @@ def test_a_line_that_is_not_as_it_was_sent_ends_it(place: int, data: st.DataObje
 @given(st.binary(max_size=2 * LONGEST))
 def test_rubbish_is_refused(line: bytes) -> None:
     connecting, accepting = pair()
-    connecting.begin()
     for side in (connecting, accepting):
         answer = side.receive(line)
         assert side.stage is Stage.REFUSED
