@@ -187,16 +187,19 @@ def _host(text: str) -> str:
     return text
 
 
+def ip_address(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+    """Parse an IP address without a port; IPv4 written as IPv6 becomes IPv4. None if it is none."""
+    try:
+        address = ipaddress.ip_address(host.partition("%")[0] if ":" in host else host)
+    except ValueError:
+        return None
+    return getattr(address, "ipv4_mapped", None) or address
+
+
 def is_loopback(host: str) -> bool:
     """Whether a name or an address is this machine's own, whatever a resolver says."""
-    if host.lower() == "localhost":
-        return True
-    try:
-        address = ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    mapped = getattr(address, "ipv4_mapped", None)
-    return bool((mapped or address).is_loopback)
+    address = ip_address(host)
+    return host.lower() == "localhost" if address is None else address.is_loopback
 
 
 # -- names for the log -------------------------------------------------------------------------

@@ -22,11 +22,13 @@ import re
 from bisect import insort_left
 from collections import Counter, OrderedDict
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from functools import partial
+from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from twisted.internet.defer import Deferred, fail, succeed
+from twisted.python.failure import Failure
 
 from nuntwist.errors import CommandError
 
@@ -47,6 +49,8 @@ TOTAL: Final = 1_000
 """Waiting checks of all addresses."""
 TOO_MANY: Final = b"too many logins are waiting: try again in a few seconds"
 
+K = TypeVar("K")
+V = TypeVar("V")
 _HASH, _SEALED = b"scrypt", b"sealed"
 _TAG: Final = b"$sealed$"
 _COSTS: Final = re.compile(rb"ln=([0-9]{1,2}),r=8,p=1")
@@ -118,6 +122,45 @@ def unseal(stored: bytes, secret: bytes) -> bytes | None:
 
 
 # -- checks ------------------------------------------------------------------------------------
+
+
+class Recent(OrderedDict[K, V]):
+    """A dictionary of limited size; the key that was set longest ago is dropped first."""
+
+    def __init__(self, size: int) -> None:
+        self._size = size
+
+    def __setitem__(self, key: K, value: V) -> None:
+        super().__setitem__(key, value)
+        self.move_to_end(key)
+        if len(self) > self._size:
+            self.popitem(last=False)
+
+
+class Results(Generic[V]):
+    """Remembers results of slow work, except False. Callers that ask at the same time share it."""
+
+    def __init__(self, size: int) -> None:
+        self._known = Recent[bytes, V](size)
+        self._waiting: dict[bytes, list[Deferred[V]]] = {}
+
+    def get(self, key: bytes, work: Callable[[], Deferred[V]]) -> Deferred[V]:
+        """Fires with the result for a key, or fails as the work does."""
+        if key in self._known:
+            self._known.move_to_end(key)
+            return succeed(self._known[key])
+        result: Deferred[V] = Deferred()
+        self._waiting.setdefault(key, []).append(result)
+        if len(self._waiting[key]) == 1:
+            work().addBoth(self._done, key)
+        return result
+
+    def _done(self, outcome: Any, key: bytes) -> None:
+        if outcome is not False and not isinstance(outcome, Failure):
+            self._known[key] = outcome
+        for result in self._waiting.pop(key):
+            # A Deferred that is fired with a Failure fails.
+            result.callback(outcome)
 
 
 class Check(NamedTuple):
@@ -215,9 +258,8 @@ class ScryptSecrets:
         self._sealing = sealing
         self._key = random_bytes(32)
         self.hash_of_no_token = _to_text(_HASH, log_n, random_bytes(16), random_bytes(LENGTH))
-        self._right: OrderedDict[bytes, None] = OrderedDict()
+        self._right = Results[bool](REMEMBERED)
         self._queue = HashQueue(threads)
-        self._checking: dict[bytes, list[Deferred[bool]]] = {}
 
     def hash(self, secret: bytes) -> Deferred[bytes]:
         """Hash a secret; fires with the string to store."""
@@ -243,26 +285,5 @@ class ScryptSecrets:
         """
         text = len(stored).to_bytes(4, "big") + stored + secret
         digest = hashlib.blake2b(text, key=self._key, digest_size=16).digest()
-        if digest in self._right:
-            self._right.move_to_end(digest)
-            return succeed(True)
-        result: Deferred[bool] = Deferred()
-        if digest in self._checking:
-            # Clients with the same token that reconnect at the same time cost one hash.
-            self._checking[digest].append(result)
-            return result
-        self._checking[digest] = [result]
-        done = self._queue.add(
-            address, failures, lambda: self._in_thread(check_secret, secret, stored)
-        )
-        done.addBoth(self._checked, digest)
-        return result
-
-    def _checked(self, right: Any, digest: bytes) -> None:
-        if right is True:
-            self._right[digest] = None
-            if len(self._right) > REMEMBERED:
-                self._right.popitem(last=False)
-        for result in self._checking.pop(digest):
-            # A Deferred that is fired with a Failure fails.
-            result.callback(right)
+        check = partial(self._in_thread, check_secret, secret, stored)
+        return self._right.get(digest, lambda: self._queue.add(address, failures, check))

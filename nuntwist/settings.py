@@ -33,7 +33,7 @@ class Setting(NamedTuple):
     :ivar variable: the environment variable.
     :ivar read: gives the value of a text; raises ValueError with the reason.
     :ivar default: the default, as an operator would write it.
-    :ivar help: for the reference; ``--help`` shows its first sentence.
+    :ivar help: for the reference and ``--help``.
     :ivar option: the long option without dashes; empty if there is only the variable.
     :ivar short: the one-letter option, if there is one.
     :ivar field: the name of the field in the configuration.

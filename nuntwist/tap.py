@@ -52,7 +52,7 @@ def _parameter(setting: Setting) -> list[str | None]:
     public = every_interface(setting.default)
     if public != setting.default:
         default += f", with credentials {public}"
-    doc = f"{setting.help.partition('. ')[0]} [{setting.variable}{default}]"
+    doc = f"{setting.help} [{setting.variable}{default}]"
     return [setting.option, setting.short, None, doc]
 
 

@@ -18,7 +18,6 @@ from typing import Any, Final
 from twisted.internet import unix
 from twisted.internet.defer import Deferred, DeferredList, maybeDeferred
 from twisted.internet.endpoints import serverFromString
-from twisted.internet.error import CannotListenError
 from twisted.internet.interfaces import IAddress, IListeningPort, IProtocol
 from twisted.internet.protocol import Protocol, connectionDone
 from twisted.protocols.tls import TLSMemoryBIOFactory
@@ -29,14 +28,7 @@ from nuntwist.errors import StartError, reason_of
 from nuntwist.net.fast import CountedTransport, FastPort
 from nuntwist.net.limits import ConnectionPolicy
 from nuntwist.net.proxy import BadHeader, read_header
-from nuntwist.net.tls import (
-    ENDPOINT_ERRORS,
-    Certificates,
-    Prepare,
-    ReloadableContext,
-    TlsTransport,
-    request_certificates,
-)
+from nuntwist.net.tls import ENDPOINT_ERRORS, Certificates, ReloadableContext, TlsTransport
 
 SPARE: Final = 64
 """Connections beyond the limits on ports that also take other nodes, or monitoring."""
@@ -149,7 +141,7 @@ class ListeningReactor:
     """A reactor whose ports are those of this module; for everything else, the one it wraps.
 
     :param proxied: as for :class:`PortFactory`; so is ``spare``.
-    :param prepare: is given the keys and certificates of a port before it listens.
+    :param peer_ca: as for :class:`ReloadableContext`.
     :ivar contexts: the keys and certificates of ports with TLS.
     """
 
@@ -159,11 +151,11 @@ class ListeningReactor:
         policy: ConnectionPolicy,
         proxied: bool = False,
         spare: int = 0,
-        prepare: Prepare | None = None,
+        peer_ca: str = "",
     ) -> None:
         self._reactor = reactor
         self._wrap = lambda factory: PortFactory(factory, policy, proxied, spare)
-        self._prepare = prepare
+        self._peer_ca = peer_ca
         self.contexts: list[ReloadableContext] = []
 
     def __getattr__(self, name: str) -> Any:
@@ -176,9 +168,7 @@ class ListeningReactor:
         return self._listen(UnixPort, address, factory, **options)
 
     def listenSSL(self, port: int, factory: Any, contextFactory: Any, **options: Any) -> Any:
-        if self._prepare is not None:
-            self._prepare(contextFactory)
-        context = ReloadableContext(contextFactory)
+        context = ReloadableContext(contextFactory, self._peer_ca)
         below = TLSMemoryBIOFactory(context, False, factory)
         below.protocol = TlsTransport
         self.contexts.append(context)
@@ -224,7 +214,7 @@ class Listeners:
         self._reactor = reactor
         self._policy = policy
         self._certificates = certificates
-        self._prepare = request_certificates(peer_ca) if peer_ca else None
+        self._peer_ca = peer_ca
 
     def listen(
         self, endpoint: str, factory: Any, variable: str, spare: int = 0, nodes: bool = False
@@ -238,18 +228,16 @@ class Listeners:
         :raise StartError: it cannot be listened on.
         """
         below = endpoint.removeprefix(PROXIED)
-        prepare = self._prepare if nodes else None
-        reactor = ListeningReactor(self._reactor, self._policy, below != endpoint, spare, prepare)
+        peer_ca = self._peer_ca if nodes else ""
+        reactor = ListeningReactor(self._reactor, self._policy, below != endpoint, spare, peer_ca)
         outcome: list[Any] = []
         try:
             serverFromString(reactor, below).listen(factory).addBoth(outcome.append)
         except ENDPOINT_ERRORS as error:
-            raise StartError(f"Cannot listen on {endpoint}: {reason_of(error)}.") from None
+            outcome.append(Failure(error))
         port = outcome[0] if outcome else Failure(OSError("it did not open at once"))
         if isinstance(port, Failure):
-            reason: Any = port.value
-            if isinstance(reason, CannotListenError):
-                reason = reason.socketError
+            reason: Any = getattr(port.value, "socketError", port.value)
             advice = ""
             if getattr(reason, "errno", None) == errno.EADDRINUSE:
                 advice = (
@@ -259,7 +247,7 @@ class Listeners:
             raise StartError(f"Cannot listen on {endpoint}: {reason_of(reason)}.{advice}")
         self._ports.append(port)
         for context in reactor.contexts:
-            self._certificates.add(below, context, prepare)
+            self._certificates.add(below, context)
         listening: IListeningPort = port
         return listening
 

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 from urllib.parse import urlsplit
 
+from nuntwist.addresses import is_loopback
 from nuntwist.net.proxy import parse_address
 
 NULL: Final = "null"
@@ -85,9 +86,9 @@ class Origins:
             page, asked = urlsplit(origin.lower()), urlsplit(f"//{(host or '').lower()}")
         except ValueError:
             return False
-        address = parse_address(page.hostname or "")
-        is_local = page.hostname == "localhost" or (address is not None and address.is_loopback)
-        return is_local or (page.hostname is not None and page.netloc == asked.netloc)
+        return page.hostname is not None and (
+            is_loopback(page.hostname) or page.netloc == asked.netloc
+        )
 
     def _is_own(self, origin: str, host: str | None, has_tls: bool) -> bool:
         """Whether it is the origin of this node's page.

@@ -21,7 +21,7 @@ from typing import Final
 
 from twisted.internet.address import IPv4Address, IPv6Address
 
-from nuntwist.addresses import UNIX
+from nuntwist.addresses import UNIX, ip_address
 
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 MAX_HOPS: Final = 16
@@ -36,16 +36,7 @@ _FORMS = re.compile(
 def parse_address(text: str) -> Address | None:
     """Parse an address in one of the forms that proxies write; None if it is none."""
     match = _FORMS.fullmatch(text)
-    return None if match is None else _plain(match[1] or match[2] or match[3])
-
-
-def _plain(text: str) -> Address | None:
-    """Parse an address without a port; IPv4 written as IPv6 becomes IPv4."""
-    try:
-        address = ipaddress.ip_address(text.partition("%")[0])
-    except ValueError:
-        return None
-    return getattr(address, "ipv4_mapped", None) or address
+    return None if match is None else ip_address(match[1] or match[2] or match[3])
 
 
 class TrustedProxies:
@@ -65,7 +56,7 @@ class TrustedProxies:
         """
         if host is None:
             return self._unix
-        return bool(self._networks) and self._has(_plain(host))
+        return bool(self._networks) and self._has(ip_address(host))
 
     def _has(self, address: Address | None) -> bool:
         return address is not None and any(address in network for network in self._networks)
@@ -164,7 +155,7 @@ def _binary(data: bytes) -> tuple[Client | None, int] | None:
 
 
 def _client(host: str, port: int) -> Client:
-    address = _plain(host)
+    address = ip_address(host)
     if address is None or port > 0xFFFF:
         raise BadHeader("an address is wrong")
     kind = IPv4Address if address.version == 4 else IPv6Address

@@ -7,8 +7,8 @@ log warns of a certificate that is about to expire when a listener opens, when i
 once a day.
 
 Where a replica set has a certificate authority of its own (``NUN_PEER_CA``), the TCP listeners
-request a certificate from every client (:func:`request_certificates`). Clients need none. If there
-is one, that authority must have signed it, or the handshake fails: its owner may connect as a node.
+request a certificate from every client. Clients need none. If there is one, that authority must
+have signed it, or the handshake fails: its owner may connect as a node.
 
 OpenSSL says little about a failed handshake. :func:`failed_tls` turns it into a sentence for an
 operator, with what can be done.
@@ -126,14 +126,19 @@ def select_protocol(connection: Any, offered: Sequence[bytes]) -> Any:
 class ReloadableContext:
     """Gives each connection the current key and certificate.
 
+    :param peer_ca: as for :func:`read_authorities`; empty to ask no client for a certificate.
     :ivar current: the context factory with them.
     """
 
-    def __init__(self, current: Any) -> None:
+    def __init__(self, current: Any, peer_ca: str = "") -> None:
+        self._peer_ca = peer_ca
         self.replace(current)
 
     def replace(self, current: Any) -> None:
-        """Use another key and certificate for new connections."""
+        """Use another key and certificate for new connections, if they belong together."""
+        if self._peer_ca:
+            current.trustRoot = trustRootFromCertificates(read_authorities(self._peer_ca))
+            current.verify, current.requireCertificate = True, False
         # Twisted's own callback ends the handshake with an internal error where a client offers
         # protocols, as browsers do, and the factory names none of them.
         current.getContext().set_alpn_select_callback(select_protocol)
@@ -178,23 +183,6 @@ class TlsTransport(BufferingTLSTransport):
         self._appSendBuffer = []
 
 
-Prepare = Callable[[Any], None]
-"""Changes the TLS options of a listener before its first connection."""
-
-
-def request_certificates(path: str) -> Prepare:
-    """Request a certificate from every client, signed by one of some authorities.
-
-    :param path: as for :func:`read_authorities`.
-    """
-
-    def prepare(options: Any) -> None:
-        options.trustRoot = trustRootFromCertificates(read_authorities(path))
-        options.verify, options.requireCertificate = True, False
-
-    return prepare
-
-
 def read_authorities(path: str) -> list[Certificate]:
     """Read certificates of authorities.
 
@@ -221,10 +209,9 @@ def has_certificate(transport: Any) -> bool:
     )
 
 
-def read_context(endpoint: str, prepare: Prepare | None = None) -> Any:
+def read_context(endpoint: str) -> Any:
     """Read the key and the certificate that an endpoint string names.
 
-    :param prepare: the same as when the listener was opened.
     :return: for :attr:`ReloadableContext.current`.
     :raise Exception: whatever Twisted and OpenSSL raise for what cannot be used.
     """
@@ -234,12 +221,7 @@ def read_context(endpoint: str, prepare: Prepare | None = None) -> Any:
         listenSSL=lambda *_, contextFactory, **options: found.append(contextFactory)
     )
     serverFromString(reader, endpoint).listen(Factory())
-    (context,) = found
-    if prepare is not None:
-        prepare(context)
-    # This also checks that the key and the certificate belong together.
-    context.getContext()
-    return context
+    return found[0]
 
 
 ENDPOINT_ERRORS: Final = (
@@ -266,7 +248,7 @@ class Certificates:
     def __init__(self, wall: Callable[[], float], peer_ca: str) -> None:
         self._wall = wall
         self._peer_ca = peer_ca
-        self._listeners: list[tuple[str, ReloadableContext, Prepare | None]] = []
+        self._listeners: list[tuple[str, ReloadableContext]] = []
         self._daily = LoopingCall(self.check_expiry)
 
     def check_authority(self) -> None:
@@ -279,13 +261,9 @@ class Certificates:
         except ENDPOINT_ERRORS as error:
             raise StartError(f"NUN_PEER_CA is {self._peer_ca!r}: {reason_of(error)}.") from None
 
-    def add(self, endpoint: str, context: ReloadableContext, prepare: Prepare | None) -> None:
-        """Add the certificate of a listener.
-
-        :param endpoint: the string that names it.
-        :param prepare: as for :func:`read_context`.
-        """
-        self._listeners.append((endpoint, context, prepare))
+    def add(self, endpoint: str, context: ReloadableContext) -> None:
+        """Add the certificate of a listener, with the endpoint string that names it."""
+        self._listeners.append((endpoint, context))
         self._check_listener(endpoint, context)
 
     def start(self, clock: Any) -> None:
@@ -304,9 +282,9 @@ class Certificates:
         """Read keys and certificates again, for new connections."""
         if not self._listeners:
             self._log.info("SIGHUP reloads certificates; there are none")
-        for endpoint, context, prepare in self._listeners:
+        for endpoint, context in self._listeners:
             try:
-                context.replace(read_context(endpoint, prepare))
+                context.replace(read_context(endpoint))
                 self._log.info("reloaded the certificate of {endpoint}", endpoint=endpoint)
             except ENDPOINT_ERRORS as error:
                 self._log.error(
@@ -319,7 +297,7 @@ class Certificates:
 
     def check_expiry(self) -> None:
         """Warn of all certificates that have expired, or soon will."""
-        for endpoint, context, _ in self._listeners:
+        for endpoint, context in self._listeners:
             self._check_listener(endpoint, context)
         try:
             self._check_authority()

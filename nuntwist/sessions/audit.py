@@ -15,21 +15,19 @@ secondary logs that it has forwarded a command; the primary logs its outcome.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import PERMISSION_PREFIX, SIGNED
 from nuntwist.errors import CommandError
 from nuntwist.language.commands import Command, Kind, Needs
 from nuntwist.language.parser import SHOWN, Request, shorten
 from nuntwist.language.replies import INVALID, STILL_VALID, Reply
-
-if TYPE_CHECKING:
-    from nuntwist.database.catalogue import Catalogue
-    from nuntwist.sessions.session import Client
+from nuntwist.sessions.session import Client
 
 NAMESPACE: Final = "nuntwist.audit"
 """The namespace that :mod:`nuntwist.logs` filters by."""
@@ -38,8 +36,6 @@ LONGEST_LIST: Final = 4_096
 """Bytes of a permission list that are logged; other arguments are cut earlier."""
 _log = Logger(namespace=NAMESPACE)
 _LOGINS: Final = frozenset(("auth", "use-db"))
-
-
 _Outcome = TypeVar("_Outcome")
 
 
@@ -56,70 +52,43 @@ class Audit:
         """Log a command when its outcome is known; returns the outcome."""
         if not is_audited(request):
             return outcome
-        # The session before the command; for a login, the session after it.
-        before = _who(client), _database(client)
-        is_login = request.command.word in _LOGINS
-        texts = self._texts(client, request)
+        before = _identity(client)
+        word, arguments = request.command.word, " ".join(self._texts(client, request))
 
-        def note(said: str) -> None:
-            who, database = (_who(client), _database(client)) if is_login else before
-            _note(client, who, database, request, texts, said)
+        def log(result: Any) -> Any:
+            who, database = _identity(client) if word in _LOGINS else before
+            _log.info(
+                "{peer} ({who}, {database}): {command} {arguments}: {outcome}",
+                peer=client.peer,
+                who=who,
+                database=database,
+                command=word,
+                arguments=arguments,
+                outcome=_said(result),
+            )
+            return result
 
         if isinstance(outcome, Deferred):
-
-            def answered(reply: Reply) -> Reply:
-                note(_said(reply))
-                return reply
-
-            def failed(reason: Failure) -> Failure:
-                error = reason.value
-                if isinstance(error, CommandError):
-                    note(f"error {_text(error.message)}")
-                else:
-                    note("failed")
-                return reason
-
-            outcome.addCallbacks(answered, failed)
+            outcome.addBoth(log)
         else:
-            note(_said(outcome) if isinstance(outcome, Reply) else "ok")
+            log(outcome)
         return outcome
 
     def forwarded(self, client: Client, request: Request) -> None:
         """Log that a command is forwarded to the primary."""
-        if is_audited(request):
-            texts = self._texts(client, request)
-            _note(client, _who(client), _database(client), request, texts, "forwarded")
+        self.outcome(client, request, "forwarded")
 
     def _texts(self, client: Client, request: Request) -> list[str]:
-        texts = shown(request.command, request.arguments)
-        key = request.arguments[0] if request.command.right == "w" else b""
-        listed = request.arguments[-1] if request.arguments else b""
-        if isinstance(key, bytes) and key.startswith(PERMISSION_PREFIX) and listed != b"":
+        command, arguments = request.command, tuple[Any, ...](request.arguments)
+        texts = shown(command, arguments)
+        if command.right == "w" and arguments[0].startswith(PERMISSION_PREFIX) and arguments[-1]:
             # The same list as in set-permissions, and no secret.
-            texts[-1] = _text(listed, LONGEST_LIST)
-        if request.command.word != "use-db" or len(texts) < 3 or client.admin:
-            return texts
-        name, user = request.arguments[:2]
-        database = self._catalogue.by_name.get(name) if isinstance(name, bytes) else None
-        if database is None or not isinstance(user, bytes):
-            return texts
-        if user == SIGNED or database.user_token(user) is not None:
-            texts[1] = _text(user)
+            texts[-1] = _text(arguments[-1], LONGEST_LIST)
+        if command.word == "use-db" and len(texts) == 3 and not client.admin:
+            database, user = self._catalogue.by_name.get(arguments[0]), arguments[1]
+            if database is not None and (user == SIGNED or database.user_token(user) is not None):
+                texts[1] = _text(user)
         return texts
-
-
-def _note(
-    client: Client, who: str, database: str, request: Request, texts: list[str], outcome: str
-) -> None:
-    _log.info(
-        "{peer} ({who}, {database}): {command} {arguments}: {outcome}",
-        peer=client.peer,
-        who=who,
-        database=database,
-        command=request.command.word,
-        arguments=" ".join(texts),
-        outcome=outcome,
-    )
 
 
 def is_audited(request: Request) -> bool:
@@ -153,22 +122,21 @@ def _text(value: bytes | int, longest: int = SHOWN) -> str:
     return shorten(value, longest).decode("utf-8", "replace")
 
 
-def _said(reply: Reply) -> str:
-    if reply.error is not None:
-        return f"error {_text(reply.error.strip())}"
-    return "invalid" if reply is INVALID or reply is STILL_VALID else "ok"
+def _said(outcome: object) -> str:
+    match outcome:
+        case Reply(error=bytes(error)) | Failure(value=CommandError(message=error)):
+            return f"error {_text(error.strip())}"
+        case Failure():
+            return "failed"
+        case str():
+            return outcome
+    return "invalid" if outcome is INVALID or outcome is STILL_VALID else "ok"
 
 
-def _who(client: Client) -> str:
-    if client.admin:
-        return "admin"
+def _identity(client: Client) -> tuple[str, str]:
+    """Who a session is, and its database."""
     if client.database is None:
-        return "nobody"
-    if client.user is None:
-        return "token"
+        return "admin" if client.admin else "nobody", "-"
     by = "signed" if client.database in client.tokens else "user"
-    return f"{by} {_text(client.user)}"
-
-
-def _database(client: Client) -> str:
-    return "-" if client.database is None else _text(client.database.name)
+    who = "token" if client.user is None else f"{by} {_text(client.user)}"
+    return "admin" if client.admin else who, _text(client.database.name)

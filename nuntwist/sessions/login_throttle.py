@@ -19,9 +19,12 @@ from __future__ import annotations
 import hashlib
 import ipaddress
 import os
-from collections import OrderedDict
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Final, TypeAlias
+
+from nuntwist.addresses import ip_address
+from nuntwist.security import Recent
 
 Login: TypeAlias = tuple[bytes, ...]
 """The command of a login and its arguments."""
@@ -40,25 +43,17 @@ ADDRESSES: Final = 10_000
 """How many addresses are remembered; the one that failed longest ago is dropped first."""
 
 
+@dataclass(slots=True)
 class _Record:
-    """The failures of one address.
+    """The failures and wrong guesses of one address that are not forgiven, as of ``now``.
 
-    :ivar level: failures that are not forgiven, as of ``since``.
     :ivar free: when the next attempt may be made.
-    :ivar guesses: wrong comparisons that are not forgiven, as of ``guessed``.
     """
 
-    __slots__ = ("free", "guessed", "guesses", "level", "since")
-
-    def __init__(self, now: float) -> None:
-        self.level, self.since, self.free = 0.0, now, now
-        self.guesses, self.guessed = 0.0, now
-
-    def guess(self, now: float, count: int) -> bool:
-        """Count guesses; returns whether another one is allowed."""
-        forgiven = (now - self.guessed) / GUESS_SECONDS
-        self.guesses, self.guessed = max(0.0, self.guesses - forgiven) + count, now
-        return self.guesses < GUESSES
+    now: float
+    failures: float = 0.0
+    guesses: float = 0.0
+    free: float = 0.0
 
 
 class LoginThrottle:
@@ -71,10 +66,10 @@ class LoginThrottle:
     def __init__(self, limit: int, seconds: Callable[[], float]) -> None:
         self._limit = limit
         self._seconds = seconds
-        self._records: OrderedDict[str, _Record] = OrderedDict()
+        self._records = Recent[str, _Record](ADDRESSES)
         self._key = os.urandom(32)
-        self._right: OrderedDict[bytes, None] = OrderedDict()
-        self._wrong: OrderedDict[bytes, None] = OrderedDict()
+        self._right = Recent[bytes, None](REMEMBERED)
+        self._wrong = Recent[bytes, None](REMEMBERED)
 
     def passed(self, peer: str, login: Login = ()) -> None:
         """A login was correct: from that address it is not delayed again.
@@ -82,7 +77,7 @@ class LoginThrottle:
         :param peer: as for :meth:`wait`.
         :param login: the command and its arguments.
         """
-        _remember(self._right, self._digest(peer, login))
+        self._right[self._digest(peer, login)] = None
 
     def forget(self, peer: str, login: Login) -> None:
         """A login was wrong; it may have been correct before."""
@@ -90,64 +85,36 @@ class LoginThrottle:
 
     def failures(self, peer: str) -> float:
         """How many failures of an address are not forgiven."""
-        record = self._records.get(address_of(peer))
-        return 0.0 if record is None else self._level(record, self._seconds())
+        return self._record(peer).failures
 
-    def _digest(self, peer: str, login: Login) -> bytes:
-        text = repr((address_of(peer), *login)).encode()
-        return hashlib.blake2b(text, key=self._key, digest_size=16).digest()
-
-    def _is_known(self, record: _Record, now: float, peer: str, login: Login) -> bool:
-        """Whether a login was correct before, if the address may still guess."""
-        if not record.guess(now, 0):
-            return False
-        digest = self._digest(peer, login)
-        if digest in self._right:
-            return True
-        if digest not in self._wrong:
-            # A client with an old token sends it repeatedly: that is one guess.
-            record.guess(now, 1)
-        _remember(self._wrong, digest)
-        return False
-
-    def wait(self, peer: str, login: Login = ()) -> float | None:
+    def wait(self, peer: str, login: Login = (), longest: float = LONGEST_WAIT) -> float | None:
         """How long to delay a login, in seconds; None if it is refused.
 
         :param peer: as :attr:`nuntwist.sessions.session.Client.peer`.
         :param login: the command and its arguments.
+        :param longest: seconds that the caller can wait.
         """
-        record = self._records.get(address_of(peer))
-        if record is None or not self._limit:
+        record = self._record(peer)
+        over = record.failures - self._limit
+        if not self._limit or over < 0:
             return 0.0
-        now = self._seconds()
-        over = self._level(record, now) - self._limit
-        if over < 0 or self._is_known(record, now, peer, login):
-            return 0.0
-        wait = max(0.0, record.free - now)
-        if wait > LONGEST_WAIT:
+        if record.guesses < GUESSES:
+            digest = self._digest(peer, login)
+            if digest in self._right:
+                return 0.0
+            # A client with an old token sends it repeatedly: that is one guess.
+            record.guesses += digest not in self._wrong
+            self._wrong[digest] = None
+        wait = max(0.0, record.free - record.now)
+        if wait > longest:
             return None
         # Now, not when the outcome is known, because other logins arrive meanwhile.
-        record.free = now + wait + _pause(over)
+        record.free = record.now + wait + min(FIRST_PAUSE * 2.0 ** min(over, 60.0), LONGEST_PAUSE)
         return wait
 
     def may_now(self, peer: str) -> bool:
-        """Whether a login may be tried at once, for callers that cannot wait. An address that
-        failed too often gets one attempt, and the next after the pause. If :meth:`passed` was
-        called for the address all are allowed, up to the limit of guesses.
-
-        :param peer: as for :meth:`wait`.
-        """
-        record = self._records.get(address_of(peer))
-        if record is None or not self._limit:
-            return True
-        now = self._seconds()
-        over = self._level(record, now) - self._limit
-        if over < 0 or self._is_known(record, now, peer, ()):
-            return True
-        if now < record.free:
-            return False
-        record.free = now + _pause(over)
-        return True
+        """Whether a login may be tried at once, for callers that cannot wait."""
+        return self.wait(peer, longest=0.0) is not None
 
     def failed(self, peer: str) -> bool:
         """A login has failed.
@@ -156,31 +123,22 @@ class LoginThrottle:
         """
         if not self._limit:
             return False
-        address, now = address_of(peer), self._seconds()
-        record = self._records.setdefault(address, _Record(now))
-        self._records.move_to_end(address)
-        if len(self._records) > ADDRESSES:
-            self._records.popitem(last=False)
-        before = self._level(record, now)
-        record.level, record.since = before + 1.0, now
-        record.guess(now, 1)
-        return before < self._limit <= record.level
+        record = self._records[address_of(peer)] = self._record(peer)
+        record.failures += 1
+        record.guesses += 1
+        return self._limit <= record.failures < self._limit + 1
 
-    @staticmethod
-    def _level(record: _Record, now: float) -> float:
-        return max(0.0, record.level - (now - record.since) / FORGIVEN_SECONDS)
+    def _record(self, peer: str) -> _Record:
+        now = self._seconds()
+        record = self._records.get(address_of(peer)) or _Record(now, free=now)
+        passed, record.now = now - record.now, now
+        record.failures = max(0.0, record.failures - passed / FORGIVEN_SECONDS)
+        record.guesses = max(0.0, record.guesses - passed / GUESS_SECONDS)
+        return record
 
-
-def _remember(digests: OrderedDict[bytes, None], digest: bytes) -> None:
-    digests[digest] = None
-    digests.move_to_end(digest)
-    if len(digests) > REMEMBERED:
-        digests.popitem(last=False)
-
-
-def _pause(over: float) -> float:
-    pause: float = FIRST_PAUSE * 2.0 ** min(over, 60.0)
-    return min(pause, LONGEST_PAUSE)
+    def _digest(self, peer: str, login: Login) -> bytes:
+        text = repr((address_of(peer), *login)).encode()
+        return hashlib.blake2b(text, key=self._key, digest_size=16).digest()
 
 
 def address_of(peer: str) -> str:
@@ -191,12 +149,7 @@ def address_of(peer: str) -> str:
         host = peer[1:].partition("]")[0]
     elif peer.count(":") == 1:
         host = peer.partition(":")[0]
-    if ":" not in host:
-        return host
-    try:
-        address = ipaddress.IPv6Address(host)
-    except ValueError:
-        return host
-    if address.ipv4_mapped is not None:
-        return str(address.ipv4_mapped)
+    address = ip_address(host) if ":" in host else None
+    if address is None or address.version == 4:
+        return str(address or host)
     return str(ipaddress.IPv6Network((int(address) >> 64 << 64, 64)))

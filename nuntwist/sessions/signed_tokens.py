@@ -32,10 +32,9 @@ Keys that contain a secret are stored sealed. Unsealing takes as long as a login
 
 from __future__ import annotations
 
+import contextlib
 import json
-import math
 import re
-from collections import OrderedDict
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
@@ -43,12 +42,11 @@ import jwt
 from cryptography.exceptions import UnsupportedAlgorithm
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
-from twisted.python.failure import Failure
 
 from nuntwist.database.database import RESERVED_NAMES
 from nuntwist.database.permissions import check_list
 from nuntwist.errors import CommandError
-from nuntwist.security import ScryptSecrets
+from nuntwist.security import Results, ScryptSecrets
 
 AUDIENCE: Final = "nuntwist"
 LONGEST_TOKEN: Final = 8 << 10
@@ -123,17 +121,21 @@ def keys_from(text: bytes) -> Keys:
     """
     if text.startswith(b"-----"):
         raise CommandError(b"a key in PEM has to be made a JWK: nun-db signing-keys does that")
-    if not text.startswith(b"{"):
+    if text.startswith(_PLAIN):
+        found = _object(text)
+        listed = None if found is None else found.get("keys", [found])
+    else:
         _refuse_size(text)
-        return _keys_of([{"kty": "oct", "k": _base64(text)}])
-    try:
-        found = json.loads(text)
-    except _UNREADABLE:
-        raise CommandError(b"signing keys are a JWK set in JSON, or a secret") from None
-    listed = found.get("keys", [found])
+        listed = [{"kty": "oct", "k": jwt.utils.base64url_encode(text).decode()}]
     if not isinstance(listed, list) or not all(isinstance(one, dict) for one in listed):
         raise CommandError(b"signing keys are a JWK set in JSON, or a secret")
-    return _keys_of(listed)
+    # A set may also contain keys for encryption, which are ignored.
+    listed = [one for one in listed if one.get("use", "sig") == "sig"]
+    if not 0 < len(listed) <= MOST_KEYS:
+        raise CommandError(b"there have to be one to %d signing keys" % MOST_KEYS)
+    keys = tuple(map(_key_of, listed))
+    text = json.dumps({"keys": listed}, separators=(",", ":"), ensure_ascii=True).encode()
+    return Keys(keys, text, any(key.algorithm == "HS256" for key in keys))
 
 
 def _refuse_size(secret: bytes) -> None:
@@ -144,18 +146,11 @@ def _refuse_size(secret: bytes) -> None:
         )
 
 
-def _base64(secret: bytes) -> str:
-    return jwt.utils.base64url_encode(secret).decode()
-
-
-def _keys_of(listed: list[dict[str, Any]]) -> Keys:
-    # A set may also contain keys for encryption, which are ignored.
-    listed = [one for one in listed if one.get("use", "sig") == "sig"]
-    if not 0 < len(listed) <= MOST_KEYS:
-        raise CommandError(b"there have to be one to %d signing keys" % MOST_KEYS)
-    keys = tuple(map(_key_of, listed))
-    text = json.dumps({"keys": listed}, separators=(",", ":"), ensure_ascii=True).encode()
-    return Keys(keys, text, any(key.algorithm == "HS256" for key in keys))
+def _object(text: bytes) -> dict[str, Any] | None:
+    with contextlib.suppress(*_UNREADABLE):
+        if isinstance(found := json.loads(text), dict):
+            return found
+    return None
 
 
 def _key_of(jwk: Mapping[str, Any]) -> Key:
@@ -197,11 +192,8 @@ def check(token: bytes, keys: Keys, database: bytes, now: float) -> Claims | Non
     payload = _signed(token, keys)
     if payload is None:
         return None
-    try:
-        claims = json.loads(payload)
-    except _UNREADABLE:
-        claims = None
-    if not isinstance(claims, dict):
+    claims = _object(payload)
+    if claims is None:
         raise CommandError(b"the claims of the token are not JSON")
     if AUDIENCE not in _all(claims.get("aud", AUDIENCE)):
         raise CommandError(b"the token is for another audience than " + AUDIENCE.encode())
@@ -222,11 +214,8 @@ def _signed(token: bytes, keys: Keys) -> bytes | None:
     if len(token) > LONGEST_TOKEN:
         return None
     for key in keys.keys if len(keys.keys) == 1 else _chosen(token, keys.keys):
-        try:
-            payload: bytes = _SIGNATURES.decode(token, key.material, algorithms=[key.algorithm])
-        except _UNREADABLE:
-            continue
-        return payload
+        with contextlib.suppress(*_UNREADABLE):
+            return bytes(_SIGNATURES.decode(token, key.material, algorithms=[key.algorithm]))
     return None
 
 
@@ -248,12 +237,9 @@ def _time(claims: Mapping[str, Any], name: str) -> float | None:
     value = claims.get(name)
     if value is None:
         return None
-    if isinstance(value, bool) or not isinstance(value, int | float) or abs(value) > 1e15:
-        raise CommandError(f"{name} of the token is no time in seconds".encode())
-    seconds = float(value)
-    if not math.isfinite(seconds):
-        raise CommandError(f"{name} of the token is no time in seconds".encode())
-    return seconds
+    if type(value) in (int, float) and abs(value) <= 1e15:
+        return float(value)
+    raise CommandError(f"{name} of the token is no time in seconds".encode())
 
 
 def _subject(claims: Mapping[str, Any]) -> bytes:
@@ -288,8 +274,7 @@ class SigningKeys:
 
     def __init__(self, secrets: ScryptSecrets) -> None:
         self._secrets = secrets
-        self._known: OrderedDict[bytes, Keys | None] = OrderedDict()
-        self._opening: dict[bytes, list[Deferred[Keys | None]]] = {}
+        self._known = Results[Keys | None](REMEMBERED)
 
     def to_keep(self, keys: Keys) -> Deferred[bytes]:
         """Fires with the text under which a database stores its keys."""
@@ -300,46 +285,20 @@ class SigningKeys:
 
         :param name: of the database, for the log.
         """
-        if kept in self._known:
-            self._known.move_to_end(kept)
-            return succeed(self._known[kept])
-        if kept.startswith(_PLAIN):
-            return succeed(self._opened(kept, kept, name))
-        asked: Deferred[Keys | None] = Deferred()
-        waiting = self._opening.setdefault(kept, [])
-        waiting.append(asked)
-        if len(waiting) == 1:
-            self._secrets.unseal(kept).addBoth(self._answer, kept, name)
-        return asked
+        read: Any = succeed if kept.startswith(_PLAIN) else self._secrets.unseal
+        return self._known.get(kept, lambda: read(kept).addCallback(self._parse, kept, name))
 
-    def _answer(self, opened: bytes | Failure | None, kept: bytes, name: bytes) -> None:
-        waiting = self._opening.pop(kept)
-        if isinstance(opened, Failure):
-            for asked in waiting:
-                asked.errback(opened)
-            return
-        keys = self._opened(opened, kept, name)
-        for asked in waiting:
-            asked.callback(keys)
-
-    def _opened(self, text: bytes | None, kept: bytes, name: bytes) -> Keys | None:
-        keys = None
-        try:
-            keys = None if text is None else keys_from(text)
-        except CommandError:
-            # A later version may have written them.
-            keys = None
-        if keys is not None and keys.secret and kept.startswith(_PLAIN):
-            # They were stored in clear, without set-signing-keys, so a backup would reveal them.
-            keys = None
-        if keys is None:
-            self._log.error(
-                "the signing keys of the database {name} cannot be used, so its signed tokens are"
-                " refused: the credentials or NUN_CLUSTER_SECRET were others when they were set, or"
-                " they came in clear; set them again (set-signing-keys)",
-                name=name.decode(),
-            )
-        self._known[kept] = keys
-        if len(self._known) > REMEMBERED:
-            self._known.popitem(last=False)
-        return keys
+    def _parse(self, text: bytes | None, kept: bytes, name: bytes) -> Keys | None:
+        # A later version may have written them.
+        with contextlib.suppress(CommandError):
+            keys = keys_from(text or b"")
+            # A secret in clear did not come by set-signing-keys, and a backup would reveal it.
+            if not (keys.secret and kept.startswith(_PLAIN)):
+                return keys
+        self._log.error(
+            "the signing keys of the database {name} cannot be used, so its signed tokens are"
+            " refused: the credentials or NUN_CLUSTER_SECRET were others when they were set, or"
+            " they came in clear; set them again (set-signing-keys)",
+            name=name.decode(),
+        )
+        return None

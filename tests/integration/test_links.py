@@ -38,7 +38,6 @@ from nuntwist.net.peer_connections import (
 )
 from nuntwist.net.tcp import TcpFactory, TcpProtocol
 from nuntwist.net.timeouts import LINGER_SECONDS
-from nuntwist.net.tls import Prepare, request_certificates
 from nuntwist.sessions.session import GONE, takes_nothing
 from nuntwist.testing import MemoryNode
 from nuntwist.values import Epoch, Position
@@ -142,7 +141,7 @@ class Place:
         number: int,
         key: bytes = KEY,
         certified: bool = False,
-        asks: Prepare | None = None,
+        asks: str = "",
     ) -> None:
         self.asks = asks
         self.number, self.address = number, "-"
@@ -163,7 +162,7 @@ class Place:
 
     @pytest_twisted.inlineCallbacks
     def listen(self, text: str = "tcp:0:interface=127.0.0.1") -> Steps:
-        listening = ListeningReactor(reactor, self.policy, prepare=self.asks)
+        listening = ListeningReactor(reactor, self.policy, peer_ca=self.asks)
         endpoint = serverFromString(listening, text)
         self.port = yield endpoint.listen(self.factory)
         self.where = "127.0.0.1", self.port.getHost().port
@@ -510,7 +509,7 @@ class Authorities:
     @pytest_twisted.inlineCallbacks
     def listen(self, number: int) -> Steps:
         """A place that wants certificates of nodes."""
-        place = Place(number, certified=True, asks=request_certificates(str(self.own.file)))
+        place = Place(number, certified=True, asks=str(self.own.file))
         files = f"privateKey={self.key}:certKey={self.cert}"
         yield place.listen(f"ssl:0:interface=127.0.0.1:{files}")
         return place

@@ -18,7 +18,6 @@ from nuntwist.net.tls import (
     Certificates,
     ReloadableContext,
     read_context,
-    request_certificates,
 )
 from tests.integration.certificates import DAY, Authority
 
@@ -46,7 +45,7 @@ class Place:
         return self.began + self.clock.seconds()
 
     def keep(self) -> None:
-        self.certificates.add(self.endpoint, self.context, None)
+        self.certificates.add(self.endpoint, self.context)
 
     def days(self, number: int) -> None:
         self.clock.pump([CHECK_SECONDS] * number)
@@ -142,8 +141,8 @@ def test_the_authority_of_the_nodes(tmp_path: Path, told: list[str]) -> None:
 
 def test_what_asks_is_made_anew_too(tmp_path: Path, told: list[str]) -> None:
     place = Place(tmp_path, 90 * DAY)
-    asks = request_certificates(str(place.signer.file))
-    place.certificates.add(place.endpoint, place.context, asks)
+    place.context = ReloadableContext(read_context(place.endpoint), str(place.signer.file))
+    place.keep()
     place.certificates.reload()
     assert place.context.current.verify
     place.signer.file.unlink()

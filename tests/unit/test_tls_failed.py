@@ -17,7 +17,7 @@ from twisted.python.failure import Failure
 
 from nuntwist.net.limits import LOG_SECONDS, ConnectionPolicy
 from nuntwist.net.tcp import TcpFactory
-from nuntwist.net.tls import ReloadableContext, error_text, request_certificates
+from nuntwist.net.tls import ReloadableContext, error_text
 from nuntwist.net.web.http import HttpResource, HttpSite
 from nuntwist.net.websocket import WebSocketFactory
 from nuntwist.testing import MemoryNode, MemoryTransport
@@ -65,11 +65,9 @@ class Place:
         self.client: Any = None
         self.factories: dict[str, TLSMemoryBIOFactory] = {}
         for kind, factory in factories.items():
-            options = own.options()
-            if kind == "TCP":
-                request_certificates(str(self.own.file))(options)
+            peer_ca = str(self.own.file) if kind == "TCP" else ""
             self.factories[kind] = TLSMemoryBIOFactory(
-                ReloadableContext(options), False, factory, clock
+                ReloadableContext(own.options(), peer_ca), False, factory, clock
             )
 
     def connect(self, kind: str) -> tuple[Any, MemoryTransport]:

@@ -1,7 +1,7 @@
 """HTTP: commands and REST for programs, files for browsers, figures for monitoring.
 
 - ``http``        the protocol and its limits; commands in the body of a POST
-- ``rest``        the routes below ``/v1``; ``request`` runs one, ``events`` streams changes
+- ``rest``        the routes below ``/v1``; ``request`` runs one, or streams its events
 - ``public``      the page at ``/``, the module for pages, and the files of the public directory
 - ``monitoring``  ``/metrics``, ``/healthz``, ``/readyz``
 

@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import re
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from io import BytesIO
 from typing import Any, Final
 
@@ -40,7 +40,8 @@ from nuntwist.net.connection import RateLimiter
 from nuntwist.net.limits import ConnectionPolicy
 from nuntwist.net.origins import Origins, sent_origin
 from nuntwist.net.tls import NO_TLS, TLS_RECORD, TLS_SPOKEN
-from nuntwist.net.web.public import MODULES, PublicFiles, module_response, page_response
+from nuntwist.net.web.public import MODULES, module_response, page_response, public_file
+from nuntwist.net.web.request import count_client
 from nuntwist.net.web.rest import PREFLIGHT as REST_PREFLIGHT
 from nuntwist.net.web.rest import RestApi
 from nuntwist.sessions.session import Client
@@ -54,6 +55,12 @@ PLAIN_TEXT: Final = (
 )
 """The headers of all answers but the page. They hold data of clients, so a browser is to treat them
 as text, run nothing and keep nothing."""
+REST_HEADERS: Final = (
+    (b"access-control-expose-headers", b"etag"),
+    (b"cache-control", b"no-cache"),
+    (b"x-content-type-options", b"nosniff"),
+)
+USAGE: Final = b"POST commands, or GET / for a page\n"
 SERVER: Final = b"nuntwist"
 """The ``Server`` header; without versions."""
 METHODS: Final = b"GET, HEAD, POST"
@@ -70,7 +77,7 @@ PREFLIGHT: Final = (
 Never credentials: the node uses no cookies, and a page has to know the token itself."""
 
 
-def shared_text(request: Request | None) -> list[tuple[bytes, bytes]]:
+def shared_text(request: Request | None, others: Headers = PLAIN_TEXT) -> list[tuple[bytes, bytes]]:
     """The headers of an answer that the page which has sent the request may read (CORS).
 
     Only for answers to commands, and for errors: a page that is not allowed to send commands is
@@ -78,7 +85,7 @@ def shared_text(request: Request | None) -> list[tuple[bytes, bytes]]:
 
     :param request: as far as it has come; None if nothing of it is known.
     """
-    headers = [*PLAIN_TEXT, (b"vary", b"origin")]
+    headers = [*others, (b"vary", b"origin")]
     origins = [] if request is None else request.requestHeaders.getRawHeaders(b"origin", [])
     if len(origins) == 1:
         headers.append((b"access-control-allow-origin", origins[0]))
@@ -106,7 +113,6 @@ def answer(request: Request, code: int, text: bytes, headers: Headers = PLAIN_TE
     :return: what the ``render`` of a resource gives then.
     """
     request.setResponseCode(code)
-    request.setHeader(b"server", SERVER)
     for name, value in (*headers, (b"content-length", b"%d" % len(text))):
         request.setHeader(name, value)
     request.write(b"" if request.method == b"HEAD" else text)
@@ -117,11 +123,10 @@ def answer(request: Request, code: int, text: bytes, headers: Headers = PLAIN_TE
 class CommandRequest:
     """A POST whose commands are running: the connection of its session.
 
-    :param behind: the address of the client behind a trusted proxy; None if there is none.
     :param peer: the address of the client.
     """
 
-    def __init__(self, request: Request, pipeline: Pipeline, behind: str | None, peer: str) -> None:
+    def __init__(self, request: Request, pipeline: Pipeline, peer: str) -> None:
         channel: Any = request.channel
         self._request = request
         self._pipeline = pipeline
@@ -130,8 +135,6 @@ class CommandRequest:
         self._parts: deque[bytes] = deque()
         self._size = 0
         self._done = self._is_running = False
-        self._connections = channel.site.policy.connections
-        self._behind = behind
         self._client = Client(self, MARKED, peer)
         self._limiter: RateLimiter = channel.limiter
         self._receive = self._limiter.receiver(pipeline)
@@ -139,10 +142,6 @@ class CommandRequest:
 
     def run(self, body: bytes) -> None:
         self._pipeline.connections.connect(self._client)
-        if not self._connections.add_client(self._behind):
-            self._behind = None
-            self._respond(429, b"there are too many requests from your address\n")
-            return
         self._parts.extend(parts_of(body))
         self._run_parts()
 
@@ -175,7 +174,6 @@ class CommandRequest:
         """It was answered, perhaps by Twisted after an error, or the connection is lost."""
         self._done = True
         self._pipeline.connections.disconnect(self._client)
-        self._connections.remove_client(self._behind)
 
     # -- the connection of the session ---------------------------------------------------------
 
@@ -241,6 +239,10 @@ class HttpRequest(Request):
         """All of it is there. A refused body was not kept whole, so nothing of it is run."""
         if not self.channel.is_closing:
             super().requestReceived(command, path, version)
+
+    def render(self, resrc: Any) -> None:
+        self.setHeader(b"server", SERVER)
+        super().render(resrc)
 
     def _check_size(self, size: int) -> bool:
         limit: int = self.channel.site.body_limit
@@ -425,75 +427,33 @@ class HttpResource(Resource):
     ) -> None:
         super().__init__()
         self.rest = RestApi(pipeline)
-        self._public = None if public is None else PublicFiles(public)
+        self._public = public
         self._pipeline = pipeline
         self.origins = Origins(origins)
         self._others = others or {}
 
-    def render(self, request: Request) -> int:
-        other = self._others.get(request.path)
-        if other is not None:
-            rendered: int = other.render(request)
-            return rendered
-        method = request.method
-        if request.path.startswith(b"/v1/") and request.path not in MODULES:
-            return self._render_rest(request)
-        if method in (b"GET", b"HEAD"):
-            if request.path in MODULES:
-                return answer(request, 200, *module_response(request.path))
-            file = None if self._public is None else self._public.find(request)
-            if file is not None:
-                request.setHeader(b"server", SERVER)
-                request.setHeader(b"cache-control", b"no-cache")
-                served: int = file.render(request)
-                return served
-            if request.path == b"/":
-                return answer(request, 200, *page_response())
-            text = b"nothing here: POST commands, or GET / for a page\n"
-            return answer(request, 404, text, shared_text(request))
-        if method == b"POST" or (method == b"OPTIONS" and request.getHeader(b"origin") is not None):
-            return self._take_commands(request)
-        request.setHeader(b"allow", METHODS)
-        text = b"this method is not supported: POST commands, or GET / for a page\n"
-        return answer(request, 405, text, shared_text(request))
+    def render(self, request: Request) -> Any:
+        method, path = request.method, request.path
+        if path in self._others:
+            return self._others[path].render(request)
+        is_rest = path.startswith(b"/v1/") and path not in MODULES
+        is_preflight = method == b"OPTIONS" and request.getHeader(b"origin") is not None
+        if is_rest or is_preflight or method == b"POST":
+            return self._admit(request, is_rest)
+        if method not in (b"GET", b"HEAD"):
+            request.setHeader(b"allow", METHODS)
+            return _refuse(request, 405, b"this method is not supported: " + USAGE)
+        if path in MODULES:
+            return answer(request, 200, *module_response(path))
+        if self._public is not None and (file := public_file(self._public, request)) is not None:
+            request.setHeader(b"cache-control", b"no-cache")
+            return file.render(request)
+        if path == b"/":
+            return answer(request, 200, *page_response())
+        return _refuse(request, 404, b"nothing here: " + USAGE)
 
-    def _render_rest(self, request: Request) -> int:
-        """A request of the JSON dialect; pages of other origins may read the answer, too."""
-        origin = request.getHeader(b"origin")
-        admitted = self._admit(request, self.origins.admit_page)
-        if admitted is None:
-            return NOT_DONE_YET
-        request.setHeader(b"server", SERVER)
-        request.setHeader(b"vary", b"origin")
-        if origin is not None:
-            request.setHeader(b"access-control-allow-origin", origin)
-            request.setHeader(b"access-control-expose-headers", b"etag")
-        if request.method == b"OPTIONS":
-            return answer(request, 204, b"", REST_PREFLIGHT)
-        request.setHeader(b"cache-control", b"no-cache")
-        request.setHeader(b"x-content-type-options", b"nosniff")
-        self.rest.render(request, *admitted)
-        return NOT_DONE_YET
-
-    def _take_commands(self, request: Request) -> int:
-        """Run the commands of a POST, or tell a browser that a page may send some (a preflight)."""
-        admitted = self._admit(request, self.origins.admit)
-        if admitted is None:
-            return NOT_DONE_YET
-        if request.method == b"OPTIONS":
-            return answer(request, 200, b"", (*shared_text(request), *PREFLIGHT))
-        assert request.content is not None
-        CommandRequest(request, self._pipeline, *admitted).run(request.content.read())
-        return NOT_DONE_YET
-
-    def _admit(
-        self, request: Request, admit: Callable[[str | None, str | None, bool], bool]
-    ) -> tuple[str | None, str] | None:
-        """Check the origin of a page.
-
-        :return: the client behind a trusted proxy, if there is one, and the address of the client;
-            None if the request was refused.
-        """
+    def _admit(self, request: Request, is_rest: bool) -> int:
+        """Check the origin of a request for data, and run it; or allow it, in a preflight."""
         channel: Any = request.channel
         policy: ConnectionPolicy = channel.site.policy
         # A unix socket has no host.
@@ -503,12 +463,28 @@ class HttpResource(Resource):
         peer = behind or host or UNIX
         origin = sent_origin(headers.getRawHeaders(b"origin", []))
         asked = (request.getHeader(b"host") or b"").decode("latin-1")
+        admit = self.origins.admit_page if is_rest else self.origins.admit
         if not admit(origin, asked, request.isSecure()):
             policy.report("pages_refused", f"{peer}, of the origin {origin!s:.100}")
-            text = b"pages of this origin may not send commands\n"
-            answer(request, 403, text, shared_text(request))
-            return None
-        return behind, peer
+            return _refuse(request, 403, b"pages of this origin may not send commands\n")
+        if is_rest:
+            for name, value in (*shared_text(request, ()), *REST_HEADERS):
+                request.setHeader(name, value)
+            if request.method == b"OPTIONS":
+                return answer(request, 204, b"", REST_PREFLIGHT)
+            self.rest.render(request, behind, peer)
+            return NOT_DONE_YET
+        if request.method == b"OPTIONS":
+            return answer(request, 200, b"", (*shared_text(request), *PREFLIGHT))
+        if not count_client(request, behind):
+            return _refuse(request, 429, b"there are too many requests from your address\n")
+        assert request.content is not None
+        CommandRequest(request, self._pipeline, peer).run(request.content.read())
+        return NOT_DONE_YET
+
+
+def _refuse(request: Request, code: int, text: bytes) -> int:
+    return answer(request, code, text, shared_text(request))
 
 
 class HttpSite(Site):

@@ -23,11 +23,12 @@ from __future__ import annotations
 import platform
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass
 from itertools import accumulate
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
+from prometheus_client import PROCESS_COLLECTOR, generate_latest
 from prometheus_client.core import (
     CounterMetricFamily,
     GaugeMetricFamily,
@@ -56,6 +57,7 @@ CONTENT_TYPE: Final = b"text/plain; version=0.0.4; charset=utf-8"
 """Of the format that every release of Prometheus reads."""
 
 
+@dataclass(eq=False)
 class Metrics(Collector):
     """The figures of a node and its process.
 
@@ -64,31 +66,19 @@ class Metrics(Collector):
     :param frames: makes those over WebSocket.
     """
 
-    def __init__(
-        self,
-        replica_set: Callable[[], ReplicaSet],
-        pipeline: Pipeline,
-        catalogue: Catalogue,
-        policy: ConnectionPolicy,
-        lines: TcpFactory,
-        frames: WebSocketFactory,
-    ) -> None:
-        self._replica_set = replica_set
-        self._pipeline = pipeline
-        self._catalogue = catalogue
-        self._policy = policy
-        self._lines = lines
-        self._frames = frames
-        self._registry = CollectorRegistry()
-        self._registry.register(self)
-        ProcessCollector(registry=self._registry)
+    replica_set: Callable[[], ReplicaSet]
+    pipeline: Pipeline
+    catalogue: Catalogue
+    policy: ConnectionPolicy
+    lines: TcpFactory
+    frames: WebSocketFactory
 
     def text(self) -> bytes:
         """All figures, as text for Prometheus."""
-        return generate_latest(self._registry)
+        return generate_latest(self) + generate_latest(PROCESS_COLLECTOR)
 
     def collect(self) -> Iterable[Metric]:
-        counters, view = self._pipeline.counters, self._replica_set().view()
+        counters, view = self.pipeline.counters, self.replica_set().view()
         versions = {"version": __version__, "python": platform.python_version()}
         yield InfoMetricFamily(
             "nuntwist_build", "The version of nuntwist, and of Python.", versions
@@ -110,7 +100,7 @@ class Metrics(Collector):
             list(zip([*map(str, BOUNDS), "+Inf"], accumulate(latency.buckets), strict=True)),
             latency.sum,
         )
-        tcp, websocket = len(self._lines.clients), len(self._frames.clients)
+        tcp, websocket = len(self.lines.clients), len(self.frames.clients)
         http = max(0, counters.connections - tcp - websocket)
         yield _labelled(
             GaugeMetricFamily,
@@ -141,10 +131,10 @@ class Metrics(Collector):
 
     def _gauges(self, view: SetView) -> Iterator[tuple[str, str, float]]:
         """Single values: name, help text, value."""
-        pipeline, catalogue, counters = self._pipeline, self._catalogue, self._pipeline.counters
+        pipeline, catalogue, counters = self.pipeline, self.catalogue, self.pipeline.counters
         watched, journal = pipeline.subscription_memory, pipeline.journal
         oplog = journal.oplog
-        unfinished = self._policy.input_memory.total
+        unfinished = self.policy.input_memory.total
         yield "watchers", "Connections that watch at least one key.", watched.watchers
         yield "watches", "Watched keys, counted once for each connection.", watched.count
         yield "watches_bytes", "Memory of all watches.", watched.total
@@ -178,7 +168,7 @@ class Metrics(Collector):
         yield "is_primary", "1 where this node is the primary.", is_primary
         yield "has_primary", "1 where this node knows a primary.", view.primary is not None
         yield "epoch", "Number of the epoch; each new primary begins one.", view.epoch
-        behind = self._replica_set().behind()
+        behind = self.replica_set().behind()
         if behind is not None:
             text = "On a secondary: committed operations that it does not have yet."
             yield "replication_lag_operations", text, behind
@@ -214,7 +204,7 @@ class Health:
     """
 
     def __init__(self, replica_set: Callable[[], ReplicaSet]) -> None:
-        self._replica_set = replica_set
+        self.replica_set = replica_set
         self.stopping = False
 
     def not_ready(self) -> str | None:
@@ -224,7 +214,7 @@ class Health:
         """
         if self.stopping:
             return "this node is stopping"
-        return self._replica_set().not_serving()
+        return self.replica_set().not_serving()
 
 
 class Monitoring(Resource):
@@ -276,16 +266,11 @@ def is_local_request(request: Request, trusted: TrustedProxies) -> bool:
     if request.clientproto == b"HTTP/1.0":
         # nginx speaks it, and with its short configuration adds no header at all.
         return False
-    # A unix socket has no host, and is on this machine.
-    return (host is None or is_loopback(host)) and _names_this_machine(request.getHeader(b"host"))
-
-
-def _names_this_machine(header: bytes | None) -> bool:
-    """Whether the name in a Host header means the local machine everywhere."""
-    if header is None:
-        return True
     try:
-        name = urlsplit("//" + header.decode("latin-1")).hostname
+        name = urlsplit(
+            "//" + (request.getHeader(b"host") or b"localhost").decode("latin-1")
+        ).hostname
     except ValueError:
         return False
-    return name is not None and is_loopback(name)
+    # A unix socket has no host, and is on this machine.
+    return (host is None or is_loopback(host)) and is_loopback(name or "")

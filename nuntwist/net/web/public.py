@@ -46,21 +46,12 @@ def module_response(path: bytes) -> tuple[bytes, tuple[tuple[bytes, bytes], ...]
     return text, headers
 
 
-class PublicFiles:
-    """The files of a directory, without those whose name begins with a dot.
-
-    :param directory: it need not exist.
-    """
-
-    def __init__(self, directory: str) -> None:
-        self._directory = directory
-
-    def find(self, request: Request) -> Resource | None:
-        """The file that a request asks for; None if there is none."""
-        if any(part.startswith(b".") for part in request.postpath or ()):
-            return None
-        found = getChildForRequest(File(self._directory), request)
-        return found if isinstance(found, File) and found.isfile() else None
+def public_file(directory: str, request: Request) -> Resource | None:
+    """The file that a request asks for, unless a name begins with a dot; None if there is none."""
+    if any(part.startswith(b".") for part in request.postpath or ()):
+        return None
+    found = getChildForRequest(File(directory), request)
+    return found if isinstance(found, File) and found.isfile() else None
 
 
 def inline_blocks(page: bytes, element: bytes) -> list[bytes]:

@@ -6,14 +6,15 @@
     POST                  /v1/db/DB/publish         a message to those who watch a key
     GET                   /v1/db/DB/events?watch=   each change, as it is made
 
-This module translates a request into a login and one message of the dialect. ``request`` and
-``events`` run them, and ``openapi.json`` describes the routes.
+This module translates a request into a login and one message of the dialect. ``request`` runs
+them, and ``openapi.json`` describes the routes.
 """
 
 from __future__ import annotations
 
 import base64
 import binascii
+import re
 from typing import Any, Final
 from urllib.parse import unquote_to_bytes
 
@@ -22,8 +23,16 @@ from twisted.web.server import Request
 
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.jsonrpc.exchange import Call
-from nuntwist.net.web.events import REFUSED, EventStream
-from nuntwist.net.web.request import HttpExchange, Problem, members, respond, tags_in
+from nuntwist.net.web.request import (
+    REFUSED,
+    EventStream,
+    HttpExchange,
+    Problem,
+    count_client,
+    members,
+    respond,
+    tags_in,
+)
 
 ROOT: Final = b"/v1/db/"
 PREFLIGHT: Final = (
@@ -59,13 +68,12 @@ def _argument(request: Request, name: bytes) -> str | None:
     return None if not values else _text(values[0])
 
 
-def _number(request: Request, name: bytes) -> int | None:
-    text = _argument(request, name)
-    if text is None:
-        return None
-    if not text.isascii() or not text.isdecimal() or len(text) > 18:
-        raise Problem(400, "invalid", f"{name.decode()} must be a whole number")
-    return int(text)
+def _number(request: Request, name: str) -> dict[str, int]:
+    """An optional number in the query, as a parameter."""
+    text = _argument(request, name.encode())
+    if text is not None and not re.fullmatch("[0-9]{1,18}", text):
+        raise Problem(400, "invalid", f"{name} must be a whole number")
+    return {} if text is None else {name: int(text)}
 
 
 def _credentials(request: Request) -> dict[str, str]:
@@ -128,8 +136,6 @@ class RestApi:
         :param behind: the address of the client behind a trusted proxy; None if there is none.
         :param peer: the address of the client, for logs.
         """
-        channel: Any = request.channel
-        connections = channel.site.policy.connections
         if request.getHeader(b"last-event-id") == REFUSED:
             respond(request, 204)
             return
@@ -139,20 +145,15 @@ class RestApi:
                 raise Problem(413, "too_large", f"a body may have at most {longest} bytes")
             database, call = _translate(request)
             login = "login", {"database": database, **_credentials(request)}
-            if not connections.add_client(behind):
+            if not count_client(request, behind):
                 raise Problem(429, "rate_limited", "there are too many requests from your address")
         except Problem as problem:
             problem.send(request)
             return
         kind = EventStream if call[0] == "watch" else HttpExchange
         exchange = kind(request, self._pipeline, peer)
-
-        def finished(_: object) -> None:
-            del self._open[exchange]
-            connections.remove_client(behind)
-
         self._open[exchange] = None
-        request.notifyFinish().addBoth(finished)
+        request.notifyFinish().addBoth(lambda _: self._open.pop(exchange))
         exchange.start(login, call)
 
     def finish_all(self) -> None:
@@ -199,12 +200,12 @@ def _watch(request: Request) -> dict[str, Any]:
 
 
 def _listing(request: Request) -> dict[str, Any]:
-    params: dict[str, Any] = {"pattern": _argument(request, b"pattern") or "*"}
-    limit = _number(request, b"limit")
-    after = _argument(request, b"after")
-    params |= {} if limit is None else {"limit": limit}
-    params |= {} if after is None else {"after": after}
-    return params | {"reverse": _argument(request, b"reverse") not in (None, "false", "0")}
+    return {
+        "pattern": _argument(request, b"pattern") or "*",
+        "after": _argument(request, b"after") or "",
+        "reverse": _argument(request, b"reverse") not in (None, "false", "0"),
+        **_number(request, "limit"),
+    }
 
 
 def _of_key(request: Request, key: str) -> Call:
@@ -213,7 +214,5 @@ def _of_key(request: Request, key: str) -> Call:
         return "get", {"key": key}
     params: dict[str, Any] = {"key": key, **_conditions(request)}
     if verb != b"DELETE":
-        params["value"] = _value(request)
-        ttl = _number(request, b"ttl_ms")
-        params |= {} if ttl is None else {"ttl_ms": ttl}
+        params |= {"value": _value(request), **_number(request, "ttl_ms")}
     return _WRITES[verb], params
