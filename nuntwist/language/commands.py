@@ -202,7 +202,7 @@ TABLE: tuple[Command, ...] = (
     ),
     _row(
         "create-user NAME TOKEN", "admin database writes waits",
-        "Creates a user of the selected database, or gives one a new token.",
+        "Creates a user, or gives one a new token.",
         "create-user must contain a name and a token",
     ),
     _row(
@@ -212,26 +212,24 @@ TABLE: tuple[Command, ...] = (
     ),
     _row(
         "drop-user NAME", "admin database writes waits",
-        "Removes a user of the selected database, and closes its connections.",
+        "Removes a user, and closes its connections.",
     ),
     _row("list-users", "admin database waits", "Lists the users of the selected database."),
     _row(
         "get-permissions NAME", "admin database waits",
-        "Shows what a user (or all) may do in the selected database.",
+        "Shows what a user (or all) may do.",
     ),
     _row(
         "set-token keep|close USER_OR_TOKEN [TOKEN]", "admin database writes waits",
-        "Gives the selected database, or one of its users, a new token; connections that are there"
-        " are kept, or closed.",
+        "Gives the database or a user a new token; their connections are kept or closed.",
     ),
     _row(
         "set-signing-keys keep|close KEYS...", "admin database writes waits",
-        "Sets what signed tokens of the selected database are checked with: a JWK set, a secret of"
-        " 32 bytes or more, or none; connections that are there by one are kept, or closed.",
+        "Sets what checks signed tokens: a JWK set, a secret of 32 bytes or more, or none.",
     ),
     _row(
         "get-signing-keys", "admin database waits",
-        "Lists how signed tokens of the selected database have to be signed.",
+        "Lists the algorithms and names of signing keys.",
     ),
     _row(
         "snapshot [RECLAIM] [DB|DB...]", "admin waits",
@@ -274,16 +272,14 @@ TABLE: tuple[Command, ...] = (
     _row("restore-drop ID", "admin waits", "Ends a restore early."),
     _row(
         "replay DB-ID STAMP VERSION KEY64 [VALUE64]", "admin writes",
-        "Writes an entry that a failover has cut off the log, unless a later change is there; key"
-        " and value in base64. Sent by nun-db oplog replay.",
+        "Writes an entry that a failover has cut off; use nun-db oplog replay.",
     ),
     _row("list-commands", "admin", "Lists the words of all commands."),
     _row("help [WORD]", "anyone", "Explains commands, one line each.", answer="help TEXT"),
     _row("ping", "anyone", "Tests the connection.", answer="pong"),
     _row(
         "write-concern [CONCERN...]", "anyone waits",
-        "Which nodes must have what this connection writes before it is answered: primary or"
-        " majority, and for how many milliseconds to wait; or default. Without one it is shown.",
+        "Shows or sets what writes wait for: primary or majority, with milliseconds; or default.",
         answer="write-concern TEXT",
     ),
     _row(
@@ -296,21 +292,18 @@ TABLE: tuple[Command, ...] = (
     ),
     _row("join ADDRESS", "admin waits cluster", "Adds the node at an address to the set."),
     _row("leave ADDRESS", "admin waits cluster", "Removes the member at an address from the set."),
-    _row("replicate-join [NODE]", "admin cluster", "Tells members of a new one."),
-    _row("replicate-leave [NODE]", "admin cluster", "Tells members that one left."),
+    _row("replicate-join [NODE]", "admin cluster", "Ignored."),
+    _row("replicate-leave [NODE]", "admin cluster", "Ignored."),
     _row("set-primary [NODE]", "admin waits cluster", "Starts an election."),
     _row("set-secoundary [NODE]", "admin waits cluster", "Makes this node step down."),
     _row(
         "election WHAT [REST...]", "admin waits cluster",
-        "Messages of an election: candidate ID NAME, alive NAME, win.",
+        "win starts an election; candidate and alive are ignored.",
         "election must be followed by candidate, alive or win",
     ),
-    _row(
-        "replicate-since NODE POSITION", "admin cluster",
-        "Asks for the operations after a position.",
-    ),
+    _row("replicate-since NODE POSITION", "admin cluster", "Ignored."),
     _row("rp OPID COMMAND...", "admin writes waits cluster", "Carries a command of another node."),
-    _row("ack OPID NODE", "admin cluster", "Acknowledges an operation."),
+    _row("ack OPID NODE", "admin cluster", "Ignored."),
     _row(
         "replicate DB KEY VERSION [VALUE...]", "admin writes waits cluster",
         "Sets a key of a database.",
