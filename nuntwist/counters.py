@@ -88,7 +88,6 @@ class Counters:
     commands: dict[str, int] = field(default_factory=dict)
     command_time: float = 0.0  # Moving average, in ms.
     latency: Histogram = field(default_factory=Histogram)  # From read to answer, one read in 128.
-    timed_since: float | None = None  # When the read that is being timed began.
 
     # When the last round of snapshots succeeded (since 1970), and how long it took.
     snapshot_at: float = 0.0

@@ -60,25 +60,27 @@ class Reading:
         if client.revoked:
             # The session was closed for the memory of its subscriptions.
             raise CommandError(TOO_MANY % self.pipeline.limits.watch_total)
-        subscriptions.subscribe(client, selected(client), key, self.pipeline.limits.watches)
-        if not self.pipeline.subscription_memory.make_room():
-            subscriptions.unsubscribe(client, selected(client), key)
+        self.pipeline.subscriptions.subscribe(client, selected(client), key)
+        if not self.pipeline.subscriptions.make_room():
+            self.pipeline.subscriptions.unsubscribe(client, selected(client), key)
             raise CommandError(TOO_MANY % self.pipeline.limits.watch_total)
         return OK
 
     def unwatch(self, client: Client, key: bytes) -> Reply:
         """End a subscription."""
         _refuse_other_pattern(b"unwatch", key)
-        subscriptions.unsubscribe(client, selected(client), key)
+        self.pipeline.subscriptions.unsubscribe(client, selected(client), key)
         return OK
 
     def unwatch_all(self, client: Client) -> Outcome:
         """End all subscriptions of this session to the selected database; many of them in steps."""
         database = selected(client)
         if len(client.watching.get(database, ())) > subscriptions.AT_ONCE:
-            ended = self.pipeline.streams.work(subscriptions.unsubscribe_in_steps(client, database))
+            ended = self.pipeline.streams.work(
+                self.pipeline.subscriptions.unsubscribe_in_steps(client, database)
+            )
             return ended.addCallback(lambda _: OK)
-        subscriptions.unsubscribe_all(client, database)
+        self.pipeline.subscriptions.unsubscribe_all(client, database)
         return OK
 
 

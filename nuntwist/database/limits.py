@@ -3,14 +3,12 @@
 A write beyond a quota is refused with an error that begins with ``quota``, until keys are removed
 or values are shortened. Only the primary refuses, but each node counts, as it may become primary;
 without quotas nothing is counted. A restore by an admin and the decisions of arbiters are never
-refused, and ``$admin`` has no quota. The fast path checks a run of commands at once, and counts
-what they did at the end (:mod:`nuntwist.engine.fast_path`).
+refused, and ``$admin`` has no quota.
 """
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
@@ -71,39 +69,10 @@ class Usage:
                 self.keys += sign
                 self.size += sign * (len(op[KEY]) + len(value))
 
-    def note_all(self, replaced: Sequence[Op | None], ops: Sequence[Op]) -> None:
-        """Entries were replaced by those beside them."""
-        for old, new in zip(replaced, ops, strict=True):
-            self.note(old, new)
-
     def add(self, ops: Iterable[Op]) -> None:
         """Entries of new keys were added."""
         for op in ops:
             self.note(None, op)
-
-    def free_keys(self) -> int:
-        """How many keys may be added."""
-        most = self.quota.keys
-        return max(0, most - self.keys) if most else sys.maxsize
-
-    def fits(self, lines: Sequence[bytes], at: int, stop: int) -> int:
-        """How many of some lines fit the quota for bytes, if each sets a new key.
-
-        :param at: the place of the first line, and ``stop`` the one after the last.
-        :return: the place of the first line that may not fit, or that is no ``set``.
-        """
-        if self.full:
-            self.full = not self._has_room_again()
-        most = self.quota.size
-        if not most:
-            return stop
-        size = self.size
-        for place in range(at, stop):
-            line = lines[place]
-            size += len(line)
-            if size > most or line[:4] != b"set ":
-                return place
-        return stop
 
     def refusal(self, *writes: Write) -> bytes | None:
         """The error if these writes together exceed the quota; None if they fit."""
@@ -187,7 +156,7 @@ class Limits:
     turn_seconds: float = 0.004
     early_commit: int = 20
     slice_commands: int = 512
-    sends: int = 512
+    sends: int = 1_024
     replay: int = 256 << 20
     partitions: int = 10
     one_partition: int = 1_000

@@ -42,10 +42,9 @@ from nuntwist.database.permissions import Permissions
 from nuntwist.engine.arbitration import Arbitration
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.language.replies import MARKED
-from nuntwist.sessions import subscriptions
-from nuntwist.sessions.lifecycle import drop_token, select
 from nuntwist.sessions.session import Audience, Client, SignedToken
 from nuntwist.sessions.signed_tokens import Claims
+from nuntwist.sessions.subscriptions import all_watchers
 from nuntwist.values import KEY, VALUE, Op
 
 CHECK_SECONDS: Final = 60.0
@@ -90,11 +89,11 @@ class Access:
         if client.closed:
             return
         before = client.tokens.get(database)
-        select(client, database, user, self._pipeline.notify_count)
+        self._pipeline.connections.select(client, database, user)
         if claims is not None:
             self._set_token(client, database, claims)
         else:
-            drop_token(client, database)
+            client.drop_token(database)
         if client.audience is not None:
             self.review_page(client)
         elif claims is not None or before is not None:
@@ -118,7 +117,7 @@ class Access:
         for watched, patterns in tuple(client.watching.items()):
             self._pipeline.counters.watches_taken += len(patterns)
             self._pipeline.tell(client, b"unwatched %b\n" % b" ".join(sorted(patterns)))
-            subscriptions.unsubscribe_all(client, watched)
+            self._pipeline.subscriptions.unsubscribe_all(client, watched)
         client.audience = Audience(before.wrap, scope, client.admin, listed)
 
     def apply_change(self, database: Database, op: Op) -> None:
@@ -143,9 +142,7 @@ class Access:
                     self._sign_out(database, user)
             for client in tuple(database.selected):
                 self.review_page(client)
-            for user in {
-                subscriptions.watches_as(client, database) for client in _watchers(database)
-            }:
+            for user in {client.watched_as[database] for client in all_watchers(database)}:
                 self._end_watches(database, user)
         self._arbitration.send_again()
 
@@ -155,7 +152,7 @@ class Access:
         :param before: the database before it.
         """
         users = {client.user for client in database.selected}
-        users |= {subscriptions.watches_as(client, database) for client in _watchers(database)}
+        users |= {client.watched_as[database] for client in all_watchers(database)}
         for user in (*users, SIGNED):
             key = SIGNED_OUT_PREFIX + (user or b"")
             value = database.value(key)
@@ -181,9 +178,9 @@ class Access:
                 continue
             for clients in tuple(database.watchers[key].values()):
                 for client in tuple(clients):
-                    if client.admin or subscriptions.watches_as(client, database) != user:
+                    if client.admin or client.watched_as[database] != user:
                         continue
-                    if client.own_list(database) is None and client.audience is None:
+                    if client.audience is None and client.permissions_in(database, user) is listed:
                         self._end_watch(database, client, key)
 
     def _recheck_session(self, database: Database, client: Client) -> None:
@@ -199,7 +196,7 @@ class Access:
                 self._end_watch(database, client, key)
 
     def _end_watch(self, database: Database, client: Client, key: bytes) -> None:
-        subscriptions.unsubscribe(client, database, key)
+        self._pipeline.subscriptions.unsubscribe(client, database, key)
         self._pipeline.counters.watches_taken += 1
         self._pipeline.tell(client, b"unwatched %b\n" % key)
 
@@ -218,11 +215,9 @@ class Access:
             if not client.admin and _is(client, database, client.user, user):
                 self._pipeline.counters.signed_out += 1
                 self._pipeline.connections.revoke(client)
-        for client in _watchers(database):
+        for client in all_watchers(database):
             # The session has selected another database since, and keeps that.
-            if not client.admin and _is(
-                client, database, subscriptions.watches_as(client, database), user
-            ):
+            if not client.admin and _is(client, database, client.watched_as[database], user):
                 for key in tuple(client.watching[database]):
                     self._end_watch(database, client, key)
 
@@ -230,7 +225,7 @@ class Access:
 
     def _set_token(self, client: Client, database: Database, claims: Claims) -> None:
         """Give a session access to a database by a token, which replaces an earlier one."""
-        drop_token(client, database)
+        client.drop_token(database)
         signed = client.tokens[database] = SignedToken(claims.permissions, claims.expires)
         if client.encoding is not MARKED:
             left = claims.expires - self.wall()
@@ -247,10 +242,10 @@ class Access:
         now = self.wall()
         if self._catalogue.by_id.get(database.number) is not database:
             # The database was dropped, and this session had neither selected nor watched it.
-            drop_token(client, database)
+            client.drop_token(database)
             return
         if signed.expires <= now:
-            self._end(client, database, signed)
+            self._end(client, database)
             return
         if signed.told_at is not None and signed.told_at <= now:
             signed.told_at = None
@@ -258,23 +253,15 @@ class Access:
             self._pipeline.tell(client, b"token-expiring %d\n" % left)
         self._wait(client, database, signed)
 
-    def _end(self, client: Client, database: Database, signed: SignedToken) -> None:
-        signed.over = True
+    def _end(self, client: Client, database: Database) -> None:
         self._pipeline.counters.tokens_expired += 1
-        subscriptions.unsubscribe_all(client, database)
+        self._pipeline.subscriptions.unsubscribe_all(client, database)
         if client.encoding is not MARKED:
             self._pipeline.tell(client, b"token-expired %b\n" % database.name)
-        self._pipeline.connections.leave(client)
+        client.drop_token(database)
+        if client.database is database:
+            self._pipeline.connections.deselect(client)
 
 
 def _is(client: Client, database: Database, has: bytes | None, user: bytes | None) -> bool:
     return database in client.tokens if user == SIGNED else has == user
-
-
-def _watchers(database: Database) -> set[Client]:
-    return {
-        client
-        for encodings in database.watchers.values()
-        for clients in encodings.values()
-        for client in clients
-    }

@@ -60,7 +60,7 @@ class StateMachine:
         """
         op = self._pipeline.journal.add(kind, database, name, value)
         self.apply(op)
-        self._pipeline.scheduler.open()
+        self._pipeline.open_turn()
         return op
 
     def apply(self, op: Op) -> None:

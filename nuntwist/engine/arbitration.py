@@ -157,7 +157,7 @@ class Arbitration:
 
     def _send(self, client: Client) -> None:
         for entry in self._take(client):
-            self._pipeline.answer_message(client, entry[VALUE] or b"", entry[INDEX])
+            self._pipeline.tell(client, entry[VALUE] or b"", entry[INDEX])
 
     def _send_later(self, client: Client) -> None:
         self._ready[client] = None

@@ -10,6 +10,7 @@ depends on must be visible before its first byte is sent.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from itertools import chain
 from typing import Any
 
 from twisted.internet.defer import Deferred
@@ -79,30 +80,23 @@ class Streams:
                 yield from self._write(client, listing)
         finally:
             listing.close()
-            self._delivery.end_stream(client)
+            client.streaming = False
+            self._delivery.send_ready(client)
 
     def _write(self, client: Client, listing: Listing) -> Iterator[Deferred[None] | None]:
-        begun = False
-        for piece in listing.pieces():
+        head = None
+        for piece in chain(listing.pieces(), [b"\n" + client.encoding.ok]):
             while client.paused and not client.closed:
                 yield self._delivery.drained(client)
             if client.closed:
                 return
             if piece is not None:
-                if not begun:
-                    begun = True
-                    self._write_head(client, listing)
+                if head is None:
+                    head = client.encoding.message_head(listing.length + len(b"keys \n"))
+                    client.write(head + b"keys ")
                 client.write(piece)
             yield None
-        if not begun:
-            self._write_head(client, listing)
-        client.write(b"\n" + client.encoding.ok)
 
     def _begin(self, client: Client, listing: Listing) -> None:
         client.streaming, client.direct = True, False
         listing.begin()
-
-    @staticmethod
-    def _write_head(client: Client, listing: Listing) -> None:
-        head = client.encoding.message_head(listing.length + len(b"keys \n"))
-        client.write(head + b"keys ")

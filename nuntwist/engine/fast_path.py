@@ -14,43 +14,32 @@ the general path then takes that line:
   cleaning and its key is no ``$`` key;
 - the session may read and write every plain key of its database, and that is not ``$admin``,
   some of whose keys belong to the server;
-- for ``set``, writes are taken, the quota of the database has room, and key and value are not
+- for ``set``, writes are taken, the quota of the database has room, and the key is not
   too long;
 - the session has no write concern or read concern of its own;
-- the key is not in conflict resolution, no view of the database is open, and no listing would
-  have to be told of a new key.
+- the key is not in conflict resolution.
 
-``single`` takes chunks of one line, under the same conditions. ``apply_sets`` is the same for a
-secondary, which gets these commands as operations of its primary.
+``apply_sets`` is the same for a secondary, which gets these commands as operations of its primary.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Mapping
-from typing import TYPE_CHECKING, Protocol
+from collections.abc import Callable, Mapping
+from typing import Protocol
 
-from nuntwist.database.database import MASK
-from nuntwist.language.replies import EMPTY, FRAMES, LINES
+from nuntwist.counters import Counters
+from nuntwist.database.database import MASK, Database
+from nuntwist.database.limits import Limits
+from nuntwist.engine.journal import Journal
+from nuntwist.language.replies import EMPTY, FRAMES, LINES, frame_head
+from nuntwist.sessions.output import Delivery
+from nuntwist.sessions.session import Client
+from nuntwist.sessions.subscriptions import Subscriptions
 from nuntwist.values import ADMIN_ID, DATABASE, INDEX, KEY, SET, VALUE, VERSION, Op
 
-if TYPE_CHECKING:
-    from nuntwist.counters import Counters
-    from nuntwist.database.database import Database
-    from nuntwist.database.limits import Limits
-    from nuntwist.engine.journal import Journal
-    from nuntwist.engine.scheduler import Scheduler
-    from nuntwist.sessions.session import Client
-
-GET = b"get "
-SET_WORD = b"set"
-SPACE, DOLLAR = b" $"
-
-LONGEST_SMALL_FRAME = 125 - len(b"value \n")
-"""The longest value whose ``value`` message fits a frame with a head of two bytes."""
-
-_LINE_VALUE = b"value %b\nok \n"
-_FRAME_VALUE = b"\x81%cvalue %b\n\x81\x04ok \n"
+_G, _SPACE, DOLLAR = b"g $"
+_FRAMES = b"%bvalue %b\n" + FRAMES.ok
 
 
 class Core(Protocol):
@@ -59,11 +48,10 @@ class Core(Protocol):
     limits: Limits
     counters: Counters
     journal: Journal
-    scheduler: Scheduler
-    dirty: list[Client]
-
-    def notify(self, database: Database, op: Op) -> None:
-        """Notify the watchers of a key."""
+    delivery: Delivery
+    subscriptions: Subscriptions
+    seconds: Callable[[], float]
+    deadline: float
 
 
 def run(pipeline: Core, client: Client, lines: list[bytes], at: int, stop: int) -> int:
@@ -72,249 +60,123 @@ def run(pipeline: Core, client: Client, lines: list[bytes], at: int, stop: int) 
     :return: the place of the first line that it did not take.
     """
     database = client.database
-    if database is None or database.number == ADMIN_ID:
+    if database is None or database.number == ADMIN_ID or client.has_concern:
         return at
     if (client.user is not None or database.permissions) and not client.unrestricted():
         return at
-    if client.has_concern:
-        return at
-    first, gets = at, 0
-    while at < stop and client.room >= 0:
-        start = at
-        if lines[at][:4] == GET:
-            at = _gets(pipeline, client, database, lines, at, stop)
-            gets += at - start
-        elif pipeline.journal.refusal is None:
-            at = _sets(pipeline, client, database, lines, at, stop)
-        if at == start:
+    while at < stop and (line := lines[at]) and line[0] in b"gs":
+        if line[0] == _G:
+            count = _gets(pipeline, client, database, lines[at:stop], stop == len(lines))
+        else:
+            count = _sets(pipeline, client, database, lines[at:stop])
+        at += count
+        if not count or client.room < 0:
             break
-    if at > first:
-        client.answers += at - first
-        pipeline.counters.gets += gets
-        pipeline.counters.sets += at - first - gets
-        if not client.dirty:
-            client.dirty = True
-            pipeline.dirty.append(client)
-    return at
-
-
-def single(pipeline: Core, client: Client, lines: list[bytes]) -> bool:
-    """Run a chunk of one plain line, of a session with nothing waiting.
-
-    A client that waits for each answer sends such chunks. The loops below have nothing to share
-    then, and would cost more than the command. A read that depends on nothing new is answered at
-    once, without a batch.
-
-    :return: whether the line was taken; if not, nothing has happened.
-    """
-    database, (line,) = client.database, lines
-    if database is None or database.number == ADMIN_ID:
-        return False
-    if (client.user is not None or database.permissions) and not client.unrestricted():
-        return False
-    if client.has_concern:
-        return False
-    if line[:4] == GET:
-        return _get(pipeline, client, database, line[4:])
-    return _set(pipeline, client, database, lines)
-
-
-def _get(pipeline: Core, client: Client, database: Database, key: bytes) -> bool:
-    op = database.shards[hash(key) & MASK].get(key)
-    if op is None:
-        if not key or SPACE in key:
-            return False
-        found = EMPTY
-    else:
-        value, journal = op[VALUE], pipeline.journal
-        if journal.index > journal.visible and op[INDEX] > journal.visible:
-            return False
-        found = EMPTY if value is None else value
-    if client.dirty or not client.direct:
-        return False
-    encoding = client.encoding
-    if encoding is LINES:
-        client.write(_LINE_VALUE % found)
-    elif encoding is FRAMES and len(found) <= LONGEST_SMALL_FRAME:
-        client.write(_FRAME_VALUE % (len(found) + 7, found))
-    else:
-        return False
-    pipeline.counters.gets += 1
-    return True
-
-
-def _set(pipeline: Core, client: Client, database: Database, lines: list[bytes]) -> bool:
-    parts = lines[0].split(b" ", 2)
-    if len(parts) != 3 or parts[0] != SET_WORD:
-        return False
-    _, key, value = parts
-    journal = pipeline.journal
-    if not key or key in database.watchers or database.pattern_lengths:
-        return False
-    if database.scans or journal.refusal is not None:
-        return False
-    usage = database.usage
-    if usage is not None and not usage.fits(lines, 0, 1):
-        return False
-    shard = database.shards[hash(key) & MASK]
-    old = shard.get(key)
-    version = 0
-    if old is not None:
-        version, key = old[VERSION] + 1, old[KEY]
-    if version <= 0:
-        if version < 0 or len(key) > pipeline.limits.key:
-            return False
-        # The key is new, or was removed a moment ago.
-        if usage is not None and not usage.free_keys():
-            return False
-    ops, stamps = journal.ops, journal.stamps
-    stamp = stamps.last if ops else stamps.next()
-    journal.index = database.last_index = client.needed = index = journal.index + 1
-    shard[key] = op = (value, version, index, stamp, SET, database.number, key)
-    if usage is not None:
-        usage.note(old, op)
-    ops.append(op)
-    client.out.append(client.encoding.ok)
-    client.answers += 1
-    pipeline.counters.sets += 1
-    if not client.dirty:
+    if client.out and not client.dirty:
         client.dirty = True
-        pipeline.dirty.append(client)
-    return True
+        pipeline.delivery.dirty.append(client)
+    return at
 
 
 def _gets(
-    pipeline: Core, client: Client, database: Database, lines: list[bytes], at: int, stop: int
+    pipeline: Core, client: Client, database: Database, lines: list[bytes], are_last: bool
 ) -> int:
-    encoding = client.encoding
-    if encoding is LINES:
-        return _gets_as_lines(pipeline, client, database, lines, at, stop)
-    if encoding is not FRAMES:
-        return at
+    """Run the leading ``get`` commands; gives their number."""
+    shards, room, visible = database.shards, client.room, pipeline.journal.visible
     # If all operations are visible, the index of an entry need not be fetched from memory.
-    fresh = pipeline.journal.index > pipeline.journal.visible
-    shards = database.shards
-    add, needed, room = client.out.append, client.needed, client.room
-    while at < stop and room >= 0:
-        line = lines[at]
-        if line[:4] != GET:
+    is_ahead = pipeline.journal.index > visible
+    values = []
+    for line in lines:
+        key = line.removeprefix(b"get ")
+        if key == line:
             break
-        key = line[4:]
         op = shards[hash(key) & MASK].get(key)
-        if op is None:
-            if not key or SPACE in key:
-                break
-            found = EMPTY
-        else:
+        if op is not None:
             value = op[VALUE]
-            found = EMPTY if value is None else value
-            if fresh and op[INDEX] > needed:
-                needed = op[INDEX]
-        size = len(found)
-        room -= size
-        if size <= LONGEST_SMALL_FRAME:
-            add(_FRAME_VALUE % (size + 7, found))
-        else:
-            add(encoding.message_head(size + 7) + b"value %b\n" % found + encoding.ok)
-        at += 1
-    client.needed, client.room = needed, room
-    return at
-
-
-def _gets_as_lines(
-    pipeline: Core, client: Client, database: Database, lines: list[bytes], at: int, stop: int
-) -> int:
-    """The same as ``_gets`` for lines. The text between two values is always the same, so all
-    answers are joined at once, for a fifth of the cost."""
-    fresh = pipeline.journal.index > pipeline.journal.visible
-    shards, needed, room = database.shards, client.needed, client.room
-    values: list[bytes] = []
-    add = values.append
-    for line in lines[at:stop]:
-        if line[:4] != GET:
-            break
-        key = line[4:]
-        op = shards[hash(key) & MASK].get(key)
-        if op is None:
-            if not key or SPACE in key:
-                break
-            value: bytes | None = EMPTY
-        else:
-            value = op[VALUE]
-            if fresh and op[INDEX] > needed:
-                needed = op[INDEX]
-        if value is None:
+            if value is None:
+                value = EMPTY
+            if is_ahead and op[INDEX] > client.needed:
+                client.needed = op[INDEX]
+        elif key and _SPACE not in key:
             value = EMPTY
-        add(value)
+        else:
+            break
+        values.append(value)
         room -= len(value)
         if room < 0:
             break
-    if values:
-        client.out.append(b"value %b\nok \n" % b"\nok \nvalue ".join(values))
-        client.needed, client.room = needed, room
-    return at + len(values)
+    count = len(values)
+    if count and client.encoding is LINES:
+        data = b"value " + b"\nok \nvalue ".join(values) + b"\nok \n"
+    elif count and client.encoding is FRAMES:
+        data = b"".join([_FRAMES % (frame_head(len(value) + 7), value) for value in values])
+    else:
+        return 0
+    pipeline.counters.gets += count
+    is_all = are_last and count == len(lines) and not client.out
+    if is_all and client.direct and client.needed <= visible:
+        # Reads that depend on nothing new need no batch.
+        client.write(data)
+    else:
+        client.out.append(data)
+        client.answers += count
+        client.room = room
+    return count
 
 
-def _sets(
-    pipeline: Core, client: Client, database: Database, lines: list[bytes], at: int, stop: int
-) -> int:
-    journal, shards, watchers = pipeline.journal, database.shards, database.watchers
-    patterns = database.pattern_lengths
-    if database.scans and any(scan.of_values for scan in database.scans):
-        return at
-    usage, longest = database.usage, pipeline.limits.key
-    new, free = 0, stop
-    if usage is not None:
-        # In the loop these checks would cost 5 % even without a quota.
-        free, stop = usage.free_keys(), usage.fits(lines, at, stop)
-    number, listed = database.number, bool(database.scans)
-    add_op = journal.ops.append
-    replaced: list[Op | None] = []
-    add_replaced = None if usage is None else replaced.append
-    add, ok, room = client.out.append, client.encoding.ok, client.room
-    index = before = journal.index
-    stamp, answered = 0, at
-    while at < stop and room >= 0:
-        parts = lines[at].split(b" ", 2)
-        if len(parts) != 3 or parts[0] != SET_WORD:
+def _sets(pipeline: Core, client: Client, database: Database, lines: list[bytes]) -> int:
+    """Run the leading ``set`` commands; gives their number."""
+    journal, limits, usage = pipeline.journal, pipeline.limits, database.usage
+    if journal.refusal is not None:
+        return 0
+    shards, watchers, ops = database.shards, database.watchers, journal.ops
+    is_simple = not (usage or database.scans or database.pattern_lengths)
+    index = answered = journal.index
+    # The writes of a batch share a stamp: one each would take a seventh of a small key's memory.
+    stamp = journal.stamps.last if ops else 0
+    for line in lines:
+        try:
+            word, key, value = line.split(b" ", 2)
+        except ValueError:
             break
-        _, key, value = parts
+        if word != b"set":
+            break
         shard = shards[hash(key) & MASK]
-        old = shard.get(key)
-        if old is None:
-            version = 0
-        else:
+        old, version = shard.get(key), 0
+        if old is not None:
             # One key object for the dictionary and the entry: less memory, fewer cache misses.
             version, key = old[VERSION] + 1, old[KEY]
-        if not key:
+        if version <= 0 and (version < 0 or not 0 < len(key) <= limits.key):
             break
-        if version <= 0:
-            # The key is new, or was removed a moment ago.
-            new += 1
-            if version < 0 or listed or new > free or len(key) > longest:
+        stamp = stamp or journal.stamps.next()
+        op = (value, version, index + 1, stamp, SET, database.number, key)
+        if is_simple and key not in watchers:
+            shard[key] = op
+        else:
+            if usage and usage.refusal((old, key, value)):
                 break
-        index += 1
-        stamp = stamp or journal.stamp()
-        op = (value, version, index, stamp, SET, number, key)
-        shard[key] = op
-        add_op(op)
-        if add_replaced is not None:
-            add_replaced(old)
-        if patterns or key in watchers:
-            # This client may watch the key itself: the answers before the event come first.
-            add(ok * (at - answered))
-            answered = at
-            pipeline.notify(database, op)
-            # Thousands may watch the key: then the rest is run in a later turn.
-            room = -1 if pipeline.scheduler.has_run_out() else room - len(value)
-        at += 1
-    if index > before:
-        add(ok * (at - answered))
+            is_watched = database.pattern_lengths or key in watchers
+            # Thousands may watch the key, so time and output count.
+            if is_watched and (client.room < 0 or pipeline.seconds() > pipeline.deadline):
+                break
+            if usage or database.scans:
+                database.store(op)
+            shard[key] = op
+            if is_watched:
+                # This client may watch the key itself: the answers before the event come first.
+                client.out.append(client.encoding.ok * (index - answered))
+                answered = index
+                client.room -= len(value)
+                pipeline.subscriptions.notify(database, op)
+        ops.append(op)
+        index = op[INDEX]
+    count = index - journal.index
+    if count:
+        client.out.append(client.encoding.ok * (index - answered))
         journal.index = database.last_index = client.needed = index
-        if usage is not None:
-            usage.note_all(replaced, journal.ops[before - index :])
-    client.room = room
-    return at
+        client.answers += count
+        pipeline.counters.sets += count
+    return count
 
 
 def apply_sets(journal: Journal, by_id: Mapping[int, Database], ops: deque[Op], last: int) -> None:

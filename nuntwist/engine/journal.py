@@ -82,11 +82,6 @@ class Journal:
         self.ops.append(op)
         return op
 
-    def stamp(self) -> int:
-        """The stamp for plain writes of the current batch. They share one, because a stamp of its
-        own takes a seventh of the memory of a small key."""
-        return self.stamps.last if self.ops else self.stamps.next()
-
     def write(self) -> None:
         """Write the current batch to the log, and begin a new one."""
         ops, self.ops = self.ops, []

@@ -8,18 +8,27 @@ lists of sessions. At the end of the turn ``commit`` writes the batch to the log
 only then is anything sent, with one write a session. So no reply and no event tells of an operation
 that is not in the log, and a busy node pays for one log write where it would pay for thousands.
 
+A turn is one round of the reactor. When it has run for ``Limits.turn_seconds``, further commands
+wait in the backlog of their session, so the thousands of one connection do not delay the others.
+Sessions that have not logged in have a queue of their own, and the two queues go first in
+alternation. So thousands that return after a restart do not delay those that are back already.
+
 If this node is primary no longer, the next primary may not have its last operations. So commands
 whose answers still wait are answered ``outcome unknown``.
 """
 
 from __future__ import annotations
 
+import math
+from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, Protocol
+
+from twisted.logger import Logger
 
 from nuntwist.counters import Counters
-from nuntwist.database.database import CONNECTIONS_KEY, Database
+from nuntwist.database.database import Database
 from nuntwist.database.limits import Limits
 from nuntwist.database.versions import version_of
 from nuntwist.engine import fast_path
@@ -28,26 +37,36 @@ from nuntwist.engine.blocking import BlockingCommands, WriteConcerns, is_blockin
 from nuntwist.engine.dispatch import Dispatcher
 from nuntwist.engine.journal import Journal
 from nuntwist.engine.replica_set import WriteForwarder
-from nuntwist.engine.scheduler import Scheduler
 from nuntwist.interfaces import IOplog
 from nuntwist.language import parser
 from nuntwist.language.commands import Command
 from nuntwist.language.framing import Chunk
 from nuntwist.language.replies import NO_LONGER_PRIMARY, OK, Reply, failure
-from nuntwist.sessions import subscriptions
 from nuntwist.sessions.lifecycle import Connections
 from nuntwist.sessions.output import Delivery
-from nuntwist.sessions.session import Client, Event
-from nuntwist.sessions.subscriptions import SubscriptionMemory
+from nuntwist.sessions.session import Client
+from nuntwist.sessions.subscriptions import Subscriptions
 from nuntwist.values import IN_RESOLUTION, KEY, VALUE, VERSION, Op, StampClock
 
 INVALID = "invalid"
 """Counts lines that are no command."""
-MANY_WATCHERS: Final = 100
-"""Watchers of ``$connections`` above which its events are sent every ``COUNT_SECONDS`` at most."""
-COUNT_SECONDS: Final = 0.1
-_SAMPLED = 128
-"""One of this many runs is timed, for the moving average of the latency."""
+_SAMPLED: Final = 128
+"""One of this many reads is timed."""
+_NO_TURN: Final = math.inf
+_log = Logger()
+
+
+class Changes(Protocol):
+    """Tells the sessions of the JSON dialect; see :mod:`nuntwist.jsonrpc.changes`."""
+
+    def before_answer(self, client: Client) -> None:
+        """Send a watcher the changes of the request that is about to be answered."""
+
+    def flush(self) -> None:
+        """Tell all sessions what has changed."""
+
+    def publish(self, database: Database, op: Op) -> None:
+        """A message was published."""
 
 
 class Pipeline:
@@ -63,16 +82,15 @@ class Pipeline:
     :ivar changes: tells sessions of the JSON dialect what has changed; set by
         :mod:`nuntwist.jsonrpc.dialect`.
     :ivar fast_messages: the fast path of that dialect; set there, too.
-    :ivar dirty: the sessions that the current batch sends something to.
+    :ivar deadline: when the time of the current turn is over; infinite between turns.
     :ivar connections: connects and disconnects sessions.
     :ivar concerns: write concerns of sessions that differ from that of the node.
-    :ivar subscription_memory: the memory that all subscriptions take.
     :ivar forwarder: sends writes to the primary of the set; None on a node alone.
     :ivar on_durable: called when more is durable here.
     :ivar on_secure_key: called with a database and an operation on a key that begins with ``$$``.
     """
 
-    changes: subscriptions.Changes
+    changes: Changes
     fast_messages: Callable[[Pipeline, Client, list[bytes], int, int], int]
 
     def __init__(
@@ -90,39 +108,35 @@ class Pipeline:
         self.limits = limits
         self.counters = counters
         self.journal = Journal(oplog, stamps, in_set)
-        self.scheduler = Scheduler(
-            call_at_end or partial(call_later, 0.0),
-            seconds,
-            limits.turn_seconds,
-            self._end_turn,
-            self.resume,
-        )
-        self.delivery = Delivery(limits, counters, self.scheduler.enqueue)
+        self.delivery = Delivery(limits, counters, self.enqueue)
         self.streams = Streams(call_later, self.delivery, self.journal)
         self.dispatcher = Dispatcher(limits.line, self.journal, self._refusal)
         self.forwarder: WriteForwarder | None = None
-        self.subscription_memory = SubscriptionMemory(limits.watch_total, counters)
+        self.subscriptions = Subscriptions(limits, counters, self.delivery)
         self.concerns = WriteConcerns(self.journal, self.commit, call_later)
         self.blocking = BlockingCommands(
             *(self.dispatcher, self.concerns, self.streams, self.journal),
-            *(self._answer_alone, self.scheduler.enqueue),
+            *(self._answer_alone, self.enqueue),
         )
         self.connections = Connections(
             counters,
-            self.subscription_memory,
+            self.subscriptions,
             self.delivery,
-            self.scheduler.enqueue,
+            self.enqueue,
             self.commit,
             self.streams.work,
-            self.notify_count,
+            self.notify,
+            call_later,
         )
         self.on_durable: Callable[[], None] = lambda: None
         self.on_secure_key: Callable[[Database, Op], None] = lambda database, op: None
         oplog.progressed = self._log_progressed
         self.seconds = seconds
-        self.dirty: list[Client] = []
-        self._call_later = call_later
-        self._counts: dict[Database, Op] = {}
+        self.deadline = _NO_TURN
+        self._call_at_end = call_at_end or partial(call_later, 0.0)
+        self._logged_in: deque[Client] = deque()
+        self._new: deque[Client] = deque()
+        self._queues = [self._logged_in, self._new]
         self._until_timed = 1
 
     # -- commands come in --------------------------------------------------------------------
@@ -133,132 +147,106 @@ class Pipeline:
         if client.closed or client.ending:
             return
         lines, plain = chunk
-        if (
-            plain
-            and len(lines) == 1
-            and not (client.waiting or client.paused or client.backlog)
-            and (self._until_timed > 1 or self.scheduler.has_run_out())
-            and fast_path.single(self, client, lines)
+        started, journal = self.seconds(), self.journal
+        is_ready = not (client.waiting or client.paused or client.backlog)
+        # A single get or set is run even if the turn is over: to queue it would cost more.
+        if not (
+            is_ready and plain and len(lines) == 1 and fast_path.run(self, client, lines, 0, 1)
         ):
-            # It is run even if the turn is over: to queue it would cost more.
-            self._until_timed -= 1
-            if len(self.dirty) >= self.limits.early_commit and self.journal.keeps_up:
-                self.commit()
-            elif self.dirty:
-                self.scheduler.open()
-            return
-        if client.waiting or client.paused or client.backlog or self.scheduler.has_run_out():
-            client.backlog.append((lines, 0, plain))
-            if client.forwards is not None and self.forwarder is not None:
-                self.forwarder.pull(client)
+            if not is_ready or started > self.deadline:
+                client.backlog.append((lines, 0, plain))
+                self._postpone(client)
                 return
-            client.connection.pause_reading()
-            if not client.waiting and not client.paused:
-                self.scheduler.enqueue(client)
-            return
+            # Before the commands run, so that their time counts.
+            self.open_turn()
+            self._run(client, lines, 0, plain)
         self._until_timed -= 1
-        started = self.seconds() if self._until_timed <= 0 else None
-        # Before the commands run: their time counts, even if each connection sends one command.
-        self.scheduler.open()
-        self._run(client, lines, 0, plain)
-        if started is not None:
-            self._until_timed = _SAMPLED
-            self.counters.note_time((self.seconds() - started) / len(lines))
-            # The time of a command that waits says nothing about the speed of this node.
-            self.counters.timed_since = None if client.waiting else started
-        journal = self.journal
-        early = len(self.dirty) >= self.limits.early_commit and journal.keeps_up
-        if early or not journal.ops:
-            self.commit()
+        if not self._until_timed:
+            self._time(client, started, len(lines))
+        dirty = self.delivery.dirty
+        if dirty:
+            if self.deadline is _NO_TURN:
+                self.open_turn()
+            if not journal.ops or (len(dirty) >= self.limits.early_commit and journal.keeps_up):
+                self.commit()
 
     def resume(self, client: Client) -> None:
         """Continue with a session's backlog; when it is empty, read from the connection again, or
         end it."""
+        if client.forwards is not None:
+            self._postpone(client)
+            return
+        while not (client.waiting or client.paused or client.closed):
+            if not client.backlog:
+                if client.ending:
+                    self.connections.end_if_answered(client)
+                elif not client.stalled:
+                    client.connection.resume_reading()
+                return
+            if self.turn_is_over():
+                self.enqueue(client)
+                return
+            if not self._run(client, *client.backlog.popleft()):
+                return
+
+    def _postpone(self, client: Client) -> None:
+        """Leave the backlog of a session to the forwarder, or to a later turn."""
         if client.forwards is not None and self.forwarder is not None:
             self.forwarder.pull(client)
             return
-        while client.backlog:
-            if client.waiting or client.paused or client.closed:
-                return
-            if self.scheduler.has_run_out():
-                self.scheduler.enqueue(client)
-                return
-            lines, at, plain = client.backlog.popleft()
-            if not self._run(client, lines, at, plain):
-                return
-        if client.waiting or client.paused or client.closed:
-            return
-        if client.ending:
-            self.connections.end_if_answered(client)
-        elif not client.stalled:
-            client.connection.resume_reading()
+        client.connection.pause_reading()
+        if not (client.waiting or client.paused):
+            self.enqueue(client)
 
     def _run(self, client: Client, lines: list[bytes], at: int, plain: bool) -> bool:
-        """Run lines until all are done, the turn is over, or the session has used up its output for
-        now.
+        """Run lines until the turn is over, or the session waits or has used up its output for now.
 
-        :return: whether all were run and the session does not wait.
+        :return: whether all were run.
         """
         client.room = self.limits.output_high_water
-        size = len(lines)
         while True:
-            stop = min(size, at + self.limits.slice_commands)
+            stop = min(len(lines), at + self.limits.slice_commands)
             if plain:
                 at = fast_path.run(self, client, lines, at, stop)
             elif client.page is not None:
                 at = self.fast_messages(self, client, lines, at, stop)
-            if at < stop and client.room >= 0:
-                at = self._run_slice(client, lines, at, stop, plain)
-            if at == size:
-                return not client.waiting
-            if client.waiting or client.closed or client.room < 0 or self.scheduler.has_run_out():
-                break
-        if client.closed:
+            # Only one before the time is checked again: a listing takes milliseconds.
+            if at < stop and client.room >= 0 and self._run_command(client, lines[at]):
+                at += 1
+            if at == len(lines) or client.closed:
+                return True
+            if client.waiting or client.room < 0 or self.turn_is_over():
+                client.backlog.appendleft((lines, at, plain))
+                self._postpone(client)
+                return False
+
+    def _run_command(self, client: Client, line: bytes) -> bool:
+        """The general path; gives False if the command is left to the forwarder."""
+        request = self.dispatcher.parse(line, client.page is not None)
+        if isinstance(request, Reply):
+            self.counters.note_command(INVALID)
+            self.answer(client, request)
+            return True
+        if self.forwarder is not None and self.forwarder.takes(client, request):
+            self.forwarder.take_over(client)
             return False
-        client.backlog.appendleft((lines, at, plain))
-        if client.forwards is not None and self.forwarder is not None:
-            self.forwarder.pull(client)
-            return False
-        client.connection.pause_reading()
+        self.counters.note_command(request.command.word)
+        if is_blocking(request) or (client.has_concern and self._waits(client, request)):
+            self.commit()
+            self.blocking.run(client, request)
+        else:
+            self.answer(client, self.dispatcher.reply(client, request))
+        return True
+
+    def _time(self, client: Client, started: float, count: int) -> None:
+        """Measure how long some commands took to run, and until their answers may be sent."""
+        self._until_timed = _SAMPLED
+        self.counters.note_time((self.seconds() - started) / count)
+        # The time of a command that waits says nothing about the speed of this node.
         if not client.waiting:
-            self.scheduler.enqueue(client)
-        return False
-
-    def _run_slice(
-        self, client: Client, lines: list[bytes], at: int, stop: int, plain: bool
-    ) -> int:
-        """Run some lines, the first of which the fast path does not take.
-
-        Any of them may be expensive (a listing takes milliseconds), so the time is checked after
-        each one.
-        """
-        dispatcher, scheduler = self.dispatcher, self.scheduler
-        while at < stop and client.room >= 0:
-            request = dispatcher.parse(lines[at], client.page is not None)
-            at += 1
-            if isinstance(request, Reply):
-                self.counters.note_command(INVALID)
-                self.answer(client, request)
-            elif self.forwarder is not None and self.forwarder.takes(client, request):
-                at -= 1
-                self.forwarder.take_over(client)
-                break
-            elif not is_blocking(request) and not (
-                client.has_concern and self._waits(client, request)
-            ):
-                self.counters.note_command(request.command.word)
-                self.answer(client, dispatcher.reply(client, request))
-            else:
-                self.counters.note_command(request.command.word)
-                self.commit()
-                self.blocking.run(client, request)
-                if client.waiting or client.closed:
-                    break
-            if scheduler.has_run_out():
-                break
-            if plain and at < stop:
-                at = fast_path.run(self, client, lines, at, stop)
-        return at
+            self.journal.when_visible(self.journal.index).addCallbacks(
+                lambda _: self.counters.latency.observe(self.seconds() - started), lambda _: None
+            )
 
     def _waits(self, client: Client, request: parser.Request) -> bool:
         """Whether a command has to wait for a write concern or read concern of its session."""
@@ -278,7 +266,9 @@ class Pipeline:
         client.answers += 1
         client.room -= len(data)
         if not client.dirty:
-            self.touch(client)
+            client.dirty = True
+            self.delivery.dirty.append(client)
+            self.open_turn()
 
     def _answer_alone(self, client: Client, reply: Reply) -> None:
         """Answer a blocking command, which is in no batch with others."""
@@ -290,34 +280,13 @@ class Pipeline:
         reason = self.journal.refusal or b""
         return reason if self.forwarder is None else self.forwarder.refusal(command, reason)
 
-    def answer_message(self, client: Client, message: bytes, index: int | None = None) -> None:
-        """Add a message that answers no command, such as an event, to a session's output.
+    def tell(self, client: Client, message: bytes, index: int = 0) -> None:
+        """Add a message that answers no command to a session's output.
 
-        :param index: of the operation that it tells of; by default the last one.
+        :param index: of the operation that it tells of, if any.
         """
-        index = self.journal.index if index is None else index
-        data = client.encoding.event(message)
-        client.out.append(data)
-        client.needed = max(client.needed, index)
-        # If it tells of an older operation, it is sent even if a failover loses the batch.
-        client.events.append(Event(index, data))
-        if not client.dirty:
-            self.touch(client)
-
-    def tell(self, client: Client, message: bytes) -> None:
-        """Add a message that answers no command and depends on no operation to a session's output:
-        it is sent even if a failover loses the batch."""
-        data = client.encoding.event(message)
-        client.out.append(data)
-        client.events.append(Event(0, data))
-        if not client.dirty:
-            self.touch(client)
-
-    def touch(self, client: Client) -> None:
-        """Add a session to those that the current batch sends something to."""
-        client.dirty = True
-        self.dirty.append(client)
-        self.scheduler.open()
+        self.delivery.add_event((client,), client.encoding.event(message), index)
+        self.open_turn()
 
     # -- changes -----------------------------------------------------------------------------
 
@@ -352,65 +321,66 @@ class Pipeline:
 
     def notify(self, database: Database, op: Op) -> None:
         """Notify the watchers of a key of an operation, in the current batch."""
-        journal = self.journal
-        visible, in_set = journal.visible, journal.in_set
-        subscriptions.notify(database, op, self.dirty, visible, in_set, self.changes)
-        self.scheduler.open()
+        if database.pattern_lengths or op[KEY] in database.watchers:
+            self.subscriptions.notify(database, op)
+        self.open_turn()
 
-    # -- the end of a batch ------------------------------------------------------------------
+    # -- turns and batches -------------------------------------------------------------------
 
-    def notify_count(self, database: Database, op: Op) -> None:
-        """Tell watchers how many connections have a database selected.
+    def open_turn(self) -> None:
+        """Make sure that a turn is open, so that the batch is committed at its end."""
+        if self.deadline is _NO_TURN:
+            self.deadline = self.seconds() + self.limits.turn_seconds
+            self._call_at_end(self._end_turn)
 
-        Where many watch, changes within ``COUNT_SECONDS`` are one event with the last count: else
-        each of thousands that connect together would be told to all the others.
-        """
-        if database in self._counts:
-            self._counts[database] = op
-            return
-        watchers = database.watchers.get(CONNECTIONS_KEY, {})
-        if sum(map(len, watchers.values())) <= MANY_WATCHERS:
-            self.notify(database, op)
-            return
-        self._counts[database] = op
-        self._call_later(COUNT_SECONDS, self._tell_count, database)
+    def turn_is_over(self) -> bool:
+        """Whether the current turn has used up its time."""
+        return self.seconds() > self.deadline
 
-    def _tell_count(self, database: Database) -> None:
-        self.notify(database, self._counts.pop(database))
+    def enqueue(self, client: Client) -> None:
+        """Let a session's backlog be run at the end of this turn, or in a later one."""
+        if not client.queued:
+            client.queued = True
+            is_new = client.database is None and not client.admin
+            (self._new if is_new else self._logged_in).append(client)
+        self.open_turn()
 
-    def _end_turn(self) -> bool:
+    def _end_turn(self) -> None:
+        self.deadline = _NO_TURN
         self.commit()
         if self.forwarder is not None:
             self.forwarder.start()
         self.delivery.pump()
-        return self.delivery.busy
+        if self._logged_in or self._new or self.delivery.busy:
+            self.open_turn()
+            self._queues.reverse()
+            for queue in self._queues:
+                self._resume_all(queue)
+
+    def _resume_all(self, queue: deque[Client]) -> None:
+        for _ in range(len(queue)):
+            if self.turn_is_over():
+                break
+            client = queue.popleft()
+            client.queued = False
+            try:
+                self.resume(client)
+            except Exception:
+                # Only this connection is closed. Otherwise its client would wait for an answer
+                # forever, and the sessions behind it for their turn.
+                _log.failure("unexpected error in a command")
+                client.connection.abort("internal error")
 
     def commit(self) -> None:
         """Write the batch to the log, then send the output that depends on it."""
         journal = self.journal
-        if self.changes.noted:
+        if self.subscriptions.noted:
             self.changes.flush()
         if journal.ops:
             journal.write()
             self.on_durable()
-        dirty = self.dirty
-        if not dirty:
-            return
-        self.dirty = []
-        self.delivery.send_batch(dirty, journal.visible, journal.index)
-        if self.counters.timed_since is not None:
-            self._observe_latency(self.counters.timed_since)
-        if self.delivery.busy:
-            self.scheduler.open()
-
-    def _observe_latency(self, started: float) -> None:
-        """Measure the latency of a sampled read, up to when its answers may be sent."""
-        self.counters.timed_since = None
-        observe, seconds = self.counters.latency.observe, self.seconds
-        # If the state is replaced there is nothing to measure.
-        self.journal.when_visible(self.journal.index).addCallbacks(
-            lambda _: observe(seconds() - started), lambda _: None
-        )
+        if self.delivery.dirty:
+            self.delivery.send_batch(journal.visible, journal.index)
 
     def _log_progressed(self) -> None:
         self.progress()
@@ -421,7 +391,7 @@ class Pipeline:
         self.journal.update()
         self.delivery.release(self.journal.visible)
         if self.delivery.busy:
-            self.scheduler.open()
+            self.open_turn()
         if self.forwarder is not None:
             self.forwarder.on_visible()
 
@@ -439,9 +409,8 @@ class Pipeline:
                 error = client.encoding.again(answers, failure(NO_LONGER_PRIMARY))
                 self.delivery.send(client, error)
             if events:
-                client.events = events
                 client.needed = max(event.needed for event in events)
-                self.delivery.hold(client, b"".join([event.data for event in events]))
+                self.delivery.hold(client, events)
             self.delivery.wake(client)
 
     def replace_state(self, replace: Callable[[], Callable[[], int]]) -> int:

@@ -28,7 +28,7 @@ from nuntwist.jsonrpc.encoding import JsonEncoding, notification
 from nuntwist.jsonrpc.history import STEP_KEYS, Keys, position_of
 from nuntwist.jsonrpc.parser import written_keys
 from nuntwist.jsonrpc.values import members_of
-from nuntwist.sessions.session import Audience, Client, Event
+from nuntwist.sessions.session import Audience, Client
 from nuntwist.sessions.subscriptions import watchers_of
 from nuntwist.values import EXPIRED, KEY, REMOVE, VALUE, VERSION, Op
 
@@ -102,15 +102,12 @@ class _Behind:
 
 
 class Changes:
-    """Sends changes to the sessions of a node.
-
-    :ivar noted: changes that were not sent yet, each with sessions that watch and may read its key.
-    """
+    """Sends changes to the sessions of a node."""
 
     def __init__(self, pipeline: Pipeline) -> None:
         self._pipeline = pipeline
         self._behind: dict[Client, _Behind] = {}
-        self.noted: list[tuple[Audience, Clients, Op]] = []
+        self._subscriptions = pipeline.subscriptions
 
     def publish(self, database: Database, op: Op) -> None:
         """Send a published message to the watchers of its key, but not to its sender. It is dropped
@@ -134,7 +131,7 @@ class Changes:
 
     def flush(self) -> None:
         """Send all sessions what has changed."""
-        noted, self.noted = self.noted, []
+        noted, self._subscriptions.noted = self._subscriptions.noted, []
         by_watch: dict[int, tuple[Audience, Clients, dict[bytes, Op]]] = {}
         for audience, clients, op in noted:
             group = by_watch.get(id(clients))
@@ -176,7 +173,7 @@ class Changes:
 
     def before_answer(self, client: Client) -> None:
         """Send a watcher the changes of the request that is about to be answered."""
-        if self.noted:
+        if self._subscriptions.noted:
             self.flush()
         one = self._behind.get(client)
         if one is not None and one.is_for(client) and isinstance(client.encoding, JsonEncoding):
@@ -193,19 +190,8 @@ class Changes:
 
     def _write(self, clients: Collection[Client], text: bytes) -> None:
         """Add a message to the output of sessions. It leaves when the current state is visible."""
-        journal, add = self._pipeline.journal, self._pipeline.dirty.append
-        index = journal.index
-        for client in clients:
-            client.out.append(text)
-            client.needed = index
-            if not client.dirty:
-                client.dirty = True
-                add(client)
-        if journal.in_set:
-            event = Event(index, text)
-            for client in clients:
-                client.events.append(event)
-        self._pipeline.scheduler.open()
+        self._pipeline.delivery.add_event(clients, text, self._pipeline.journal.index)
+        self._pipeline.open_turn()
 
     # -- behind ------------------------------------------------------------------------------
 
@@ -244,7 +230,7 @@ class Changes:
         one, is_new = self._state_of(client)
         if is_new:
             self._start(client, one)
-        memory = self._pipeline.subscription_memory
+        memory = self._pipeline.subscriptions
         size = sum(_EACH + len(key) for key in keys if key not in one.keys)
         one.keys.update(keys)
         one.size += size
@@ -292,7 +278,7 @@ class Changes:
 
     def _page(self, client: Client, one: _Behind) -> bool:
         """Send the next page; gives whether it was the last one."""
-        if self.noted:
+        if self._subscriptions.noted:
             self.flush()
         if one.source is not None and len(one.keys) < STEP_KEYS:
             # Two steps, so that the end of a source with one step is found at once.
@@ -321,7 +307,7 @@ class Changes:
 
     def _release(self, client: Client, one: _Behind, size: int) -> None:
         one.size -= size
-        self._pipeline.subscription_memory.charge(client, -size)
+        self._pipeline.subscriptions.charge(client, -size)
 
     def _end(self, client: Client, one: _Behind, is_complete: bool) -> None:
         if self._behind.get(client) is one:

@@ -81,7 +81,7 @@ def run(pipeline: Pipeline, client: Client, lines: list[bytes], at: int, stop: i
         answered.append(number)
         if watchers:
             pipeline.notify(database, op)
-            if pipeline.scheduler.has_run_out():
+            if pipeline.turn_is_over():
                 client.room = -1
                 break
     if at > first:
@@ -91,5 +91,5 @@ def run(pipeline: Pipeline, client: Client, lines: list[bytes], at: int, stop: i
         pipeline.counters.sets += at - first
         if not client.dirty:
             client.dirty = True
-            pipeline.dirty.append(client)
+            pipeline.delivery.dirty.append(client)
     return at

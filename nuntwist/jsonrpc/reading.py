@@ -16,7 +16,6 @@ from nuntwist.jsonrpc.history import STEP_KEYS, History, Keys, Patterns, index_i
 from nuntwist.jsonrpc.parser import Get, Watch
 from nuntwist.jsonrpc.values import key_of, members_of, pattern_of
 from nuntwist.language.replies import OK, Reply
-from nuntwist.sessions import subscriptions
 from nuntwist.sessions.session import Audience, Client
 from nuntwist.values import VALUE
 
@@ -172,18 +171,18 @@ class Reading:
         new = [one for one in patterns if one not in client.watching.get(database, ())]
         try:
             for pattern in new:
-                subscriptions.subscribe(client, database, pattern, self._pipeline.limits.watches)
-            if not self._pipeline.subscription_memory.make_room() or client.revoked:
+                self._pipeline.subscriptions.subscribe(client, database, pattern)
+            if not self._pipeline.subscriptions.make_room() or client.revoked:
                 raise CommandError(b"too many watches of all connections together")
         except CommandError:
             for pattern in new:
-                subscriptions.unsubscribe(client, database, pattern)
+                self._pipeline.subscriptions.unsubscribe(client, database, pattern)
             raise
 
     def unwatch(self, client: Client, arguments: tuple[Watch]) -> Reply:
         """End watches."""
         for pattern in [pattern_of(text) for text in arguments[0].patterns]:
-            subscriptions.unsubscribe(client, selected(client), pattern)
+            self._pipeline.subscriptions.unsubscribe(client, selected(client), pattern)
         return OK
 
 

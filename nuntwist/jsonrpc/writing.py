@@ -217,7 +217,7 @@ class Writing:
         value = json.encode([sender.decode(), Raw(text)])
         op = self._pipeline.journal.add(PUBLISH, database.number, key, value)
         self._pipeline.changes.publish(database, op)
-        self._pipeline.scheduler.open()
+        self._pipeline.open_turn()
         return OK
 
     def end(self, client: Client, arguments: tuple[End]) -> Reply:

@@ -72,8 +72,8 @@ class RateLimiter:
             return
         self.is_waiting = False
         if not client.closed:
-            # The scheduler lets it be read again, when nothing else is in the way.
-            pipeline.scheduler.enqueue(client)
+            # The pipeline lets it be read again, when nothing else is in the way.
+            pipeline.enqueue(client)
 
 
 @implementer(IPushProducer)

@@ -281,7 +281,7 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
         self._has_ended = False
 
     def _take(self, data: bytes) -> None:
-        scheduler = self.factory.pipeline.scheduler
+        pipeline = self.factory.pipeline
         for _ in range(FRAMES_A_TURN):
             if self._parts:
                 self._run_split([self._parts.popleft()])
@@ -305,8 +305,8 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
                     self._dataReceived(data[:size])
                     self._has_ended = self._has_ended or self._between_messages()
                 data = data[used:]
-            scheduler.open()
-            if scheduler.has_run_out() or (self.client is not None and self._limiter.is_waiting):
+            pipeline.open_turn()
+            if pipeline.turn_is_over() or (self.client is not None and self._limiter.is_waiting):
                 break
         if data or self._parts:
             self._pending = data
@@ -320,7 +320,7 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
             self._policy.call_later(0.0, self._feed_more)
         else:
             # It is told to read on (resume_reading) when it is its turn.
-            self.factory.pipeline.scheduler.enqueue(self.client)
+            self.factory.pipeline.enqueue(self.client)
 
     def _feed_more(self) -> None:
         if self._is_lost or not self._is_feeding:
@@ -334,7 +334,7 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
         if self.client.closed:
             self.transport.resumeProducing()
         else:
-            self.factory.pipeline.scheduler.enqueue(self.client)
+            self.factory.pipeline.enqueue(self.client)
 
     def _between_messages(self) -> bool:
         return (

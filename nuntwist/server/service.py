@@ -325,10 +325,10 @@ class NodeService(Service):
             pipeline, config.allowed_origins, monitoring.by_path, config.public_dir
         )
         self._rest = answers.rest
-        self._site = HttpSite(answers, policy, self._reactor, config.max_body, pipeline.scheduler)
+        self._site = HttpSite(answers, policy, self._reactor, config.max_body, pipeline)
         self._site.frames = self._frames
         open_to_all = Monitoring(self._health, metrics, policy.trusted, open_to_all=True)
-        figures = HttpSite(open_to_all, policy, self._reactor, 0, pipeline.scheduler)
+        figures = HttpSite(open_to_all, policy, self._reactor, 0, pipeline)
         # Other nodes, and monitoring, also connect when there are too many clients.
         plan = (
             ("TCP", "NUN_TCP_ADDR", config.tcp_endpoints, self._lines, SPARE),

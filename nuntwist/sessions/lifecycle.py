@@ -18,11 +18,11 @@ is neither logged nor replicated. Its version rises by one with each change.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from typing import Any, Final
 
 from nuntwist.counters import Counters
 from nuntwist.database.database import CONNECTIONS_KEY, Database, local_entry
 from nuntwist.database.versions import version_of
-from nuntwist.sessions import subscriptions
 from nuntwist.sessions.output import Delivery
 from nuntwist.sessions.session import (
     DROPPED,
@@ -31,11 +31,13 @@ from nuntwist.sessions.session import (
     SIGNED_OUT,
     Audience,
     Client,
-    WatchCounter,
 )
+from nuntwist.sessions.subscriptions import AT_ONCE, Subscriptions, all_watchers
 from nuntwist.values import Op
 
-Notify = Callable[[Database, Op], None]
+MANY_WATCHERS: Final = 100
+"""Watchers of ``$connections`` above which its events are sent every ``COUNT_SECONDS`` at most."""
+COUNT_SECONDS: Final = 0.1
 
 
 class Connections:
@@ -44,44 +46,44 @@ class Connections:
     :param enqueue: lets the backlog of a session be run in a later turn.
     :param commit: ends the current batch.
     :param work: runs a generator, one step a turn.
-    :param notify_count: notifies the watchers of ``$connections``.
+    :param notify: notifies the watchers of a key.
+    :param call_later: IReactorTime.callLater.
     :ivar on_left: called with a session of the JSON dialect that has disconnected.
     """
 
     def __init__(
         self,
         counters: Counters,
-        subscription_memory: WatchCounter,
+        subscriptions: Subscriptions,
         delivery: Delivery,
         enqueue: Callable[[Client], None],
         commit: Callable[[], None],
         work: Callable[[Iterator[None]], object],
-        notify_count: Notify,
+        notify: Callable[[Database, Op], None],
+        call_later: Callable[..., Any],
     ) -> None:
         self._counters = counters
-        self._subscription_memory = subscription_memory
+        self._subscriptions = subscriptions
         self._delivery = delivery
         self._enqueue = enqueue
         self._commit = commit
         self._work = work
-        self._notify_count = notify_count
+        self._notify = notify
+        self._call_later = call_later
+        self._counts: dict[Database, Op] = {}
         self.on_left: Callable[[Client], None] = lambda client: None
 
     def connect(self, client: Client) -> None:
         """A client has connected."""
         self._counters.connections += 1
-        client.subscription_memory = self._subscription_memory
 
     def set_paused(self, client: Client, paused: bool) -> None:
         """The transport's buffer is full, or empty again."""
-        delivery = self._delivery
-        client.paused = paused
-        delivery.note_state(client)
+        client.paused, client.direct = paused, False
         if paused and client.revoked:
             client.connection.abort("signed out")
-            return
-        if not paused and not client.closed:
-            delivery.note_drained(client)
+        elif not paused and not client.closed:
+            self._delivery.note_drained(client)
             self._enqueue(client)
 
     def finish(self, client: Client, close_reason: bytes | None = None) -> None:
@@ -102,10 +104,18 @@ class Connections:
 
         :param replaced: whether another database has the name now.
         """
-        members, watching = detach_all(database)
-        ended = dict.fromkeys([*watching, *members] if replaced else watching)
+        watching = all_watchers(database)
+        everyone = watching | database.selected
+        for client in everyone:
+            self._subscriptions.unsubscribe_all(client, database)
+            client.drop_token(database)
+        for client in database.selected:
+            client.database = client.user = None
+        database.selected.clear()
+        for arbiter in tuple(database.arbiters):
+            database.drop_arbiter(arbiter)
         close_reason = REPLACED if replaced else DROPPED
-        for client in ended:
+        for client in everyone if replaced else watching:
             client.ending, client.close_reason = True, client.close_reason or close_reason
             # In a later turn, because the session whose command this is has to be answered first.
             self._enqueue(client)
@@ -119,7 +129,7 @@ class Connections:
                 if isinstance(encoding, Audience) or key.endswith(b"*"):
                     ended.update(clients)
         for client in ended:
-            subscriptions.unsubscribe_all(client, database)
+            self._subscriptions.unsubscribe_all(client, database)
             if client.page is not None or client.paused:
                 # Nothing may follow, such as the position of an unfinished watch.
                 client.revoked = True
@@ -133,27 +143,17 @@ class Connections:
         dropped."""
         client.backlog.clear()
         for database in tuple(client.watching):
-            subscriptions.unsubscribe_all(client, database)
+            self._subscriptions.unsubscribe_all(client, database)
         client.revoked = True
         if client.paused:
             # The client does not read, so the session could stay open forever.
             client.connection.abort("signed out")
             return
         client.connection.pause_reading()
-        self.leave(client)
+        self.deselect(client)
         client.ending, client.close_reason = True, client.close_reason or SIGNED_OUT
         # In a later turn, because the command that revokes the session may have more to change.
         self._enqueue(client)
-
-    def leave(self, client: Client) -> None:
-        """Deselect the databases that a session may no longer use."""
-        if client.revoked:
-            drop_all_tokens(client)
-            deselect(client, self._notify_count)
-        for database in [one for one, signed in client.tokens.items() if signed.over]:
-            drop_token(client, database)
-            if client.database is database:
-                deselect(client, self._notify_count)
 
     def end_if_answered(self, client: Client) -> None:
         """End a session if nothing of it waits; called again whenever something was answered."""
@@ -173,16 +173,17 @@ class Connections:
         client.closed = True
         self._counters.connections -= 1
         client.backlog.clear()
-        many = client.watch_count > subscriptions.AT_ONCE
+        many = client.watch_count > AT_ONCE
         for database in tuple(client.watching):
             if many:
                 # Events for it are dropped meanwhile.
-                self._work(subscriptions.unsubscribe_in_steps(client, database))
+                self._work(self._subscriptions.unsubscribe_in_steps(client, database))
             else:
-                subscriptions.unsubscribe_all(client, database)
+                self._subscriptions.unsubscribe_all(client, database)
         self._commit()
-        deselect(client, self._notify_count)
-        drop_all_tokens(client)
+        self.deselect(client)
+        for database in tuple(client.tokens):
+            client.drop_token(database)
         self._commit()
         if client.page is not None:
             self.on_left(client)
@@ -190,67 +191,37 @@ class Connections:
         client.detach()
         self._delivery.forget(client)
 
+    def select(self, client: Client, database: Database, user: bytes | None) -> None:
+        """Select a database for the commands of a session."""
+        if client.database is not database:
+            self.deselect(client)
+            client.database = database
+            database.selected[client] = None
+            self._count(database)
+        client.user = user
 
-def select(client: Client, database: Database, user: bytes | None, notify: Notify) -> None:
-    """Select a database for the commands of a session."""
-    client.user = user
-    if client.database is database:
-        return
-    deselect(client, notify)
-    client.user = user
-    client.database = database
-    database.selected[client] = None
-    _count(database, notify)
+    def deselect(self, client: Client) -> None:
+        """Leave the selected database, if there is one."""
+        database, client.database, client.user = client.database, None, None
+        if database is None or client not in database.selected:
+            return
+        database.drop_arbiter(client)
+        del database.selected[client]
+        if database not in client.watching:
+            client.drop_token(database)
+        self._count(database)
 
-
-def deselect(client: Client, notify: Notify) -> None:
-    """Leave the selected database, if there is one."""
-    database, client.database, client.user = client.database, None, None
-    if database is None or client not in database.selected:
-        return
-    database.drop_arbiter(client)
-    del database.selected[client]
-    if database not in client.watching:
-        drop_token(client, database)
-    _count(database, notify)
-
-
-def drop_token(client: Client, database: Database) -> None:
-    """End the access that a session has to a database by a signed token, if any."""
-    signed = client.tokens.pop(database, None)
-    if signed is not None:
-        signed.stop()
-
-
-def drop_all_tokens(client: Client) -> None:
-    """End the access that a session has to any database by a signed token."""
-    for database in tuple(client.tokens):
-        drop_token(client, database)
-
-
-def detach_all(database: Database) -> tuple[list[Client], list[Client]]:
-    """Remove a dropped database from all sessions that had selected or watched it.
-
-    :return: the sessions that had selected it, and those that watched a key of it.
-    """
-    watching: dict[Client, None] = {}
-    for clients in [c for e in database.watchers.values() for c in e.values()]:
-        watching.update(clients)
-        for watcher in tuple(clients):
-            subscriptions.unsubscribe_all(watcher, database)
-            drop_token(watcher, database)
-    members = list(database.selected)
-    for member in members:
-        member.database = member.user = None
-        drop_token(member, database)
-    database.selected.clear()
-    for arbiter in tuple(database.arbiters):
-        database.drop_arbiter(arbiter)
-    return members, list(watching)
-
-
-def _count(database: Database, notify: Notify) -> None:
-    version = version_of(database.find(CONNECTIONS_KEY)) + 1
-    entry = local_entry(database, CONNECTIONS_KEY, b"%d" % len(database.selected), version)
-    database.store(entry)
-    notify(database, entry)
+    def _count(self, database: Database) -> None:
+        """Set ``$connections``. Where many watch it, changes are sent together: else each of
+        thousands that connect at once would be told to all the others."""
+        version = version_of(database.find(CONNECTIONS_KEY)) + 1
+        entry = local_entry(database, CONNECTIONS_KEY, b"%d" % len(database.selected), version)
+        database.store(entry)
+        if database not in self._counts:
+            if sum(map(len, database.watchers.get(CONNECTIONS_KEY, {}).values())) <= MANY_WATCHERS:
+                self._notify(database, entry)
+                return
+            self._call_later(
+                COUNT_SECONDS, lambda: self._notify(database, self._counts.pop(database))
+            )
+        self._counts[database] = entry

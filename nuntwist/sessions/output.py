@@ -1,8 +1,8 @@
 """Sends the output of sessions: at once, in a later turn, or when its operations are visible.
 
-A change of a key with 5,000 watchers is 5,000 writes. So that these do not delay other sessions, a
-turn writes to a limited number, and the rest follow in the next turns, in order. Sessions that wait
-for an answer come first.
+A change of a key with 5,000 watchers is 5,000 writes. So that these do not delay other sessions,
+the events of a batch for more than ``Limits.sends`` sessions are queued, and each turn sends that
+many, in order. Answers that did not wait for the log are not queued.
 
 A session whose client reads too slowly is closed: the bytes that wait for one connection (held,
 ready or in a full transport) never exceed ``Limits.output_limit``.
@@ -11,8 +11,7 @@ ready or in a full transport) never exceed ``Limits.output_limit``.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
-from typing import NamedTuple
+from collections.abc import Callable, Iterable, Sequence
 
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
@@ -22,22 +21,11 @@ from nuntwist.database.limits import Limits
 from nuntwist.sessions.session import Client, Event
 
 
-class Unsent(NamedTuple):
-    """Output that waited for its operations.
-
-    :ivar answers: how many commands it answered.
-    :ivar events: the messages in it that answered no command.
-    """
-
-    client: Client
-    answers: int
-    events: list[Event]
-
-
 class Delivery:
     """Sends the output of all sessions of a node.
 
     :param resume: called with a session that may be read again.
+    :ivar dirty: the sessions that the current batch sends something to.
     """
 
     _log = Logger()
@@ -53,6 +41,7 @@ class Delivery:
         self._drained: dict[Client, Deferred[None]] = {}
         self._waiting_for: dict[Client, None] = {}
         self._grown = 0
+        self.dirty: list[Client] = []
 
     @property
     def busy(self) -> bool:
@@ -64,86 +53,46 @@ class Delivery:
         """Bytes that wait for slow clients, in all."""
         return sum(client.unsent for client in self._waiting_for)
 
-    def send_batch(self, clients: list[Client], visible: int, last: int) -> None:
-        """Send the output of a batch, or keep it until its operations are visible.
+    def add_event(self, clients: Iterable[Client], data: bytes, index: int) -> None:
+        """Add a message that answers no command to the batch. The caller opens a turn.
 
-        This is the loop of a fan-out, so the common cases are written out without a call.
+        :param index: of the operation that has to be visible first.
+        """
+        event, dirty = Event(data), self.dirty
+        event.needed = index
+        for client in clients:
+            client.out.append(event)
+            if index > client.needed:
+                client.needed = index
+            if not client.dirty:
+                client.dirty = True
+                dirty.append(client)
+
+    def send_batch(self, visible: int, last: int) -> None:
+        """Send the output of a batch, or keep it until its operations are visible.
 
         :param visible: the last index that clients may know of.
         :param last: the index of the last operation.
         """
-        sent, share, limit = 0, self._limits.sends, self._limits.output_limit
-        queue = self._queue.append
+        clients, self.dirty = self.dirty, []
+        are_few = len(clients) <= self._limits.sends
         for client in clients:
             client.dirty = False
             out = client.out
-            data = out[0] if len(out) == 1 else b"".join(out)
-            out.clear()
-            if client.needed > visible or client.held:
+            if client.needed > visible or not client.direct:
                 # The state may have been replaced by one with a lower index.
                 client.needed = min(client.needed, last)
                 if client.needed > visible or client.held:
-                    self.hold(client, data)
+                    client.out = []
+                    self.hold(client, out)
                     continue
-            may_go = sent < share
-            if client.answers:
-                # An answer does not wait behind an event for thousands.
-                may_go, client.answers = True, 0
-            if client.events:
-                client.events.clear()
-            if client.direct:
-                if may_go:
-                    sent += 1
-                    try:
-                        taken = client.send(data)
-                    except OSError:
-                        taken = 0
-                    if taken < len(data):
-                        client.write(data[taken:])
-                elif client.unsent + len(data) <= limit:
-                    client.ready.append(data)
-                    client.unsent += len(data)
-                    client.direct = False
-                    queue(client)
-                else:
-                    self._wait_for_a_turn(client, data)
-            elif may_go:
-                self.send(client, data)
-            else:
-                self._wait_for_a_turn(client, data)
-
-    def send(self, client: Client, data: bytes) -> None:
-        """Send bytes to a client, after what it was sent before."""
-        if client.ready or client.streaming:
-            self._keep(client, data)
-        elif not client.paused or self._fits(client, len(data)):
-            client.write(data)
-
-    def _wait_for_a_turn(self, client: Client, data: bytes) -> None:
-        if not client.ready and not client.streaming:
-            self._queue.append(client)
-        self._keep(client, data)
-
-    def pump(self) -> None:
-        """Write to the sessions that waited for a new turn."""
-        queue, waited_for = self._queue.popleft, self._drained
-        for _ in range(min(len(self._queue), self._limits.sends)):
-            client = queue()
-            if (
-                client.streaming
-                or client.held
-                or client.paused
-                or client.closed
-                or (waited_for and client in waited_for)
-            ):
-                self._flush(client)
+            data = out[0] if len(out) == 1 else b"".join(out)
+            out.clear()
+            at_once, client.answers = are_few or client.answers > 0, 0
+            if not (at_once and client.direct):
+                self.send(client, data, at_once)
                 continue
-            # As _flush does it, without a call: here, too, go all the bytes of a fan-out.
-            ready = client.ready
-            data = ready[0] if len(ready) == 1 else b"".join(ready)
-            ready.clear()
-            client.unsent -= len(data)
-            client.direct = True
+            # This is the loop of a fan-out, so it calls nothing but the socket.
             try:
                 taken = client.send(data)
             except OSError:
@@ -151,20 +100,45 @@ class Delivery:
             if taken < len(data):
                 client.write(data[taken:])
 
-    def note_state(self, client: Client) -> None:
-        """Recompute ``direct``, after one of the states it depends on has changed."""
-        client.direct = not (
-            client.held or client.ready or client.streaming or client.paused or client.closed
-        )
+    def send(self, client: Client, data: bytes, at_once: bool = True) -> None:
+        """Send bytes to a client, after what it was sent before.
 
-    def hold(self, client: Client, data: bytes) -> None:
-        """Keep bytes until ``client.needed`` is visible. If too much is held, the connection is not
-        read."""
+        :param at_once: False puts the session into the queue.
+        """
+        if at_once and not (client.ready or client.streaming):
+            if not client.paused or self._fits(client, len(data)):
+                client.write(data)
+        elif self._fits(client, len(data)):
+            if not (client.ready or client.streaming):
+                self._queue.append(client)
+            client.ready.append(data)
+            client.direct = False
+
+    def pump(self) -> None:
+        """Write to the sessions that waited for a new turn."""
+        for _ in range(min(len(self._queue), self._limits.sends)):
+            self.send_ready(self._queue.popleft())
+
+    def send_ready(self, client: Client) -> None:
+        """Send what has waited for its turn, or for the end of a long answer."""
+        if client.streaming or client.closed:
+            return
+        if client.ready:
+            data = b"".join(client.ready)
+            client.ready.clear()
+            if not client.paused:
+                client.unsent -= len(data)
+            client.write(data)
+        self.wake(client)
+
+    def hold(self, client: Client, out: Sequence[bytes]) -> None:
+        """Keep output until ``client.needed`` is visible. If too much is held, the connection is
+        not read."""
         answers, client.answers = client.answers, 0
-        events, client.events = client.events, []
+        data = out[0] if len(out) == 1 else b"".join(out)
         if not self._fits(client, len(data)):
             return
-        client.held.append((client.needed, data, answers, events))
+        client.held.append((client.needed, data, answers, [e for e in out if type(e) is Event]))
         client.direct = False
         self._held[client] = None
         if client.unsent > self._limits.output_high_water and not client.stalled:
@@ -173,47 +147,25 @@ class Delivery:
 
     def release(self, visible: int) -> None:
         """Send the held output whose operations are visible now."""
-        sent, share, drained = 0, self._limits.sends, self._drained
         waiting, self._held = self._held, {}
+        are_few = len(waiting) <= self._limits.sends
         for client in waiting:
             held, parts = client.held, []
             while held and held[0][0] <= visible:
-                data = held.popleft()[1]
-                client.unsent -= len(data)
-                parts.append(data)
+                parts.append(held.popleft()[1])
             if held:
                 self._held[client] = None
-            if not parts:
-                continue
-            data = parts[0] if len(parts) == 1 else b"".join(parts)
-            if sent >= share:
-                self._wait_for_a_turn(client, data)
-            elif (
-                held
-                or client.ready
-                or client.streaming
-                or client.paused
-                or client.stalled
-                or (drained and client in drained)
-            ):
-                sent += 1
-                self.send(client, data)
-            else:
-                # With durability ``disk`` all answers of a busy node go this way.
-                sent += 1
-                client.direct = True
-                try:
-                    taken = client.send(data)
-                except OSError:
-                    taken = 0
-                if taken < len(data):
-                    client.write(data[taken:])
-                continue
-            if not held:
+            if parts:
+                data = parts[0] if len(parts) == 1 else b"".join(parts)
+                client.unsent -= len(data)
+                self.send(client, data, are_few)
                 self.wake(client)
 
-    def take_held(self) -> list[Unsent]:
-        """Remove and return all output that waits for its operations."""
+    def take_held(self) -> list[tuple[Client, int, list[Event]]]:
+        """Remove all output that waits for its operations; the caller wakes the sessions.
+
+        :return: each session, how many commands its output answered, and the events in it.
+        """
         taken = []
         waiting, self._held = self._held, {}
         for client in waiting:
@@ -223,15 +175,8 @@ class Delivery:
                 answers += count
                 events += told
             client.held.clear()
-            taken.append(Unsent(client, answers, events))
-            self.note_state(client)
+            taken.append((client, answers, events))
         return taken
-
-    def end_stream(self, client: Client) -> None:
-        """A long answer has ended: send what was added meanwhile."""
-        client.streaming = False
-        if not client.closed:
-            self._flush(client)
 
     def drained(self, client: Client) -> Deferred[None]:
         """Fires with None when all output of a session was sent, or the client has disconnected."""
@@ -247,7 +192,6 @@ class Delivery:
         """Drop the output of a session that has disconnected."""
         client.held.clear()
         client.answers = 0
-        client.events = []
         client.ready.clear()
         client.out.clear()
         self._held.pop(client, None)
@@ -256,36 +200,18 @@ class Delivery:
         if waiting is not None:
             waiting.callback(None)
 
-    def _flush(self, client: Client) -> None:
-        if client.streaming:
-            return
-        if client.ready:
-            data = b"".join(client.ready)
-            client.ready.clear()
-            if not client.paused:
-                client.unsent -= len(data)
-            client.write(data)
-        self.wake(client)
-
     def wake(self, client: Client) -> None:
         """Continue with a session if nothing waits for it any more."""
-        self.note_state(client)
+        client.direct = not (
+            client.held or client.ready or client.streaming or client.paused or client.closed
+        )
         if client.stalled and not client.held and not client.closed:
             client.stalled = False
             self._resume(client)
         # A long answer being written waits for the transport alone: what is held or ready
         # follows it.
-        behind = (client.held or client.ready) and not client.streaming
-        if behind or client.paused:
-            return
-        waiting = self._drained.pop(client, None)
-        if waiting is not None:
-            waiting.callback(None)
-
-    def _keep(self, client: Client, data: bytes) -> None:
-        if self._fits(client, len(data)):
-            client.ready.append(data)
-            client.direct = False
+        if client in self._drained and (client.direct or (client.streaming and not client.paused)):
+            self._drained.pop(client).callback(None)
 
     def _fits(self, client: Client, size: int) -> bool:
         if client.closed:

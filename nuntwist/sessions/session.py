@@ -25,14 +25,13 @@ if TYPE_CHECKING:
     from nuntwist.language.replies import Encoding
 
 
-class Event(NamedTuple):
+class Event(bytes):
     """A message that answers no command.
 
     :ivar needed: the index of the operation that it tells of; 0 if it depends on none.
     """
 
     needed: int
-    data: bytes
 
 
 Held: TypeAlias = tuple[int, bytes, int, list[Event]]
@@ -88,6 +87,7 @@ class _Gone:
 GONE = _Gone()
 
 
+@dataclass(slots=True)
 class ForwardedCommands:
     """The commands of a session that were forwarded to the primary.
 
@@ -96,12 +96,9 @@ class ForwardedCommands:
     :ivar alone: whether it is one exclusive command.
     """
 
-    __slots__ = ("alone", "count", "size")
-
-    def __init__(self) -> None:
-        self.count = 0
-        self.size = 0
-        self.alone = False
+    count: int = 0
+    size: int = 0
+    alone: bool = False
 
 
 class Page(NamedTuple):
@@ -160,37 +157,20 @@ class SignedToken:
 
     :ivar rights: its own permission list, as text; None if the permissions of the user apply.
     :ivar permissions: the same, parsed.
-    :ivar over: whether it has expired, and the session is about to leave the database.
     :ivar told_at: when ``token-expiring`` is due, in seconds since 1970; None if it was sent.
     """
 
-    __slots__ = ("expires", "over", "permissions", "rights", "timer", "told_at")
+    __slots__ = ("expires", "permissions", "rights", "timer", "told_at")
 
     def __init__(self, rights: bytes | None, expires: float = math.inf) -> None:
         self.rights = rights
         self.permissions = None if rights is None else Permissions(rights)
         self.expires = expires
-        self.over = False
         self.told_at: float | None = None
         self.timer: IDelayedCall | None = None
 
-    def stop(self) -> None:
-        """Cancel the timer."""
-        if self.timer is not None and self.timer.active():
-            self.timer.cancel()
-        self.timer = None
 
-
-class WatchCounter(Protocol):
-    """Counts the subscriptions of all sessions."""
-
-    def add(self, client: Client, key: bytes) -> None:
-        """A session watches one more key."""
-
-    def take(self, client: Client, key: bytes) -> None:
-        """A session has stopped watching a key."""
-
-
+@dataclass(slots=True, weakref_slot=True, eq=False, repr=False)
 class Client:
     """The state of one session.
 
@@ -210,15 +190,13 @@ class Client:
     :ivar watching: the watched keys, by database.
     :ivar watched_as: the user as which it watches keys, by database; None with the database's own
         token.
-    :ivar subscription_memory: the sum over all sessions; None while it is not connected.
-    :ivar watched_bytes: its part of that sum.
+    :ivar watched_bytes: the memory that its subscriptions take.
     :ivar tokens: its signed tokens, by database.
     :ivar out: encoded replies and events of the current batch.
     :ivar needed: the index that must be visible before ``out`` is sent.
     :ivar held: output of earlier batches that waits until its operations are visible.
     :ivar ready: output that is sent in a later turn.
     :ivar answers: how many commands ``out`` answers.
-    :ivar events: the messages in ``out`` that are sent even if the answers beside them are lost.
     :ivar stalled: so much is held that nothing is read until all of it is sent.
     :ivar backlog: commands that wait, as (lines, next, plain).
     :ivar waiting: a command waits for a hash, a disk, a slice of a long listing or the primary.
@@ -231,7 +209,7 @@ class Client:
     :ivar direct: output may be written at once: it is neither paused nor streaming, and nothing is
         held or ready.
     :ivar dirty: the current batch sends it something.
-    :ivar queued: the scheduler will run its backlog.
+    :ivar queued: a later turn will run its backlog.
     :ivar room: bytes of replies that it may still produce in this run.
     :ivar unsent: bytes that wait for it, held or in a full transport.
     :ivar revoked: it has lost the right to be connected.
@@ -240,93 +218,48 @@ class Client:
         or the client has closed.
     """
 
-    __slots__ = (
-        "__weakref__",
-        "admin",
-        "answers",
-        "audience",
-        "backlog",
-        "close_reason",
-        "closed",
-        "concern",
-        "connection",
-        "database",
-        "direct",
-        "dirty",
-        "encoding",
-        "ending",
-        "events",
-        "forwards",
-        "has_concern",
-        "has_left",
-        "held",
-        "linearizable",
-        "needed",
-        "out",
-        "page",
-        "paused",
-        "peer",
-        "queued",
-        "ready",
-        "revoked",
-        "room",
-        "send",
-        "stalled",
-        "streaming",
-        "subscription_memory",
-        "tokens",
-        "unsent",
-        "user",
-        "waiting",
-        "watch_count",
-        "watched_as",
-        "watched_bytes",
-        "watching",
-        "write",
-    )
+    connection: Connection
+    encoding: Encoding
+    peer: str
+    write: Callable[[bytes], None] = field(init=False)
+    send: Callable[[bytes], int] = takes_nothing
+    database: Database | None = None
+    user: bytes | None = None
+    admin: bool = False
+    page: Page | None = None
+    audience: Audience | None = None
+    has_left: bool = False
+    watching: dict[Database, set[bytes]] = field(default_factory=dict)
+    watched_as: dict[Database, bytes | None] = field(default_factory=dict)
+    tokens: dict[Database, SignedToken] = field(default_factory=dict)
+    watch_count: int = 0
+    watched_bytes: int = 0
+    out: list[bytes] = field(default_factory=list)
+    needed: int = 0
+    held: deque[Held] = field(default_factory=deque)
+    ready: list[bytes] = field(default_factory=list)
+    answers: int = 0
+    backlog: deque[tuple[list[bytes], int, bool]] = field(default_factory=deque)
+    waiting: bool = False
+    forwards: ForwardedCommands | None = None
+    streaming: bool = False
+    paused: bool = False
+    direct: bool = True
+    dirty: bool = False
+    queued: bool = False
+    closed: bool = False
+    ending: bool = False
+    revoked: bool = False
+    close_reason: bytes | None = None
+    room: int = 0
+    unsent: int = 0
+    stalled: bool = False
+    concern: Concern | None = None
+    linearizable: bool = False
+    has_concern: bool = False
 
-    def __init__(self, connection: Connection, encoding: Encoding, peer: str) -> None:
-        self.connection = connection
-        self.write = connection.write
-        self.send: Callable[[bytes], int] = takes_nothing
-        self.encoding = encoding
-        self.peer = peer
-        self.database: Database | None = None
-        self.user: bytes | None = None
-        self.admin = False
-        self.page: Page | None = None
-        self.audience: Audience | None = None
-        self.has_left = False
-        self.watching: dict[Database, set[bytes]] = {}
-        self.watched_as: dict[Database, bytes | None] = {}
-        self.tokens: dict[Database, SignedToken] = {}
-        self.watch_count = 0
-        self.subscription_memory: WatchCounter | None = None
-        self.watched_bytes = 0
-        self.out: list[bytes] = []
-        self.needed = 0
-        self.held: deque[Held] = deque()
-        self.ready: list[bytes] = []
-        self.answers = 0
-        self.events: list[Event] = []
-        self.backlog: deque[tuple[list[bytes], int, bool]] = deque()
-        self.waiting = False
-        self.forwards: ForwardedCommands | None = None
-        self.streaming = False
-        self.paused = False
-        self.direct = True
-        self.dirty = False
-        self.queued = False
-        self.closed = False
-        self.ending = False
-        self.revoked = False
-        self.close_reason: bytes | None = None
-        self.room = 0
-        self.unsent = 0
-        self.stalled = False
-        self.concern: Concern | None = None
-        self.linearizable = False
-        self.has_concern = False
+    def __post_init__(self) -> None:
+        self.write = self.connection.write
 
     def detach(self) -> None:
         """Drop the references to the transport, so that no reference cycle is left."""
@@ -366,16 +299,18 @@ class Client:
         admin's."""
         if self.admin or self.database is None:
             return None
-        own = self.own_list(self.database)
-        if own is not None:
-            return own
-        permissions = self.database.permissions
-        return permissions.get(ALL_USERS if self.user is None else self.user)
+        return self.permissions_in(self.database, self.user)
 
-    def own_list(self, database: Database) -> Permissions | None:
-        """The permission list in its signed token for a database; None if there is none."""
+    def permissions_in(self, database: Database, user: bytes | None) -> Permissions | None:
+        """The permission list in its signed token for a database, or else that of a user."""
         signed = self.tokens.get(database)
-        return None if signed is None else signed.permissions
+        return (signed and signed.permissions) or database.permissions.get(user or ALL_USERS)
+
+    def drop_token(self, database: Database) -> None:
+        """End the access that it has to a database by a signed token, if any."""
+        signed = self.tokens.pop(database, None)
+        if signed is not None and signed.timer is not None:
+            signed.timer.cancel()
 
     def set_concerns(self, concern: Concern | None, linearizable: bool) -> None:
         """Set the write concern and the read concern of this session."""
@@ -384,9 +319,6 @@ class Client:
 
     def unrestricted(self) -> bool:
         """Whether it may do everything with every plain key of the selected database."""
-        database = self.database
-        if database is None:
+        if self.database is None:
             return False
-        if self.admin:
-            return True
-        return self.user is None and ALL_USERS not in database.permissions
+        return self.admin or (self.user is None and ALL_USERS not in self.database.permissions)

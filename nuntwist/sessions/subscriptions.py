@@ -17,15 +17,17 @@ left.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from twisted.logger import Logger
 
 from nuntwist.counters import Counters
-from nuntwist.database.database import ALL_USERS, Database, is_secret
+from nuntwist.database.database import Database, is_secret
+from nuntwist.database.limits import Limits
 from nuntwist.errors import CommandError
 from nuntwist.language.replies import HIDDEN
-from nuntwist.sessions.session import Audience, Client, Event
+from nuntwist.sessions.output import Delivery
+from nuntwist.sessions.session import Audience, Client
 from nuntwist.values import INDEX, KEY, VALUE, VERSION, Op
 
 AT_ONCE: Final = 1_000
@@ -34,98 +36,6 @@ EACH: Final = 300
 """Bytes of a subscription beside its key (measured, rounded down)."""
 USUAL: Final = 256 << 10
 """A session whose subscriptions take no more bytes is not closed."""
-
-
-def subscribe(client: Client, database: Database, key: bytes, limit: int) -> None:
-    """Watch a key; a second time changes nothing.
-
-    :raise CommandError: the session watches as many keys as it may.
-    """
-    keys = client.watching.get(database, set())
-    if key in keys:
-        return
-    if client.watch_count >= limit:
-        raise CommandError(b"too many watches: the limit is %d" % limit)
-    client.watching.setdefault(database, keys).add(key)
-    client.watched_as[database] = client.user
-    client.watch_count += 1
-    if key not in database.watchers:
-        database.watchers[key] = {}
-        if key.endswith(b"*"):
-            lengths = database.pattern_lengths
-            lengths[len(key)] = lengths.get(len(key), 0) + 1
-    database.watchers[key].setdefault(client.audience or client.encoding, {})[client] = None
-    if client.subscription_memory is not None:
-        client.subscription_memory.add(client, key)
-
-
-def unsubscribe(client: Client, database: Database, key: bytes) -> None:
-    """End a subscription, if there is one."""
-    keys = client.watching.get(database)
-    if keys is None or key not in keys:
-        return
-    keys.remove(key)
-    client.watch_count -= 1
-    if client.subscription_memory is not None:
-        client.subscription_memory.take(client, key)
-    if not keys:
-        del client.watching[database]
-        del client.watched_as[database]
-        signed = None if client.database is database else client.tokens.pop(database, None)
-        if signed is not None:
-            signed.stop()
-    encodings = database.watchers[key]
-    group = client.audience or client.encoding
-    clients = encodings[group]
-    del clients[client]
-    if not clients:
-        del encodings[group]
-    if not encodings:
-        del database.watchers[key]
-        if key.endswith(b"*"):
-            database.pattern_lengths[len(key)] -= 1
-            if not database.pattern_lengths[len(key)]:
-                del database.pattern_lengths[len(key)]
-
-
-def watches_as(client: Client, database: Database) -> bytes | None:
-    """The user as which a session watches keys of a database; None with the database's own
-    token."""
-    return client.watched_as.get(database)
-
-
-def unsubscribe_all(client: Client, database: Database) -> None:
-    """End all subscriptions of a session to one database."""
-    for _ in unsubscribe_in_steps(client, database):
-        pass
-
-
-def unsubscribe_in_steps(client: Client, database: Database) -> Iterator[None]:
-    """The same, ``AT_ONCE`` a step."""
-    keys = tuple(client.watching.get(database, ()))
-    for at in range(0, len(keys), AT_ONCE):
-        for key in keys[at : at + AT_ONCE]:
-            unsubscribe(client, database, key)
-        yield None
-
-
-class Changes(Protocol):
-    """Tells the sessions of the JSON dialect; see :mod:`nuntwist.jsonrpc.changes`.
-
-    :ivar noted: changes that were not told yet.
-    """
-
-    noted: list[tuple[Audience, dict[Client, None], Op]]
-
-    def before_answer(self, client: Client) -> None:
-        """Send a watcher the changes of the request that is about to be answered."""
-
-    def flush(self) -> None:
-        """Tell all sessions what has changed."""
-
-    def publish(self, database: Database, op: Op) -> None:
-        """A message was published."""
-
 
 Watchers: TypeAlias = dict[Any, dict[Client, None]]
 """The watchers of a key or pattern, by the encoding of their events or by their audience."""
@@ -140,104 +50,137 @@ def watchers_of(database: Database, key: bytes) -> list[Watchers]:
     own = watchers.get(key)
     found = [] if own is None else [own]
     if database.pattern_lengths:
-        least = 1 + len(key[:2]) - len(key[:2].lstrip(b"$"))
-        lengths, possible = database.pattern_lengths, range(least, len(key) + 2)
-        for length in lengths if len(lengths) < len(possible) else possible:
-            if length in lengths and length in possible:
+        least = 1 if key[:1] != b"$" else 3 if key[:2] == b"$$" else 2
+        lengths, most = database.pattern_lengths, len(key) + 1
+        for length in lengths if len(lengths) < most else range(least, most + 1):
+            if length in lengths and least <= length <= most:
                 matching = watchers.get(key[: length - 1] + b"*")
                 if matching is not None and matching is not own:
                     found.append(matching)
     return found
 
 
-def may_read(client: Client, database: Database, key: bytes) -> bool:
+def all_watchers(database: Database) -> dict[Client, None]:
+    """The sessions that watch any key of a database."""
+    groups = [clients for one in database.watchers.values() for clients in one.values()]
+    return {client: None for clients in groups for client in clients}
+
+
+def _may_read(client: Client, database: Database, key: bytes) -> bool:
     """Whether a classic watcher of a pattern may be told of a key: read it, and list it."""
     if client.admin or key.startswith(b"$$"):
         return client.admin
-    user = watches_as(client, database)
-    listed = client.own_list(database) or database.permissions.get(user or ALL_USERS)
+    user = client.watched_as[database]
+    listed = client.permissions_in(database, user)
     return user is None if listed is None else listed.allow(b"r", key) and listed.lists(key)
 
 
-def notify(
-    database: Database,
-    op: Op,
-    dirty: list[Client],
-    visible: int,
-    in_set: bool,
-    changes: Changes,
-) -> None:
-    """Notify the watchers of a key of an operation on it.
+class Subscriptions:
+    """The subscriptions of all sessions of a node.
 
-    :param dirty: the sessions that the current batch sends something to; watchers are added.
-    :param visible: the last index that clients may know of.
-    :param in_set: whether to keep events apart from the answers beside them until both are visible,
-        because the answers become errors if this node is primary no longer.
-    :param changes: tells the watchers of the JSON dialect.
-    """
-    found = watchers_of(database, op[KEY])
-    if not found:
-        return
-    is_checked = bool(database.pattern_lengths)
-    told: set[Client] = set()
-    key, value, index = op[KEY], op[VALUE], op[INDEX]
-    if value is not None and is_secret(key):
-        value = HIDDEN
-    own = database.watchers.get(key)
-    for named, encoding, clients in [(one is own, *item) for one in found for item in one.items()]:
-        if type(encoding) is Audience:
-            if encoding.sees(key, named):
-                changes.noted.append((encoding, clients, op))
-            continue
-        if is_checked:
-            # A session may watch a key by several patterns, some of whose keys it may not read.
-            if not named:
-                clients = {c: None for c in clients if c not in told and may_read(c, database, key)}
-            told.update(clients)
-        if value is None:
-            event = encoding.removed(key)
-        else:
-            event = encoding.changed(key, value, op[VERSION])
-        kept = Event(0 if index <= visible else index, event) if in_set else None
-        for client in clients:
-            client.out.append(event)
-            if kept is not None:
-                client.events.append(kept)
-            if index > client.needed:
-                client.needed = index
-            if not client.dirty:
-                client.dirty = True
-                dirty.append(client)
-
-
-class SubscriptionMemory:
-    """The memory of all subscriptions of a node.
-
-    :param limit: bytes.
-    :param counters: of the node.
+    :ivar noted: changes for :mod:`nuntwist.jsonrpc.changes` to send, each with sessions that watch
+        and may read its key.
     :ivar total: bytes of all subscriptions.
     :ivar count: how many subscriptions there are; ``watchers`` is how many sessions have some.
     """
 
     _log = Logger()
 
-    def __init__(self, limit: int, counters: Counters) -> None:
-        self._limit = limit
+    def __init__(self, limits: Limits, counters: Counters, delivery: Delivery) -> None:
+        self._limit = limits.watch_total
+        self._most = limits.watches
         self._counters = counters
+        self._delivery = delivery
         self._large: dict[Client, None] = {}
+        self.noted: list[tuple[Audience, dict[Client, None], Op]] = []
         self.total = self.count = self.watchers = 0
 
-    def add(self, client: Client, key: bytes) -> None:
-        """A session watches one more key."""
+    def notify(self, database: Database, op: Op) -> None:
+        """Notify the watchers of a key of an operation on it, in the current batch."""
+        key, value = op[KEY], op[VALUE]
+        if key[:2] == b"$$" and value is not None and is_secret(key):
+            value = HIDDEN
+        found = watchers_of(database, key)
+        told: set[Client] = set()
+        for watchers in found:
+            is_named = watchers is database.watchers.get(key)
+            for encoding, clients in watchers.items():
+                if type(encoding) is Audience:
+                    if encoding.sees(key, is_named):
+                        self.noted.append((encoding, clients, op))
+                    continue
+                # A session may watch a key by several patterns, some of whose keys it may not read.
+                if not is_named:
+                    clients = {
+                        c: None for c in clients if c not in told and _may_read(c, database, key)
+                    }
+                if len(found) > 1:
+                    told.update(clients)
+                if value is None:
+                    event = encoding.removed(key)
+                else:
+                    event = encoding.changed(key, value, op[VERSION])
+                self._delivery.add_event(clients, event, op[INDEX])
+
+    def subscribe(self, client: Client, database: Database, key: bytes) -> None:
+        """Watch a key; a second time changes nothing.
+
+        :raise CommandError: the session watches as many keys as it may.
+        """
+        if key in client.watching.get(database, ()):
+            return
+        if client.watch_count >= self._most:
+            raise CommandError(b"too many watches: the limit is %d" % self._most)
+        client.watching.setdefault(database, set()).add(key)
+        client.watched_as[database] = client.user
+        if key not in database.watchers:
+            database.watchers[key] = {}
+            if key.endswith(b"*"):
+                lengths = database.pattern_lengths
+                lengths[len(key)] = lengths.get(len(key), 0) + 1
+        database.watchers[key].setdefault(client.audience or client.encoding, {})[client] = None
+        self.watchers += not client.watch_count
+        client.watch_count += 1
         self.count += 1
-        self.watchers += client.watch_count == 1
         self.charge(client, EACH + len(key))
 
-    def take(self, client: Client, key: bytes) -> None:
-        """A session has stopped watching a key."""
+    def unsubscribe(self, client: Client, database: Database, key: bytes) -> None:
+        """End a subscription, if there is one."""
+        keys = client.watching.get(database)
+        if keys is None or key not in keys:
+            return
+        keys.remove(key)
+        client.watch_count -= 1
         self.count -= 1
         self.watchers -= not client.watch_count
         self.charge(client, -EACH - len(key))
+        if not keys:
+            del client.watching[database]
+            del client.watched_as[database]
+            if client.database is not database:
+                client.drop_token(database)
+        watchers, group = database.watchers[key], client.audience or client.encoding
+        del watchers[group][client]
+        if not watchers[group]:
+            del watchers[group]
+        if not watchers:
+            del database.watchers[key]
+            if key.endswith(b"*"):
+                database.pattern_lengths[len(key)] -= 1
+                if not database.pattern_lengths[len(key)]:
+                    del database.pattern_lengths[len(key)]
+
+    def unsubscribe_all(self, client: Client, database: Database) -> None:
+        """End all subscriptions of a session to one database."""
+        for key in tuple(client.watching.get(database, ())):
+            self.unsubscribe(client, database, key)
+
+    def unsubscribe_in_steps(self, client: Client, database: Database) -> Iterator[None]:
+        """The same, ``AT_ONCE`` a step."""
+        for count, key in enumerate(tuple(client.watching.get(database, ())), 1):
+            self.unsubscribe(client, database, key)
+            if count % AT_ONCE == 0:
+                yield None
 
     def charge(self, client: Client, size: int) -> None:
         """The subscriptions of a session take so many bytes more, or fewer."""
@@ -278,5 +221,5 @@ class SubscriptionMemory:
         client.revoked = True
         client.backlog.clear()
         for database in tuple(client.watching):
-            unsubscribe_all(client, database)
+            self.unsubscribe_all(client, database)
         client.connection.abort("watches")

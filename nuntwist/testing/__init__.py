@@ -342,7 +342,7 @@ class MemoryNode:
         )
         monitoring = Monitoring(self.health, metrics, self.policy.trusted)
         resource = HttpResource(pipeline, (), monitoring.by_path)
-        self.site = HttpSite(resource, self.policy, clock, 8 << 20, pipeline.scheduler)
+        self.site = HttpSite(resource, self.policy, clock, 8 << 20, pipeline)
         self.site.frames = self.frames
 
     def settle(self) -> None:

@@ -32,11 +32,7 @@ def _node() -> MemoryNode:
 
 def _general() -> Any:
     """Have no command take the fast path."""
-    return put(
-        fast_path,
-        run=lambda pipeline, client, lines, at, stop: at,
-        single=lambda pipeline, client, lines: False,
-    )
+    return put(fast_path, run=lambda pipeline, client, lines, at, stop: at)
 
 
 def _state(node: MemoryNode) -> list[object]:

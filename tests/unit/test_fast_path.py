@@ -75,36 +75,30 @@ def test_same_as_the_general_path(
 ) -> None:
     hot = play(chunks, framed, one_turn, refused)
     run, fast_path.run = fast_path.run, lambda pipeline, client, lines, at, stop: at
-    single, fast_path.single = fast_path.single, lambda pipeline, client, lines: False
     try:
         general = play(chunks, framed, one_turn, refused)
     finally:
-        fast_path.run, fast_path.single = run, single
+        fast_path.run = run
     assert hot == general
 
 
 @pytest.mark.parametrize("framed", [False, True])
-def test_a_chunk_of_one_line_has_a_path_of_its_own(framed: bool) -> None:
+def test_single_commands_take_it_even_after_the_time_of_a_turn(framed: bool) -> None:
     node = MemoryNode()
     node.admin("create-db d t").close()
     client = node.ws() if framed else node.tcp()
     client.send("use-db d t")
     client.send("ping")
     client.taken()
-    taken = []
-    single = fast_path.single
-
-    def counted(pipeline, client, lines):  # type: ignore[no-untyped-def]
-        taken.append(single(pipeline, client, lines))
-        return taken[-1]
-
-    fast_path.single = counted
-    try:
-        for text in ("set a 1", "get a", "get none", "watch a", "set a 2", "get a", "get $x"):
-            client.send(text)
-    finally:
-        fast_path.single = single
-    assert taken == [True, True, True, False, False, True]
+    client.send("watch b")
+    pipeline = node.node.pipeline
+    pipeline.open_turn()
+    pipeline.deadline = -1.0
+    for text in (b"set a 1", b"get a", b"get none", b"set b 2"):
+        client.protocol.dataReceived(client_frame(text) if framed else text + b"\n")
+    assert (pipeline.counters.sets, pipeline.counters.gets) == (1, 2)
+    node.settle()
+    assert pipeline.counters.sets == 2
 
 
 @pytest.fixture

@@ -73,7 +73,7 @@ class Besieged:
         ]
         delivery = pipeline.delivery
         waiting = [len(delivery._queue), len(delivery._held), len(delivery._drained)]
-        return data, sizes, waiting, node.oplog.last, len(pipeline.dirty)
+        return data, sizes, waiting, node.oplog.last, len(delivery.dirty)
 
     def check(self) -> None:
         """Nothing has changed, and the others are served."""

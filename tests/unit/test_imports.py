@@ -53,7 +53,7 @@ MODULES = sorted(PACKAGE.rglob("*.py"))
 
 
 def part_of(module: str) -> str:
-    """``nuntwist.engine.scheduler`` is of the part ``engine``."""
+    """``nuntwist.engine.pipeline`` is of the part ``engine``."""
     return [*module.split("."), ""][1]
 
 
@@ -147,7 +147,7 @@ def test_there_is_no_import_circle() -> None:
         ("nuntwist.engine.x", "from nuntwist import cluster"),
         ("nuntwist.engine.x", "from ..oplog import files"),
         ("nuntwist.engine.x", "def f():\n    from nuntwist.server import x"),
-        ("nuntwist.language.x", "from nuntwist.engine.scheduler import Scheduler"),
+        ("nuntwist.language.x", "from nuntwist.engine.pipeline import Pipeline"),
         ("nuntwist.values", "from nuntwist.errors import X"),
     ],
 )

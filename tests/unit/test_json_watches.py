@@ -202,7 +202,7 @@ def test_the_keys_that_wait_for_a_stalled_reader_have_limits(
     page.protocol.pauseProducing()
     write(node, *(f"set {number:04000} 1" for number in range(101)))
     assert page.transport.aborted
-    assert node.node.pipeline.subscription_memory.total == 0
+    assert node.node.pipeline.subscriptions.total == 0
 
 
 def test_a_listing_says_whether_there_is_more(node: MemoryNode) -> None:

@@ -121,7 +121,7 @@ def test_an_address_of_their_own_shows_them_to_everybody_and_takes_no_commands()
         *(node.policy, node.lines, node.frames),
     )
     monitoring = Monitoring(node.health, metrics, node.policy.trusted, open_to_all=True)
-    site = HttpSite(monitoring, node.policy, node.clock, 0, node.node.pipeline.scheduler)
+    site = HttpSite(monitoring, node.policy, node.clock, 0, node.node.pipeline)
     for path in ("/metrics", "/healthz", "/readyz"):
         assert ask(node, path, THERE, site=site, host="db.example.com")[0] == 200
     assert ask(node, "/", THERE, site=site)[0] == 404

@@ -116,7 +116,7 @@ def posted(
     """What a POST is answered: the code, and the body."""
     pipeline = node.node.pipeline
     resource = HttpResource(pipeline, origins)
-    site = HttpSite(resource, node.policy, node.clock, 1 << 20, pipeline.scheduler)
+    site = HttpSite(resource, node.policy, node.clock, 1 << 20, pipeline)
     connection = Connection(node, site)
     header = origin_header(origin)
     connection.deliver(
@@ -130,7 +130,7 @@ def asked(node: MemoryNode, origins: tuple[str, ...], request: bytes) -> tuple[i
     """What a request is answered over HTTP: the code, and the headers that browsers look at."""
     pipeline = node.node.pipeline
     resource = HttpResource(pipeline, origins)
-    site = HttpSite(resource, node.policy, node.clock, 100, pipeline.scheduler)
+    site = HttpSite(resource, node.policy, node.clock, 100, pipeline)
     connection = Connection(node, site)
     connection.deliver(request)
     node.clock.advance(100)

@@ -268,14 +268,13 @@ class Ticking(MemoryNode):
     """A node whose every look at the time moves it on."""
 
     def tick(self, seconds: float) -> None:
-        scheduler = self.node.pipeline.scheduler
         clock = self.clock
 
         def look() -> float:
             clock.now += seconds
             return clock.now
 
-        scheduler._seconds = look
+        self.node.pipeline.seconds = look
 
 
 def test_a_turn_that_is_over_leaves_the_rest_to_the_next() -> None:

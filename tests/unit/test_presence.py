@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nuntwist.engine.pipeline import COUNT_SECONDS, MANY_WATCHERS
+from nuntwist.sessions.lifecycle import COUNT_SECONDS, MANY_WATCHERS
 from nuntwist.testing import MemoryNode
 
 

@@ -240,9 +240,7 @@ class Place:
         self.factories: dict[str, Any] = {
             "tcp": TcpFactory(pipeline, self.policy),
             "ws": WebSocketFactory(pipeline, self.policy, clock),
-            "http": HttpSite(
-                HttpResource(pipeline), self.policy, clock, 1 << 20, pipeline.scheduler
-            ),
+            "http": HttpSite(HttpResource(pipeline), self.policy, clock, 1 << 20, pipeline),
         }
 
     def connect(

@@ -77,7 +77,7 @@ def test_who_is_closed_watches_nothing_more(told: list[str]) -> None:
     watch(client, "k", 3 * LIMIT)
     assert client.closed
     assert len(told) == 1
-    assert node.node.pipeline.subscription_memory.total == 0
+    assert node.node.pipeline.subscriptions.total == 0
     assert not node.node.catalogue.by_name[b"d"].watchers
 
 
@@ -128,4 +128,4 @@ def test_the_sum_is_what_is_watched(steps: list[tuple[int, str, str]], limit: in
             for keys in client.protocol.client.watching.values()
             for key in keys
         ]
-        assert node.node.pipeline.subscription_memory.total == sum(watched) <= limit
+        assert node.node.pipeline.subscriptions.total == sum(watched) <= limit

@@ -55,9 +55,7 @@ class Place:
         factories: dict[str, Any] = {
             "TCP": TcpFactory(pipeline, self.policy, None, True),
             "WebSocket": WebSocketFactory(pipeline, self.policy, clock),
-            "HTTP": HttpSite(
-                HttpResource(pipeline), self.policy, clock, 1 << 20, pipeline.scheduler
-            ),
+            "HTTP": HttpSite(HttpResource(pipeline), self.policy, clock, 1 << 20, pipeline),
         }
         pair = KeyPair.load(key.read_bytes(), SSL.FILETYPE_PEM)
         own = PrivateCertificate.load(cert.read_bytes(), pair, SSL.FILETYPE_PEM)

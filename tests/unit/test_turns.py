@@ -33,7 +33,7 @@ class Busy:
         self.now = 0.0
         self.count = 0
         self._patch = patch
-        self.node.node.pipeline.scheduler._seconds = lambda: self.now
+        self.node.node.pipeline.seconds = lambda: self.now
 
     def takes(self, seconds: float, owner: Any, name: str) -> None:
         """Let each call of a function take some time."""
@@ -154,7 +154,7 @@ def test_the_users_of_a_large_database(busy: Busy) -> None:
 
 
 def test_changes_that_go_to_many(busy: Busy) -> None:
-    busy.takes(MS, subscriptions, "notify")
+    busy.takes(MS, subscriptions.Subscriptions, "notify")
     watcher, client = lines(busy), lines(busy)
     watcher.protocol.dataReceived(b"watch k\n")
     assert busy.longest(lambda: client.protocol.dataReceived(b"set k 1\n" * 100)) <= LONGEST
@@ -236,7 +236,7 @@ def test_the_end_of_many_watches(busy: Busy, closes: bool) -> None:
     client, other = lines(busy), lines(busy)
     count = 3 * subscriptions.AT_ONCE
     client.ask("\n".join(f"watch {number}" for number in range(count)))
-    busy.takes(0.004 * MS, subscriptions, "unsubscribe")
+    busy.takes(0.004 * MS, subscriptions.Subscriptions, "unsubscribe")
     if closes:
         gone = Failure(ConnectionDone())
         assert busy.longest(lambda: client.protocol.connectionLost(gone)) <= LONGEST
@@ -247,4 +247,4 @@ def test_the_end_of_many_watches(busy: Busy, closes: bool) -> None:
     assert busy.count == count
     assert other.ask("set 7 x") == "ok \n"
     assert not busy.node.node.catalogue.by_name[b"d"].watchers
-    assert busy.node.node.pipeline.subscription_memory.total == 0
+    assert busy.node.node.pipeline.subscriptions.total == 0

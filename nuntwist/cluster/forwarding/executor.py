@@ -125,7 +125,7 @@ class Executor:
         pipeline, sent = self._pipeline, tuple(replies)
         if changed:
             self._retries.keep(message.session, message.request, message.lowest, sent)
-        pipeline.scheduler.open()
+        pipeline.open_turn()
         answer(message.session, pipeline.journal.index, sent)
 
     def _client(self, sender: str, identity: ClientIdentity) -> Client:

@@ -187,7 +187,7 @@ class Forwarder:
         elif not (backlog or client.paused or client.stalled):
             client.connection.resume_reading()
         # At the end of the turn, so that commands of other sessions go with the same request.
-        self._pipeline.scheduler.open()
+        self._pipeline.open_turn()
 
     def _take(
         self, client: Client, forwards: ForwardedCommands, lines: list[bytes], at: int
@@ -236,7 +236,7 @@ class Forwarder:
         """All forwarded commands of a session are answered: it continues normally."""
         client.forwards = None
         client.waiting = False
-        self._pipeline.scheduler.enqueue(client)
+        self._pipeline.enqueue(client)
 
     # -- the primary -------------------------------------------------------------------------
 

@@ -33,7 +33,6 @@ from twisted.web.server import NOT_DONE_YET, Request, Site
 
 from nuntwist.addresses import UNIX, peer_name
 from nuntwist.engine.pipeline import Pipeline
-from nuntwist.engine.scheduler import Scheduler
 from nuntwist.language.framing import TOO_LONG, parts_of, split_commands
 from nuntwist.language.replies import MARKED, first_messages
 from nuntwist.net.connection import RateLimiter
@@ -147,21 +146,21 @@ class CommandRequest:
 
     def _run_parts(self) -> None:
         """Give the parts of the body to the pipeline, one by one, until one has to wait."""
-        client, scheduler, parts = self._client, self._pipeline.scheduler, self._parts
+        client, pipeline, parts = self._client, self._pipeline, self._parts
         limit = self._pipeline.limits.line
         self._is_running = True
-        scheduler.open()
+        pipeline.open_turn()
         while parts and not self._done:
             lines = [line.strip() for line in split_commands(parts.popleft())]
             lines = [line if len(line) <= limit else TOO_LONG for line in lines if line]
             if lines:
                 self._commands.extend(lines)
                 self._receive(client, (lines, False))
-            is_waiting = client.backlog or client.waiting or scheduler.has_run_out()
+            is_waiting = client.backlog or client.waiting or pipeline.turn_is_over()
             if self._limiter.is_waiting or (parts and is_waiting):
                 # It goes on when these are done (resume_reading).
                 self._is_running = False
-                scheduler.enqueue(client)
+                pipeline.enqueue(client)
                 return
         self._pipeline.connections.finish(client)
 
@@ -305,11 +304,11 @@ class HttpConnection(HTTPChannel):
         protocol.dataReceived(data)
 
     def _parse(self) -> None:
-        scheduler = self.site.scheduler
+        pipeline = self.site.pipeline
         while self._input and not self.is_closing:
-            scheduler.open()
+            pipeline.open_turn()
             is_waiting = self._handlingRequest or self._waitingForTransport
-            if is_waiting or scheduler.has_run_out():
+            if is_waiting or pipeline.turn_is_over():
                 self._networkProducer.pauseProducing()
                 if not is_waiting:
                     self.callLater(0.0, self._resume)
@@ -491,7 +490,7 @@ class HttpSite(Site):
     """The HTTP server.
 
     :param body_limit: bytes a body may have.
-    :param scheduler: limits the time for input.
+    :param pipeline: limits the time for input.
     :ivar frames: makes the protocol of WebSocket connections; None if they are not taken here.
     """
 
@@ -505,7 +504,7 @@ class HttpSite(Site):
         policy: ConnectionPolicy,
         reactor: Any,
         body_limit: int,
-        scheduler: Scheduler,
+        pipeline: Pipeline,
     ) -> None:
         super().__init__(
             resource,
@@ -519,7 +518,7 @@ class HttpSite(Site):
         )
         self.policy = policy
         self.frames: Any = None
-        self.scheduler = scheduler
+        self.pipeline = pipeline
         self.body_limit = body_limit
 
     def log(self, request: Any) -> None:

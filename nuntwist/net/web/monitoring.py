@@ -132,7 +132,7 @@ class Metrics(Collector):
     def _gauges(self, view: SetView) -> Iterator[tuple[str, str, float]]:
         """Single values: name, help text, value."""
         pipeline, catalogue, counters = self.pipeline, self.catalogue, self.pipeline.counters
-        watched, journal = pipeline.subscription_memory, pipeline.journal
+        watched, journal = pipeline.subscriptions, pipeline.journal
         oplog = journal.oplog
         unfinished = self.policy.input_memory.total
         yield "watchers", "Connections that watch at least one key.", watched.watchers

@@ -198,7 +198,7 @@ class EventStream(HttpExchange):
 
     def _end_soon(self) -> None:
         self.client.ending = True
-        self.pipeline.scheduler.enqueue(self.client)
+        self.pipeline.enqueue(self.client)
 
     def _send(self, event: bytes, data: dict[str, Raw]) -> None:
         position = bytes(data.pop("position", b"")).strip(b'"')
