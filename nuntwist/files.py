@@ -12,20 +12,20 @@ import fcntl
 import io
 import os
 import struct
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
-from typing import BinaryIO, Final, TypeAlias
+from typing import Any, BinaryIO, Final, TypeAlias
+
+from twisted.internet.defer import Deferred
 
 from nuntwist.errors import StartError
 
 LOCK_NAME = "lock"
-RESERVE_NAME: Final = "reserve"
-"""The file that takes the reserved disk space."""
 SPARE_NAME: Final = "spare"
 """The file that takes one block, for :meth:`DiskFiles.spare_block`."""
 
 RESERVE: Final = 64 << 20
-"""Bytes of disk space that are reserved; at most what a sixteenth of the disk holds."""
+"""Bytes of disk space that the log reserves; at most what a sixteenth of the disk holds."""
 IN_MEMORY_RESERVE: Final = 1 << 16
 """The same in a :class:`MemoryFiles`."""
 NEW: Final = ".new"
@@ -46,8 +46,14 @@ UNUSABLE = (
 
 Files: TypeAlias = "DiskFiles | MemoryFiles"
 Handle: TypeAlias = "DiskHandle | MemoryHandle"
+InThread: TypeAlias = Callable[..., Deferred[Any]]
+"""Runs a function in a thread, and gives a Deferred of its result."""
 
-_STATX: Final = getattr(ctypes.CDLL(None), "statx", None)
+_LIBC: Final = ctypes.CDLL(None, use_errno=True)
+_FALLOCATE: Final = getattr(_LIBC, "fallocate64", None) or getattr(_LIBC, "fallocate", None)
+"""Allocates blocks after the end of a file; ``os.posix_fallocate`` would move the end."""
+_KEEP_SIZE: Final = 1
+_STATX: Final = getattr(_LIBC, "statx", None)
 """The system call that gives the creation time of a file; ``os.stat`` on Linux does not."""
 _BLOCK: Final = 4096
 _AT_FDCWD: Final = -100
@@ -57,46 +63,46 @@ _BTIME: Final = struct.Struct("=qI")
 _BTIME_AT: Final = 80
 
 
-class DiskHandle:
-    """A file that is open for appending, without a buffer. All methods raise OSError.
-
-    :ivar size: its length in bytes.
-    """
+class DiskHandle(io.FileIO):
+    """A file that is open for appending, without a buffer. All methods raise OSError."""
 
     def __init__(self, path: str, flags: int = 0) -> None:
-        flags |= os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC
-        self._descriptor = os.open(path, flags, 0o600)
-        self.size = os.fstat(self._descriptor).st_size
+        super().__init__(path, "a", opener=lambda _, usual: os.open(path, usual | flags, 0o600))
 
-    def write(self, data: bytes) -> int:
-        """Append; give how many bytes were written, which may be fewer."""
-        written = os.write(self._descriptor, data)
-        self.size += written
-        return written
+    @property
+    def size(self) -> int:
+        """Its length in bytes."""
+        return os.fstat(self.fileno()).st_size
 
-    def truncate(self, size: int) -> None:
-        """Truncate the file."""
-        os.ftruncate(self._descriptor, size)
-        self.size = size
+    def reserve(self, was_full: bool) -> int | None:
+        """Allocate the reserve after the end of the file, so that no other file can take that
+        space. ``truncate`` frees it. Where the file system cannot allocate, it must be free.
+
+        :param was_full: whether twice the reserve must be free, so that the disk is not full again
+            at once.
+        :return: after how many more bytes to call this again; None if the disk is full.
+        """
+        disk, file = os.fstatvfs(self.fileno()), os.fstat(self.fileno())
+        reserve = min(RESERVE, disk.f_blocks * disk.f_frsize // 16)
+        missing = min(reserve, file.st_size + reserve - file.st_blocks * 512)
+        if disk.f_bavail * disk.f_frsize < (2 * reserve if was_full else missing):
+            return None
+        span = ctypes.c_int64(file.st_size), ctypes.c_int64(reserve)
+        failed = _FALLOCATE is not None and _FALLOCATE(self.fileno(), _KEEP_SIZE, *span)
+        if failed and ctypes.get_errno() in (errno.ENOSPC, errno.EDQUOT):
+            return None
+        return (reserve or RESERVE) // 64
 
     def write_back(self) -> None:
         """Ask the system to begin writing the file to the disk, so that ``sync`` has little left to
         do. Without that a flush of 100 MB takes 80 ms and blocks other writes; with it, 3 ms.
         """
         if hasattr(os, "posix_fadvise"):
-            os.posix_fadvise(self._descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
+            os.posix_fadvise(self.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
     def sync(self) -> None:
         """Flush the file to the disk. If that fails, any of its data may be missing there."""
-        os.fsync(self._descriptor)
-
-    def close(self) -> None:
-        """Close the file. A second call does nothing, because the descriptor may belong to another
-        file.
-        """
-        descriptor, self._descriptor = self._descriptor, -1
-        if descriptor >= 0:
-            os.close(descriptor)
+        os.fsync(self.fileno())
 
 
 class DiskFiles:
@@ -136,7 +142,7 @@ class DiskFiles:
         return sorted(
             entry.name
             for entry in os.scandir(self._directory)
-            if entry.is_file() and entry.name not in (LOCK_NAME, RESERVE_NAME, SPARE_NAME)
+            if entry.is_file() and entry.name not in (LOCK_NAME, SPARE_NAME)
         )
 
     def size(self, name: str) -> int:
@@ -181,37 +187,6 @@ class DiskFiles:
         os.remove(self._path(name))
         self.sync_names()
 
-    def reserve(self) -> None:
-        """Reserve disk space, unless that is done already, so that the log can go on writing when
-        the disk is full. The files of other processes cannot use it.
-
-        :raise OSError: the disk has less than twice that much.
-        """
-        if not hasattr(os, "posix_fallocate"):
-            return
-        path, disk = self._path(RESERVE_NAME), os.statvfs(self._directory)
-        size = min(RESERVE, disk.f_blocks * disk.f_frsize // 16)
-        with suppress(FileNotFoundError):
-            if os.path.getsize(path) == size:
-                return
-        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
-        try:
-            os.posix_fallocate(descriptor, 0, 2 * size)
-            os.ftruncate(descriptor, size)
-        except OSError:
-            os.remove(path)
-            raise
-        finally:
-            os.close(descriptor)
-
-    def free_reserve(self) -> bool:
-        """Free the reserved space; give whether there was any."""
-        try:
-            os.remove(self._path(RESERVE_NAME))
-        except OSError:
-            return False
-        return True
-
     @contextmanager
     def spare_block(self) -> Iterator[None]:
         """Free a block for a while, so that a small file can be replaced on a full disk. The block
@@ -222,7 +197,7 @@ class DiskFiles:
         try:
             yield
         finally:
-            with suppress(OSError), closing(DiskHandle(path)) as spare:
+            with suppress(OSError), DiskHandle(path) as spare:
                 spare.write(bytes(_BLOCK))
 
     def lock(self) -> None:
@@ -230,18 +205,15 @@ class DiskFiles:
 
         :raise StartError: another process has locked it.
         """
-        # A bare descriptor, because a file object would release the lock when it is collected.
-        descriptor = -1
         try:
-            descriptor = os.open(self._path(LOCK_NAME), os.O_WRONLY | os.O_CREAT, 0o600)
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            with DiskHandle(self._path(LOCK_NAME)) as file:
+                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                # A bare descriptor, because a file object releases the lock when it is collected.
+                self._lock = os.dup(file.fileno())
+        except BlockingIOError:
+            raise StartError(IN_USE.format(self._directory)) from None
         except OSError as error:
-            if descriptor >= 0:
-                os.close(descriptor)
-            if isinstance(error, BlockingIOError):
-                raise StartError(IN_USE.format(self._directory)) from None
             raise StartError(UNUSABLE.format(self._directory, error.strerror)) from None
-        self._lock = descriptor
 
     def unlock(self) -> None:
         """Release the lock."""
@@ -282,6 +254,29 @@ def _born(path: str) -> int:
 # -- for both --------------------------------------------------------------------------------------
 
 
+class WriteBack:
+    """Has a growing file written to the disk in the background, so that its flush is short. One
+    request runs at a time: on a slow disk more of them would delay the flushes.
+    """
+
+    def __init__(self, in_thread: InThread) -> None:
+        self._in_thread = in_thread
+        self._asked_at = 0
+        self._running = False
+
+    def grown(self, handle: Handle, written: int) -> None:
+        """Begin a request if one is due. It is a hint, and may fail.
+
+        :param written: bytes written so far.
+        """
+        if written - self._asked_at >= WRITE_BACK_EVERY and not self._running:
+            self._asked_at, self._running = written, True
+            self._in_thread(handle.write_back).addBoth(self._done)
+
+    def _done(self, _: object) -> None:
+        self._running = False
+
+
 def write_durably(files: Files, name: str, pieces: Iterable[bytes]) -> None:
     """Replace the content of a file in one step: after a crash it is either the old or the new
     content. It is on the disk on return.
@@ -289,14 +284,11 @@ def write_durably(files: Files, name: str, pieces: Iterable[bytes]) -> None:
     :raise OSError: it failed; the file has not changed.
     """
     temporary = name + NEW
-    handle = files.create(temporary)
     try:
-        try:
+        with closing(files.create(temporary)) as handle:
             for piece in pieces:
                 write_all(handle, piece)
             handle.sync()
-        finally:
-            handle.close()
         files.rename(temporary, name)
     except OSError:
         # The unfinished file may have filled the disk.
@@ -338,12 +330,11 @@ def write_all(handle: Handle, data: bytes) -> None:
 
     :raise OSError: not everything was written.
     """
-    written = handle.write(data)
-    while written < len(data):
-        more = handle.write(data[written:])
-        if more <= 0:
+    while data:
+        written = handle.write(data)
+        if not written:
             raise _error(errno.ENOSPC)
-        written += more
+        data = data[written:]
 
 
 def _error(number: int) -> OSError:
@@ -380,18 +371,30 @@ class MemoryHandle:
                 self._data += data[: len(data) // 2]
             raise
         taken = len(data) if files.at_most is None else min(len(data), files.at_most)
+        reserved = files.reserved.get(id(self._data), 0)
         if files.room is not None:
-            taken = min(taken, files.room)
+            taken = min(taken, files.room + reserved)
             if data and not taken:
                 raise _error(errno.ENOSPC)
-            files.room -= taken
+            files.room -= max(0, taken - reserved)
+        if reserved:
+            files.reserved[id(self._data)] = max(0, reserved - taken)
         self._data += data[:taken]
         return taken
 
+    def reserve(self, was_full: bool) -> int | None:
+        files = self._files
+        if files.room is not None:
+            missing = IN_MEMORY_RESERVE - files.reserved.get(id(self._data), 0)
+            if files.room < (2 * IN_MEMORY_RESERVE if was_full else missing):
+                return None
+            files.room -= missing
+        files.reserved[id(self._data)] = IN_MEMORY_RESERVE
+        return 0
+
     def truncate(self, size: int) -> None:
         self._files.step("truncate")
-        if self._files.room is not None:
-            self._files.room += len(self._data) - size
+        self._files.free(self._data, size)
         del self._data[size:]
         # This needs no flush here.
         synced = self._files.synced
@@ -423,6 +426,7 @@ class MemoryFiles:
         then done by half, anything else not at all; None for never.
     :ivar synced: how much of each file survives a loss of power, by the identity of its bytes,
         because a rename moves the name and not the bytes.
+    :ivar reserved: bytes allocated after the end of each file, likewise.
     """
 
     def __init__(self) -> None:
@@ -435,8 +439,8 @@ class MemoryFiles:
         self.steps = 0
         self.stop_at: int | None = None
         self.synced: dict[int, int] = {}
+        self.reserved: dict[int, int] = {}
         self._locked = False
-        self._reserved = False
 
     def step(self, operation: str) -> None:
         """Count a change, and fail if ``failing`` or ``stop_at`` say so.
@@ -454,6 +458,12 @@ class MemoryFiles:
     def mark_synced(self, data: bytearray) -> None:
         """Let the content of a file survive a loss of power."""
         self.synced[id(data)] = len(data)
+
+    def free(self, data: bytearray, size: int) -> None:
+        """Give the disk the space that a file takes beyond a size."""
+        reserved = self.reserved.pop(id(data), 0)
+        if self.room is not None:
+            self.room += len(data) + reserved - size
 
     def restart(self, *, power_lost: bool = False) -> None:
         """Continue as a new process; after a loss of power, without data that was not flushed."""
@@ -516,19 +526,6 @@ class MemoryFiles:
         self._forget(name)
         del self.contents[name]
 
-    def reserve(self) -> None:
-        if self.room is not None and not self._reserved:
-            if self.room < 2 * IN_MEMORY_RESERVE:
-                raise _error(errno.ENOSPC)
-            self.room -= IN_MEMORY_RESERVE
-        self._reserved = True
-
-    def free_reserve(self) -> bool:
-        reserved, self._reserved = self._reserved, False
-        if reserved and self.room is not None:
-            self.room += IN_MEMORY_RESERVE
-        return reserved
-
     @contextmanager
     def spare_block(self) -> Iterator[None]:
         yield
@@ -549,8 +546,7 @@ class MemoryFiles:
         data = self.contents.get(name)
         if data is not None:
             self.synced.pop(id(data), None)
-            if self.room is not None:
-                self.room += len(data)
+            self.free(data, 0)
 
     def _there(self, name: str) -> bytearray:
         data = self.contents.get(name)

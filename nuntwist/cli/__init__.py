@@ -10,7 +10,7 @@ long to load:
   answer as ``Response "..."``.
 - ``transfer`` has ``backup``, ``restore`` and ``export``; ``import_data`` has ``import``. Archives
   move in pieces between a node and ``files``.
-- ``oplog`` reads the log in a data directory; ``repair`` repairs it.
+- ``oplog`` reads and repairs the log in a data directory.
 
 ``client`` speaks with a node, and ``output`` prints.
 

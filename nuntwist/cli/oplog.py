@@ -9,36 +9,45 @@ from __future__ import annotations
 
 import json
 import os
+import random
 from base64 import b64encode
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from itertools import islice
 from typing import Any, Final
 
 import click
+from twisted.internet.defer import execute
+from twisted.python.failure import Failure
 
 from nuntwist.cli.client import RemoteNode, batches, first_line
 from nuntwist.cli.exec import parts_of
 from nuntwist.cli.output import CliError, complain, flush, interruptible, say, shown
-from nuntwist.cli.repair import has_snapshots, incomplete, repair_log
+from nuntwist.cluster.election.hard_state import FILE_NAME, Identity
 from nuntwist.database.database import is_secret
 from nuntwist.errors import CorruptData, counted
-from nuntwist.files import DiskFiles
+from nuntwist.files import DiskFiles, Files
+from nuntwist.interfaces import SnapshotHeader
 from nuntwist.oplog.inspect import (
     Logged,
     SegmentReport,
     damage_of_base,
     operations,
-    operations_in,
     segment_reports,
 )
-from nuntwist.oplog.segment import segments_in
+from nuntwist.oplog.record import Newer
+from nuntwist.oplog.repair import Held, Plan, carry_out, plan
+from nuntwist.oplog.segment import Segment, segments_in
+from nuntwist.snapshots.storage.disk import DiskStorage
+from nuntwist.snapshots.storage.manifest import MANIFEST, WRITTEN
 from nuntwist.values import (
+    ADMIN_ID,
     CREATE_DATABASE,
     DATABASE,
     DROP_DATABASE,
+    INDEX,
     KEY,
     KIND,
     KIND_NAMES,
@@ -89,7 +98,7 @@ def _files(name: str | None = None, repairing: bool = False) -> Iterator[DiskFil
     try:
         files = DiskFiles(directory, as_it_is=True)
         if name is None and not segments_in(files):
-            if not has_snapshots(files):
+            if not _snapshot_files(files):
                 raise CliError(f"There is no operation log in {directory}.")
             if not repairing:
                 raise CliError(f"The operation log in {directory} is missing: {ASK_REPAIR}")
@@ -121,7 +130,7 @@ def stat(as_json: bool) -> int:
                 # A large segment takes a while.
                 flush()
     whole = [report for report in reports if report.operations]
-    size, count = sum(report.size for report in reports), sum(one.operations for one in reports)
+    size, count = sum(one.file_size for one in reports), sum(one.operations for one in reports)
     if as_json:
         total: dict[str, Any] = {
             "first": whole[0].first if whole else None,
@@ -159,16 +168,13 @@ def dump(as_json: bool, first: int, db: int | None, count: int | None, file: str
     """
     line_of = json_line if as_json else text_line
     with _files(file) as files:
-        if file is None:
-            found = operations(files, first, db)
-        else:
-            found = operations_in(files, os.path.basename(file), first, db)
+        found = operations(files, first, db, os.path.basename(file or ""))
         try:
             for one in islice(found, count):
                 if isinstance(one, Logged):
                     say(line_of(one))
                 else:
-                    complain(f"{one.name} ends with an {incomplete(one)}.")
+                    complain(f"{one.name} ends with an {_incomplete(one)}.")
         except CorruptData as damage:
             return complain(f"{damage}; the operations before it were printed.")
     return 0
@@ -185,8 +191,15 @@ def repair(yes: bool) -> int:
     node. Without --yes only says what it would do. Copy the data directory first. The node must be
     stopped.
     """
-    with _files(repairing=True):
-        return repair_log(_directory(), yes)
+    with _files(repairing=True) as files:
+        if os.geteuid() == 0 != (owner := os.stat(_directory()).st_uid):
+            # The node could not read what root has written.
+            raise CliError(f"Run this as the owner of the directory: sudo -u '#{owner}' nun-db …")
+        files.lock()
+        try:
+            return _repair(files, yes)
+        finally:
+            files.unlock()
 
 
 @oplog.command()
@@ -215,7 +228,7 @@ def _latest(path: str) -> Iterable[Op]:
     """The last entry of each key."""
     directory, name = os.path.split(path)
     latest: dict[tuple[int, bytes], Op] = {}
-    for found in operations_in(DiskFiles(directory or ".", as_it_is=True), name):
+    for found in operations(DiskFiles(directory or ".", as_it_is=True), name=name or "."):
         if isinstance(found, Logged) and found.op[KIND] == SET and found.op[KEY][:1] != b"$":
             latest[found.op[DATABASE], found.op[KEY]] = found.op
         elif isinstance(found, Logged) and found.op[KIND] == REMOVE:
@@ -228,20 +241,124 @@ def _command(op: Op) -> str:
     return f"replay {op[DATABASE]} {op[STAMP]} {op[VERSION]} {' '.join(texts)}".rstrip()
 
 
+# -- repair ----------------------------------------------------------------------------------------
+
+
+def _snapshot_files(files: Files) -> tuple[str, ...]:
+    """The files of all snapshots, manifests last: a partition that no manifest names is removed by
+    the next start."""
+    names = files.names()
+    return tuple(n for kind in (WRITTEN, MANIFEST) for n in names if kind.fullmatch(n))
+
+
+def _held(files: Files) -> Held:
+    """Read all snapshots.
+
+    :raise CorruptData: one is damaged.
+    :raise StartError: they cannot be read.
+    """
+    covered, last = 0, 0
+
+    def database(header: SnapshotHeader) -> None:
+        nonlocal covered, last
+        last = max(last, header.index)
+        if header.database_id == ADMIN_ID:
+            covered = header.index
+
+    def entries(ops: Sequence[Op]) -> None:
+        nonlocal last
+        last = max(last, *(op[INDEX] for op in ops))
+
+    storage = DiskStorage(files, execute)
+    storage.open()
+    failures: list[Failure] = []
+    storage.load(database, entries).addErrback(failures.append)
+    if failures:
+        failures[0].raiseException()
+    return Held(covered, last, _snapshot_files(files))
+
+
+def _repair(files: Files, yes: bool) -> int:
+    try:
+        held = _held(files)
+    except CorruptData as damage:
+        todo = plan(files)
+        if todo.cuts or todo.first != 1 or not todo.last:
+            return complain(f"{damage}; restore the data directory from a backup.")
+        # The log has every operation: the snapshots are not needed.
+        say(str(damage))
+        held = Held(0, todo.last + 1, _snapshot_files(files))
+    todo = plan(files, held)
+    if todo.is_empty:
+        say("The log is not damaged; nothing was changed.")
+        return 0
+    newer = next((cut for cut in todo.cuts if isinstance(cut.damage, Newer)), None)
+    if newer is not None:
+        return complain(f"{newer.damage}; use that release: nothing was changed.")
+    identity = Identity(files, random.SystemRandom()) if FILE_NAME in files.names() else None
+    in_set = identity is not None and identity.hard_state.formed != 0 and todo.lost is not None
+    if yes and identity is not None and in_set:
+        identity.note(doubtful=True)
+    for line in carry_out(files, todo, dry_run=not yes):
+        say(line)
+        flush()
+    for line in _consequences(todo, not held.names, in_set):
+        say(line)
+    if yes:
+        return 0
+    return complain("Nothing was changed: copy the data directory, then add --yes to do it.")
+
+
+def _consequences(todo: Plan, alone: bool, in_set: bool) -> Iterator[str]:
+    """What comes of a repair, and what can be done about it.
+
+    :param alone: whether there are no snapshots beside the log.
+    :param in_set: whether the node is a member of a replica set.
+    """
+    if todo.begin_after is None and any(cut.damage is None for cut in todo.cuts):
+        yield "All databases will be read from the log at the next start."
+    if todo.lost is None:
+        yield "No operation is lost."
+        return
+    first, last = todo.lost
+    if todo.begin_after is not None:
+        yield (
+            f"The node keeps what its snapshots hold. Writes after operation {first - 1} are lost,"
+            " unless a later snapshot of a single database has them."
+        )
+    else:
+        lost = f"from {first} on" if last is None else f"{first} to {last}"
+        yield f"Lost are operations {lost}; the log ends at operation {todo.last}."
+    if alone and todo.first != 1:
+        yield (
+            f"The log begins with operation {todo.first}, and there are no snapshots beside it:"
+            " where there are none in S3 either, restore the whole data directory from a backup."
+        )
+    if in_set:
+        yield (
+            "This node is a member of a replica set: after the repair it has no vote, and its"
+            " acknowledgements do not count, until its primary has given it everything again."
+        )
+
+
 # -- segments --------------------------------------------------------------------------------------
+
+
+def _incomplete(segment: Segment) -> str:
+    return f"incomplete last record of {segment.torn} bytes (being written, or cut off at a start)"
 
 
 def _in_words(report: SegmentReport) -> str:
     """What a segment holds, in one line."""
-    parts = [f"{report.size} bytes"]
-    if report.epoch is not None:
-        times = f"{_time(report.first_stamp)} to {_time(report.last_stamp)}"
+    parts = [f"{report.file_size} bytes"]
+    if report.epochs:
+        times = f"{_time(report.stamps[0])} to {_time(report.stamps[1])}"
         parts.insert(0, f"operations {report.first} to {report.last}")
-        parts += [times, f"epoch {_epoch(report.epoch)}"]
+        parts += [times, f"epoch {_epoch(report.epochs[-1][0])}"]
     else:
         parts.insert(0, "no operations")
     if report.torn:
-        parts.append(incomplete(report))
+        parts.append(_incomplete(report))
     if report.damage is not None:
         parts.append(f"damaged at byte {report.damage.offset}: {report.damage.reason}")
     return ", ".join(parts)
@@ -255,10 +372,10 @@ def _as_data(report: SegmentReport) -> dict[str, Any]:
         "first": report.first,
         "last": report.last,
         "operations": report.operations,
-        "bytes": report.size,
-        "epoch": None if report.epoch is None else _epoch(report.epoch),
-        "first_stamp": report.first_stamp,
-        "last_stamp": report.last_stamp,
+        "bytes": report.file_size,
+        "epoch": _epoch(report.epochs[-1][0]) if report.epochs else None,
+        "first_stamp": report.stamps[0],
+        "last_stamp": report.stamps[1],
         "incomplete_bytes": report.torn,
         "damage": None if damage is None else {"offset": damage.offset, "reason": damage.reason},
     }

@@ -24,9 +24,6 @@ The engine calls the log through the interface :class:`nuntwist.interfaces.IOplo
 
 Read the modules in this order:
 
-- ``record``: the format of a record; ``reader`` reads the records of a file.
-- ``segment``: one file; ``log``: the whole log, with its parts ``removal`` (removes old
-  segments, and the end), ``epochs`` (which epoch an operation is of), ``base``
-  and ``unflushed`` (two small files beside the segments).
+- ``record``: the format of a record; ``segment``: one file; ``log``: the whole log.
 - ``inspect`` and ``repair``: behind ``nun-db oplog``; the node itself does not use them.
 """

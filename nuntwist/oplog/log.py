@@ -1,11 +1,11 @@
 """The log of a node in files: a row of segments, the last of which is appended to.
 
-What was decided cannot be refused any more, so ``append`` does not fail. A *reserve* of disk space,
-which only the log may use, makes that possible: when the disk is full, the log frees the reserve,
-writes on, and sets ``refusal``, so that nothing new is decided. It accepts writes again when the
-disk has twice the reserve. If a write or a flush fails all the same, ``fatal`` ends the process:
-after a failed flush the system may have dropped data, and only a restart reads back what is on the
-disk (:mod:`nuntwist.oplog.unflushed`).
+What was decided cannot be refused any more, so ``append`` does not fail. A *reserve* makes that
+possible: blocks that are allocated after the end of the last segment. When the disk is too full to
+extend it, the log sets ``refusal``, so that nothing new is decided, and writes the rest into the
+reserve. It accepts writes again when twice the reserve is free. If a write or a flush fails all the
+same, ``fatal`` ends the process: after a failed flush the system may have dropped data, and only a
+restart reads back what is on the disk.
 
 What a write has given to the operating system survives the end of the process; what was flushed
 survives a loss of power too. The *durability* says which of them ``durable`` means:
@@ -29,11 +29,11 @@ twice the limit new writes are refused.
 
 from __future__ import annotations
 
-import errno
-import os
+from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from typing import Any, Final, NoReturn
+from operator import itemgetter
+from typing import Final, NoReturn
 
 from twisted.internet.defer import Deferred, execute, fail, succeed
 from twisted.logger import Logger
@@ -41,14 +41,18 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from nuntwist.errors import LogFailed, StartError, StorageUnavailable
-from nuntwist.files import WRITE_BACK_EVERY, Files, Handle
+from nuntwist.files import Files, InThread, WriteBack, pieces_of, write_all
 from nuntwist.interfaces import IOplog, Received
-from nuntwist.oplog import removal
-from nuntwist.oplog.base import read_base, write_base
-from nuntwist.oplog.epochs import Epochs
 from nuntwist.oplog.record import check_row, encode
-from nuntwist.oplog.segment import Segment, check_segments, segment_name, segments_in
-from nuntwist.oplog.unflushed import rewrite_unflushed
+from nuntwist.oplog.segment import (
+    Segment,
+    copy_tail,
+    read_base,
+    rewrite_unflushed,
+    segment_name,
+    segments_in,
+    write_base,
+)
 from nuntwist.values import INDEX, NO_EPOCH, STAMP, Epoch, Op, Position
 
 SEGMENTS: Final = 10
@@ -57,15 +61,7 @@ LIMIT: Final = 1 << 30
 """The default limit of the log, in bytes."""
 WAITING_LIMIT: Final = 64 << 20
 """Bytes that wait in memory for a flush to end; above it new writes are refused."""
-_FULL: Final = (errno.ENOSPC, errno.EDQUOT)
-_REFUSED: Final = (
-    "new writes are refused, because the disk is full: {error}. Reads and watches go on. Free"
-    " space; nothing has to be restarted"
-)
-
-
-def _raise(reason: str) -> NoReturn:
-    raise LogFailed(reason)
+_FULL: Final = "No space left on device"
 
 
 @implementer(IOplog)
@@ -88,10 +84,10 @@ class FileOplog:
         self,
         files: Files,
         origin: int,
-        in_thread: Callable[..., Deferred[Any]] = execute,
+        in_thread: InThread = execute,
         limit: int = LIMIT,
         durability: str = "os",
-        fatal: Callable[[str], object] = _raise,
+        fatal: Callable[[str], object] = lambda reason: None,
     ) -> None:
         self._files = files
         self._in_thread = in_thread
@@ -111,7 +107,11 @@ class FileOplog:
         self._segments: list[Segment] = []
         self._dropping = 0
         self._gap = 0
-        self._epochs = Epochs()
+        # Each epoch with its first index. One begins with each start and election: they are few.
+        self._epochs: list[tuple[Epoch, int]] = []
+        self._epoch = NO_EPOCH
+        self._reserve_at = 0
+        self._write_back = WriteBack(self._in_thread)
         self._last = self._written = self._flushed = 0
         self.last_stamp = 0
         self.size = 0
@@ -120,10 +120,10 @@ class FileOplog:
         self.refusal: str | None = None
         self.failed: str | None = None
         self._is_full = self._warned = False
-        # Records that wait for a flush to end, each with its first index and last operation.
-        self._waiting: list[tuple[bytes, int, Op]] = []
+        # Records that wait for a flush to end, each with its first and last index.
+        self._waiting: list[tuple[bytes, int, int]] = []
         self._waiting_bytes = 0
-        self._flushing = self._hinting = self._in_call = False
+        self._flushing = self._in_call = False
         self._covers = 0
         self._syncs: list[Deferred[None]] = []
         self._closing: list[Segment] = []
@@ -133,7 +133,7 @@ class FileOplog:
     @property
     def last(self) -> Position:
         """The position of the last operation, written or waiting."""
-        return Position(self._epochs.newest or NO_EPOCH, self._last)
+        return Position(self._epoch, self._last)
 
     @property
     def durable(self) -> int:
@@ -163,11 +163,20 @@ class FileOplog:
 
     def epoch_at(self, index: int) -> Epoch | None:
         """The epoch of an operation; None if the log does not know it."""
-        return self._epochs.at(index) if index <= self._last else None
+        begun = self._epochs_up_to(index)
+        return self._epochs[begun - 1][0] if begun and index <= self._last else None
+
+    def _epochs_up_to(self, index: int) -> int:
+        return bisect_right(self._epochs, index, key=itemgetter(1))
+
+    def _add_epoch(self, epoch: Epoch, first: int) -> None:
+        if epoch != self._epoch:
+            self._epoch = epoch
+            self._epochs.append((epoch, first))
 
     def latest_epochs(self, count: int) -> Sequence[tuple[Epoch, int]]:
         """The last epochs, each with its first index."""
-        return self._epochs.latest(count)
+        return tuple(self._epochs[-count:])
 
     def records(self, after: int, limit: int) -> bytes:
         """Give records of one segment; so they may be fewer than the limit allows. Nothing is given
@@ -179,7 +188,8 @@ class FileOplog:
             if segment.first <= after + 1 <= segment.last:
                 # A thread may have just removed it.
                 with suppress(FileNotFoundError):
-                    return segment.raw(after, limit)
+                    begin, end = segment.span(after, limit)
+                    return b"".join(pieces_of(self._files, segment.name, begin, end))
         raise ValueError(f"no record begins with index {after + 1}")
 
     def read(self, after: int) -> Iterator[Sequence[Op]]:
@@ -200,46 +210,52 @@ class FileOplog:
             if segments:
                 name = segments[-1].name
                 rewrite_unflushed(self._files, name)
-            else:
-                segments = [Segment(self._files, 1)]
-            check_segments(self._files, segments)
-            whole = segments[-1].size
-            torn = segments[-1].activate()
+            if base.index + 1 == (segments[0].first if segments else 1):
+                self._add_epoch(base.epoch, base.index)
+            self._scan(segments)
+            self._segments = segments or [Segment(self._files, 1)]
+            active = self._segments[-1]
+            torn = active.torn if active.size else 0
+            active.activate()
             # The process before may not have flushed its last records, and they are served from
             # now on: a loss of power must not remove them.
-            segments[-1].sync()
+            active.sync()
+            self._update_end()
         except OSError as error:
             raise StartError(f"The log {name} cannot be opened: {error.strerror}.") from None
-        if torn > 0 and whole > 0:
+        if torn:
             self._log.warn(
                 "cut {lost} bytes of an incomplete last record off {name}: the node stopped while"
                 " it wrote them, and no client was told that the write succeeded",
                 lost=torn,
                 name=name,
             )
-        self._segments = segments
         self._closed = False
         self.base = base.index
-        if self.first == base.index + 1:
-            self._add_base_epoch(base)
-        for segment in segments:
-            for epoch, first in segment.epochs:
-                self._epochs.add(epoch, first)
-        self._update_end()
-        self.committed = max(base.index, *(segment.committed for segment in segments))
-        if not self._reserve():
-            self._log.error(_REFUSED, error=self.refusal)
+        self.committed = max(base.index, *(segment.committed for segment in self._segments))
 
-    def _add_base_epoch(self, base: Position) -> None:
-        # Without an epoch, positions of two logs cannot be compared.
-        if base.epoch != NO_EPOCH:
-            self._epochs.add(base.epoch, base.index)
+    def _scan(self, segments: list[Segment]) -> None:
+        for before, segment in zip([None, *segments], segments, strict=False):
+            if gap := segment.gap_after(before):
+                raise gap
+            for _ in segment.scan(segment is segments[-1]):
+                pass
+            for epoch, first in segment.epochs:
+                self._add_epoch(epoch, first)
 
     def _update_end(self) -> None:
         """Compute end and size of the log from its segments; all of it is on the disk."""
         self._last = self._written = self._flushed = self._segments[-1].last
-        self.last_stamp = max(segment.last_stamp for segment in self._segments)
+        self._covers = min(self._covers, self._last)
+        del self._epochs[self._epochs_up_to(self._last) :]
+        self._epoch = self._epochs[-1][0] if self._epochs else NO_EPOCH
+        filled = [one for one in self._segments if one.last >= one.first]
+        # A thread may have just removed it.
+        with suppress(FileNotFoundError):
+            self.last_stamp = filled[-1].last_stamp() if filled else 0
         self.size = sum(segment.size for segment in self._segments)
+        if not self._is_full:
+            self._reserve()
 
     def begin_after(self, position: Position) -> None:
         """Begin a new first segment after a position. The base is written first, so that after a
@@ -259,8 +275,8 @@ class FileOplog:
         old, segment = self._segments, Segment(self._files, position.index + 1)
         self._segments = [segment]
         self.base = self.committed = position.index
-        self._epochs = Epochs()
-        self._add_base_epoch(position)
+        self._epochs, self._epoch = [], NO_EPOCH
+        self._add_epoch(position.epoch, position.index)
         write_base(self._files, position)
         for one in old:
             self._close_segment(one)
@@ -277,11 +293,12 @@ class FileOplog:
             read back.
         """
         first, last = ops[0][INDEX], ops[-1]
-        self._check_open()
+        if self._closed:
+            raise StorageUnavailable("the log is closed")
         if first != self._last + 1:
             raise ValueError(f"index {first} was to be logged after {self._last}")
-        if epoch != self._epochs.newest:
-            self._epochs.add(epoch, first)
+        if epoch != self._epoch:
+            self._add_epoch(epoch, first)
         self._put(encode(epoch, self._origin, ops, committed), first, last)
 
     def append_records(self, records: Sequence[Received]) -> None:
@@ -293,7 +310,7 @@ class FileOplog:
         self._check_open()
         check_row(records, self.last)
         for one in records:
-            self._epochs.add(one.epoch, one.ops[0][INDEX])
+            self._add_epoch(one.epoch, one.ops[0][INDEX])
         data = b"".join([one.data for one in records])
         self._put(data, records[0].ops[0][INDEX], records[-1].ops[-1])
 
@@ -309,16 +326,16 @@ class FileOplog:
         """
         self._last, self.last_stamp = last[INDEX], last[STAMP]
         if self._flushing and self._waits:
-            self._waiting.append((data, first, last))
+            self._waiting.append((data, first, self._last))
             self._waiting_bytes += len(data)
             if self._waiting_bytes > WAITING_LIMIT:
                 self._update_refusal()
             return
-        self._write(data, first, last)
+        self._write(data, first, self._last)
         if self._flushed_first:
             self._flush()
 
-    def _write(self, data: bytes, first: int, last: Op) -> None:
+    def _write(self, data: bytes, first: int, last: int) -> None:
         """Write records; the operating system has them on return."""
         segment = self._segments[-1]
         handle = segment.handle
@@ -326,67 +343,54 @@ class FileOplog:
         offset, size = segment.size, len(data)
         try:
             written = handle.write(data)
+            if written != size:
+                write_all(handle, data[written:])
         except OSError as error:
-            self._full(error)
-            written = 0
-        if written != size:
-            self._write_rest(handle, data[written:])
+            self._fail(error)
         segment.size = offset + size
-        if offset >= segment.next_indexed:
-            segment.index_record(first, offset)
-            self._write_back(segment, handle)
         self.size += size
         self.appended += size
-        self._written = segment.last = last[INDEX]
-        segment.last_stamp = last[STAMP]
-        if segment.size >= self._segment_bytes and not self._flushing:
+        self._written = segment.last = last
+        if offset >= segment.next_indexed:
+            segment.index_record(first, offset)
+            self._write_back.grown(handle, self.appended)
+        if self.appended >= self._reserve_at and not self._is_full:
+            self._reserve()
+        if segment.size >= self._segment_bytes:
             # The next segment begins when this one was flushed.
             self._flush()
         if self.size >= self._limit:
             self._update_refusal()
         if self.written is not None:
-            self.written(first, last[INDEX], data)
-
-    def _write_rest(self, handle: Handle, data: bytes) -> None:
-        while data:
-            try:
-                written = handle.write(data)
-                if not written:
-                    raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-            except OSError as error:
-                self._full(error)
-            else:
-                data = data[written:]
-
-    def _full(self, error: OSError) -> None:
-        """A write has failed. If the disk is full, free the reserve, so that the write can be
-        repeated; otherwise end the process.
-        """
-        if error.errno not in _FULL or not self._files.free_reserve():
-            self._fail(error)
-        self._is_full = True
-        self._update_refusal()
-        self._log.error(_REFUSED, error=error.strerror)
+            self.written(first, last, data)
 
     def _fail(self, error: BaseException | None) -> NoReturn:
-        reason = getattr(error, "strerror", None) or str(error)
+        reason = _reason(error)
         self._closed = True
         self._fatal(reason)
         raise LogFailed(reason)
 
     # -- refusing new writes -----------------------------------------------------------------
 
-    def _reserve(self) -> bool:
-        """Reserve disk space; give whether there is enough. Not every file system can reserve it;
-        the log then works without.
-        """
-        self._is_full = False
+    def _reserve(self) -> None:
+        """Extend the reserve, and so find out whether the disk is full."""
+        handle, was_full = self._segments[-1].handle, self._is_full
+        assert handle is not None
         try:
-            self._files.reserve()
+            enough_for = handle.reserve(was_full)
         except OSError as error:
-            self._is_full = error.errno in _FULL
+            self._fail(error)
+        self._is_full = enough_for is None
+        self._reserve_at = self.appended + (enough_for or 0)
         self._update_refusal()
-        return not self._is_full
+        if self._is_full and not was_full:
+            self._log.error(
+                "new writes are refused, because the disk is full: {error}. Reads and watches go"
+                " on. Free space; nothing has to be restarted",
+                error=_FULL,
+            )
+        elif was_full and not self._is_full:
+            self._log.info("the disk has room again: new writes are accepted")
 
     def _update_refusal(self) -> None:
         """Compute why no new operations may be decided."""
@@ -394,7 +398,7 @@ class FileOplog:
         if self.refusal is not None:
             return
         if self._is_full:
-            self.refusal = "No space left on device"
+            self.refusal = _FULL
         elif self._waiting_bytes > WAITING_LIMIT:
             self.refusal = f"over {WAITING_LIMIT} bytes wait for the disk, which is too slow"
         elif self.size >= 2 * self._limit:
@@ -423,8 +427,8 @@ class FileOplog:
         """A second has passed: flush with ``interval``; on a full disk, check whether there is room
         again.
         """
-        if self._is_full and self._reserve():
-            self._log.info("the disk has room again: new writes are accepted")
+        if self._is_full and not self._closed:
+            self._reserve()
             self.progressed()
         if self._every_second and self._flushed < self._written:
             self._flush()
@@ -449,7 +453,7 @@ class FileOplog:
         # Without threads the flush ends within this call, and its caller looks at ``durable`` next.
         before, self._in_call = self._in_call, True
         flushed: Deferred[None] = self._in_thread(self._segments[-1].sync)
-        flushed.addCallbacks(self._flush_done, self._flush_failed, (syncs,), {}, (syncs,))
+        flushed.addCallbacks(self._flush_done, self._flush_failed, (syncs,))
         # The process has ended then.
         flushed.addErrback(lambda reason: reason.trap(LogFailed) and None)
         self._in_call = before
@@ -465,8 +469,9 @@ class FileOplog:
             for done in (*syncs, *self._syncs):
                 done.callback(None)
             return
-        if self._segments[-1].size >= self._segment_bytes:
-            self._begin_next()
+        # On a full disk the next segment would get no reserve.
+        if self._segments[-1].size >= self._segment_bytes and not self._is_full:
+            self._finish_segment()
         self._write_waiting()
         self._flushing = False
         if self._syncs or (self._flushed_first and self._flushed < self._written):
@@ -476,7 +481,7 @@ class FileOplog:
         if not self._in_call:
             self.progressed()
 
-    def _flush_failed(self, reason: Failure, syncs: list[Deferred[None]]) -> None:
+    def _flush_failed(self, reason: Failure) -> None:
         reason.trap(OSError)
         if not self._closed:
             self._fail(reason.value)
@@ -488,10 +493,7 @@ class FileOplog:
         if waiting:
             self._update_refusal()
 
-    def _begin_next(self) -> None:
-        """Begin the next segment after a full one that was flushed. If it cannot be created, the
-        full one is used until the next flush.
-        """
+    def _finish_segment(self) -> None:
         full = self._segments[-1]
         try:
             # What was written during the flush: little, so it needs no thread.
@@ -499,45 +501,35 @@ class FileOplog:
         except OSError as error:
             self._fail(error)
         self._flushed = self._written
-        try:
-            segment = self._create_next()
-        except OSError:
-            return
-        full.close()
-        self._segments.append(segment)
-        self.size += segment.size
+        # Without a next one, the full one is used until the next flush.
+        with suppress(StorageUnavailable):
+            self._add_segment()
+            full.close()
 
-    def _create_next(self) -> Segment:
-        """Create the file of the next segment.
+    def _add_segment(self) -> None:
+        """Begin the next segment, and move the reserve there.
 
-        :raise OSError: it could not be created, and nothing of it is left: a start would take it
-            for damage, because the operations that follow are in another file.
+        :raise StorageUnavailable: it could not be created, and nothing of it is left: a start would
+            take it for damage, because the operations that follow are in another file.
         """
-        segment = Segment(self._files, self._written + 1)
+        old, segment = self._segments[-1], Segment(self._files, self._written + 1)
         try:
             segment.activate()
-        except OSError:
+        except OSError as error:
             try:
-                if segment.name in self._files.names():
+                with suppress(FileNotFoundError):
                     self._files.remove(segment.name)
-            except OSError as error:
-                self._fail(error)
-            raise
-        return segment
-
-    def _write_back(self, segment: Segment, handle: Handle) -> None:
-        """Ask the system to begin writing, so that a flush has little left to do. One request runs
-        at a time: on a slow disk more of them would delay the flushes. It is a hint, and may fail.
-        """
-        if segment.size - segment.written_back < WRITE_BACK_EVERY or self._hinting:
-            return
-        segment.written_back = segment.size
-        self._hinting = True
-
-        def hinted(_: object) -> None:
-            self._hinting = False
-
-        self._in_thread(handle.write_back).addBoth(hinted)
+            except OSError as worse:
+                self._fail(worse)
+            raise StorageUnavailable(_reason(error)) from None
+        assert old.handle is not None
+        with suppress(OSError):
+            old.handle.truncate(old.size)
+        # An empty one has the same name.
+        self._segments = [*(one for one in self._segments if one.first < segment.first), segment]
+        self.size = sum(one.size for one in self._segments)
+        if not self._is_full:
+            self._reserve()
 
     def _close_segment(self, segment: Segment) -> None:
         """Close a segment, after the running flush: closing it earlier would make that fail."""
@@ -556,17 +548,9 @@ class FileOplog:
         """
         self._write_waiting()
         old = self._segments[-1]
-        try:
-            segment = self._create_next()
-        except OSError as error:
-            raise StorageUnavailable(error.strerror or str(error)) from None
+        self._add_segment()
         self._close_segment(old)
-        if old.first == segment.first:
-            # The old one was empty, so both have the same name.
-            self._segments.pop()
-        self._segments.append(segment)
-        self.size = sum(one.size for one in self._segments)
-        self._gap = segment.first
+        self._gap = self._written + 1
 
     # -- removing ----------------------------------------------------------------------------
 
@@ -575,20 +559,38 @@ class FileOplog:
         if self.first < self._gap:
             keep = 0
         keep = self._limit if keep is None else keep
-        going = removal.covered(self._segments, index, self.size, keep)
+        going, size = [], self.size
+        for segment in self._segments[:-1]:
+            if size > keep and segment.last <= index:
+                going.append(segment)
+                size -= segment.size
         if self._dropping or not going:
             return succeed(0)
         self._dropping = going[-1].last
-        names = [segment.name for segment in going]
-        done: Deferred[int] = self._in_thread(removal.remove, self._files, names)
-        return done.addCallback(self._removed)
+        return self._in_thread(self._remove, going).addCallback(self._removed)
+
+    def _remove(self, segments: list[Segment]) -> int:
+        """Remove files up to the first failure, so that there is no gap; give how many."""
+        for number, segment in enumerate(segments):
+            try:
+                with suppress(FileNotFoundError):
+                    self._files.remove(segment.name)
+            except OSError as error:
+                self._log.error(
+                    "{name} is covered by snapshots but cannot be removed: {error}",
+                    name=segment.name,
+                    error=error.strerror,
+                )
+                return number
+        return len(segments)
 
     def _removed(self, number: int) -> int:
         self._dropping = 0
         gone, self._segments = self._segments[:number], self._segments[number:]
         freed = sum(segment.size for segment in gone)
         self.size -= freed
-        self._epochs.forget(self.first)
+        # The epoch of the last removed operation stays known.
+        del self._epochs[: max(0, self._epochs_up_to(self.first - 1) - 1)]
         self._update_refusal()
         self.progressed()
         return freed
@@ -605,17 +607,18 @@ class FileOplog:
         if self._dropping and index <= self._dropping:
             raise ValueError(f"index {index} is being dropped")
         try:
-            place = removal.place_after(self._segments, index)
-            removal.keep(self._files, self._segments, place, kept_as)
+            offset = copy_tail(self._files, self._segments, index, kept_as)
         except OSError as error:
-            raise StorageUnavailable(error.strerror or str(error)) from None
+            raise StorageUnavailable(_reason(error)) from None
         try:
-            removal.cut(self._files, self._segments, place, self._close_segment)
+            # From the end, so that the log has no gap if the process ends here.
+            while self._segments[-1].first > index + 1:
+                self._files.remove(self._segments[-1].name)
+                self._close_segment(self._segments.pop())
+            self._segments[-1].cut(index, offset)
+            self._update_end()
         except OSError as error:
             self._fail(error)
-        self._update_end()
-        self._covers = min(self._covers, index)
-        self._epochs.cut(self._last)
         return number
 
     def keep(self, index: int, kept_as: str) -> Deferred[int]:
@@ -624,13 +627,9 @@ class FileOplog:
             return fail(StorageUnavailable("the log is closed"))
         self._write_waiting()
         number, segments = self._last - index, tuple(self._segments)
-
-        def copy() -> None:
-            removal.keep(self._files, segments, removal.place_after(segments, index), kept_as)
-
         if not number:
             return succeed(0)
-        copied: Deferred[None] = self._in_thread(copy)
+        copied = self._in_thread(copy_tail, self._files, segments, index, kept_as)
         return copied.addCallbacks(lambda _: number, _not_copied)
 
     def replace(self, position: Position) -> None:
@@ -646,7 +645,6 @@ class FileOplog:
         except OSError as error:
             self._fail(error)
         self._covers = position.index
-        self._update_refusal()
 
     def close(self) -> None:
         """Flush the log to the disk and close its files."""
@@ -663,4 +661,8 @@ class FileOplog:
 
 def _not_copied(reason: Failure) -> int:
     reason.trap(OSError)
-    raise StorageUnavailable(getattr(reason.value, "strerror", None) or str(reason.value))
+    raise StorageUnavailable(_reason(reason.value))
+
+
+def _reason(error: BaseException | None) -> str:
+    return getattr(error, "strerror", None) or str(error)

@@ -13,12 +13,13 @@ from __future__ import annotations
 
 import struct
 import zlib
-from collections.abc import Sequence
-from typing import Final, NamedTuple
+from collections.abc import Iterator, Sequence
+from io import BytesIO
+from typing import BinaryIO, Final, NamedTuple
 
 from nuntwist.errors import CorruptData
 from nuntwist.interfaces import Received
-from nuntwist.values import INDEX, PUBLISH, REMOVE, STAMP, Epoch, Op, Position
+from nuntwist.values import INDEX, PUBLISH, REMOVE, Epoch, Op, Position
 
 FORMAT: Final = 2
 HEAD_SIZE: Final = 60
@@ -84,6 +85,10 @@ class Head(NamedTuple):
         return self.first + self.operations - 1
 
 
+Record = tuple[Head, bytes, int]
+"""Head, body, and the offset of the record in its file."""
+
+
 def encode(epoch: Epoch, origin: int, ops: Sequence[Op], committed: int = 0) -> bytes:
     """Encode a record.
 
@@ -108,25 +113,40 @@ def encode(epoch: Epoch, origin: int, ops: Sequence[Op], committed: int = 0) -> 
     return b"".join((_WORD.pack(_crc(checked)), checked, body))
 
 
-def read_head(data: bytes, at: int, name: str, offset: int) -> Head:
-    """Read and check the head that begins at ``data[at]``. All of its bytes must be there.
+def records(file: BinaryIO, name: str, size: int) -> Iterator[Record]:
+    """Give the complete records of a file from its position on, up to a torn tail.
 
-    :param name: the name of the file, for the error.
-    :param offset: the place in the file, for the error.
-    :raise CorruptData: the head is damaged.
+    A *torn tail* is what a crash leaves at the end of a log: a record that the file ends within, or
+    nothing but zeros, which some file systems leave after a loss of power. No client was told that
+    such a record was written. Anything else that fails a check is damage.
+
+    :param name: of the file, for errors.
+    :param size: of the file, in bytes; what is appended later is ignored.
+    :raise CorruptData: at the first damaged record.
     """
-    # Head(...) would cost three times as much, and a quiet node's log is mostly heads.
-    head = _new(Head, _unpack_head(data, at))
-    if head[0] != _crc(data[at + 4 : at + HEAD_SIZE]):
-        raise CorruptData(name, offset, "the head of a record does not match its checksum")
-    _, _, _, form, flags, reserved, operations, first, _, _, _, _ = head
-    if form != FORMAT or flags or reserved:
-        raise Newer(
-            name, offset, f"format {form}.{flags}.{reserved} is not known, a newer release wrote it"
-        )
-    if operations == 0 or first == 0:
-        raise CorruptData(name, offset, "the head of a record makes no sense")
-    return head
+    read, offset = file.read, file.tell()
+    while offset + HEAD_SIZE <= size and len(data := read(HEAD_SIZE)) == HEAD_SIZE:
+        fields = _unpack_head(data)
+        checksum, body_checksum, length, form, flags, reserved, operations, first = fields[:8]
+        if checksum != _crc(data[4:]):
+            while data and data.count(0) == len(data):
+                data = read(1 << 16)
+            if not data:
+                return
+            raise CorruptData(name, offset, "the head of a record does not match its checksum")
+        if form != FORMAT or flags or reserved:
+            reason = f"format {form}.{flags}.{reserved} is not known, a newer release wrote it"
+            raise Newer(name, offset, reason)
+        if operations == 0 or first == 0:
+            raise CorruptData(name, offset, "the head of a record makes no sense")
+        if offset + HEAD_SIZE + length > size:
+            return
+        body = read(length)
+        if _crc(body) != body_checksum:
+            raise CorruptData(name, offset, "a record does not match its checksum")
+        # Head(...) would cost three times as much, and a quiet node's log is mostly heads.
+        yield _new(Head, fields), body, offset
+        offset += HEAD_SIZE + length
 
 
 def split(data: bytes, name: str) -> list[Received]:
@@ -136,20 +156,14 @@ def split(data: bytes, name: str) -> list[Received]:
     :raise CorruptData: they are damaged, incomplete, or their indexes are not dense.
     """
     found: list[Received] = []
-    at, wanted = 0, None
-    while at < len(data):
-        if len(data) - at < HEAD_SIZE:
-            raise CorruptData(name, at, "it ends within the head of a record")
-        head = read_head(data, at, name, at)
-        end = at + HEAD_SIZE + head.length
-        if end > len(data):
-            raise CorruptData(name, at, "it ends within a record")
+    end, wanted = 0, None
+    for head, body, at in records(BytesIO(data), name, len(data)):
         if wanted is not None and head.first != wanted:
             raise CorruptData(name, at, f"index {head.first} stands where {wanted} must")
-        body = data[at + HEAD_SIZE : end]
-        check_body(head, body, name, at)
+        end, wanted = at + HEAD_SIZE + head.length, head.last + 1
         found.append(Received(head.epoch, decode(head, body, name, at), data[at:end]))
-        at, wanted = end, head.last + 1
+    if end < len(data):
+        raise CorruptData(name, end, "it ends within a record")
     return found
 
 
@@ -167,15 +181,6 @@ def check_row(records: Sequence[Received], last: Position) -> None:
             numbers = f"{record.epoch.number} was to be logged after epoch {epoch.number}"
             raise ValueError(f"index {index} of epoch {numbers}")
         epoch, before = record.epoch, record.ops[-1][INDEX]
-
-
-def check_body(head: Head, body: bytes, name: str, offset: int) -> None:
-    """Check the checksum of a body.
-
-    :raise CorruptData: it is wrong.
-    """
-    if _crc(body) != head.body_checksum:
-        raise CorruptData(name, offset, "a record does not match its checksum")
 
 
 def decode(head: Head, body: bytes, name: str, offset: int) -> list[Op]:
@@ -220,8 +225,3 @@ def _with_fields(word: int, body: bytes, at: int, name: str, offset: int) -> tup
         reason = f"an operation of kind {kind}.{flags} is not known, a newer release wrote it"
         raise Newer(name, offset, reason)
     return kind, at + _FIELDS.size + _FIELDS.unpack_from(body, at)[0]
-
-
-def last_stamp(ops: Sequence[Op]) -> int:
-    """The highest stamp of some operations."""
-    return max([op[STAMP] for op in ops])

@@ -20,13 +20,14 @@ one. So an interrupted repair is completed by another one.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import dataclass
 
 from nuntwist.errors import CorruptData
 from nuntwist.files import Files, pieces_of, write_durably
-from nuntwist.oplog import base
-from nuntwist.oplog.inspect import SegmentReport, damage_of_base, gap, segment_reports
-from nuntwist.oplog.segment import SEGMENT_HEAD, segment_name
+from nuntwist.oplog.inspect import SegmentReport, damage_of_base, segment_reports
+from nuntwist.oplog.segment import BASE, SEGMENT_HEAD, segment_name, write_base
 from nuntwist.values import NO_EPOCH, Position
 
 
@@ -52,17 +53,13 @@ class Cut:
     """One step of a repair.
 
     :ivar name: of the file.
-    :ivar offset: where it is cut, in bytes.
-    :ivar size: of the file, in bytes.
-    :ivar damage: the reason.
-    :ivar whole_file: whether the file is renamed instead of cut.
+    :ivar damage: the reason; None if the log ends before the snapshots.
+    :ivar offset: where it is cut, in bytes; None if it is renamed.
     """
 
     name: str
-    offset: int
-    size: int
-    damage: CorruptData
-    whole_file: bool = True
+    damage: CorruptData | None = None
+    offset: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +71,6 @@ class Plan:
     :ivar last: the index of the last one.
     :ivar lost: the first and the last index of the operations that are removed; the last is None if
         it is not known; None if nothing is removed.
-    :ivar aside: files that are renamed after the cuts, because the log ends before the snapshots.
     :ivar begin_after: the index that a new log begins after; None for no new log.
     """
 
@@ -82,13 +78,12 @@ class Plan:
     first: int
     last: int
     lost: tuple[int, int | None] | None = None
-    aside: tuple[str, ...] = ()
     begin_after: int | None = None
 
     @property
     def is_empty(self) -> bool:
         """Whether there is nothing to repair."""
-        return not self.cuts and not self.aside and self.begin_after is None
+        return not self.cuts and self.begin_after is None
 
 
 def plan(files: Files, held: Held = NOTHING) -> Plan:
@@ -101,30 +96,29 @@ def plan(files: Files, held: Held = NOTHING) -> Plan:
     cuts = []
     wrong_base = damage_of_base(files)
     if wrong_base is not None:
-        cuts.append(Cut(base.NAME, 0, files.size(base.NAME), wrong_base))
+        cuts.append(Cut(BASE, wrong_base))
     end = _undamaged_end(reports)
     if end and end[0].first <= held.covered + 1 and held.last <= end[-1].last:
         # The snapshots have all operations before it.
         for report in reports[: -len(end)]:
             why = report.damage or CorruptData(report.name, 0, "what follows on it is damaged")
-            cuts.append(Cut(report.name, 0, report.size, why))
+            cuts.append(Cut(report.name, why))
         return Plan(tuple(cuts), end[0].first, end[-1].last)
     kept: list[SegmentReport] = []
     for report in reports:
-        if kept and report.first != kept[-1].last + 1:
-            why = gap(report.name, report.first, kept[-1].last)
-            cuts.append(Cut(report.name, 0, report.size, why))
+        if kept and (gap := report.gap_after(kept[-1])):
+            cuts.append(Cut(report.name, gap))
             continue
         if report.damage is not None:
-            cuts.append(Cut(report.name, report.whole, report.size, report.damage, False))
+            cuts.append(Cut(report.name, report.damage, report.size))
         kept.append(report)
     first, last = (kept[0].first, kept[-1].last) if kept else (1, 0)
     if held.last <= last:
         return Plan(tuple(cuts), first, last, _lost(reports, last))
     if first == 1 and last > held.covered:
-        return Plan(tuple(cuts), first, last, _lost(reports, last), held.names)
-    names, after = tuple(report.name for report in kept), held.last
-    return Plan(tuple(cuts), after + 1, after, (held.covered + 1, None), names, after)
+        return Plan((*cuts, *map(Cut, held.names)), first, last, _lost(reports, last))
+    cuts += [Cut(report.name) for report in kept]
+    return Plan(tuple(cuts), held.last + 1, held.last, (held.covered + 1, None), held.last)
 
 
 def _undamaged_end(reports: list[SegmentReport]) -> list[SegmentReport]:
@@ -146,50 +140,38 @@ def _lost(reports: list[SegmentReport], last: int) -> tuple[int, int | None] | N
 
 
 def _is_cut_short(report: SegmentReport) -> bool:
-    return report.damage is not None and report.whole < report.size
+    return report.damage is not None and report.size < report.file_size
 
 
-def carry_out(files: Files, cut: Cut) -> str:
-    """Do one step; it is on the disk on return.
+def carry_out(files: Files, todo: Plan, dry_run: bool = False) -> Iterator[str]:
+    """Do the steps, and give a sentence about each when it is on the disk.
 
     :param files: locked by the caller, so that no node uses them.
-    :return: the name of the file that keeps what was cut off.
-    :raise OSError: it failed; the segment is as before, or cut and perhaps not yet on the disk. In
-        both cases the repair can be planned and carried out again.
+    :param dry_run: whether to change nothing.
+    :raise OSError: a step failed; the repair can be planned and carried out again.
     """
-    if cut.whole_file:
-        return _rename(files, cut.name)
-    kept = _free_name(files, f"{cut.name}.cut-{cut.offset}")
-    write_durably(files, kept, pieces_of(files, cut.name, cut.offset))
-    handle = files.append_to(cut.name)
-    try:
-        handle.truncate(cut.offset)
+    for cut in todo.cuts:
+        name, offset = cut.name, cut.offset
+        kept = _free_name(files, f"{name}.cut-{offset or 0}")
+        what = "the file goes" if offset is None else f"{files.size(name) - offset} bytes go"
+        if not dry_run:
+            _move(files, name, offset, kept)
+        yield f"{cut.damage or name}: {what} to {kept}"
+    if todo.begin_after is not None:
+        if not dry_run:
+            write_base(files, Position(NO_EPOCH, todo.begin_after))
+            write_durably(files, segment_name(todo.first), [SEGMENT_HEAD])
+        yield f"A new log begins after operation {todo.begin_after}."
+
+
+def _move(files: Files, name: str, offset: int | None, kept: str) -> None:
+    if offset is None:
+        files.rename(name, kept)
+        return
+    write_durably(files, kept, pieces_of(files, name, offset))
+    with closing(files.append_to(name)) as handle:
+        handle.truncate(offset)
         handle.sync()
-    finally:
-        handle.close()
-    return kept
-
-
-def set_aside(files: Files, todo: Plan) -> list[tuple[str, str]]:
-    """Set aside the snapshots, or the log to begin a new one; called after the cuts.
-
-    :return: the old and the new name of each file.
-    :raise OSError: it failed; the repair can be planned and carried out again.
-    """
-    after = todo.begin_after
-    if after is not None:
-        # Written first, so that a repair after an interruption uses the same index.
-        base.write_base(files, Position(NO_EPOCH, after))
-    renamed = [(name, _rename(files, name)) for name in todo.aside]
-    if after is not None:
-        write_durably(files, segment_name(after + 1), (SEGMENT_HEAD,))
-    return renamed
-
-
-def _rename(files: Files, name: str) -> str:
-    kept = _free_name(files, f"{name}.cut-0")
-    files.rename(name, kept)
-    return kept
 
 
 def _free_name(files: Files, wanted: str) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import random
 
 from twisted.internet.error import ConnectionDone
@@ -117,7 +118,7 @@ def records(data: bytes) -> None:
         return
     assert b"".join(one.data for one in found) == data
     for one in found:
-        head = record.read_head(one.data, 0, "a test", 0)
+        ((head, _, _),) = record.records(io.BytesIO(one.data), "a test", len(one.data))
         again = record.split(record.encode(one.epoch, head.origin, one.ops), "a test")
         assert [ops.ops for ops in again] == [one.ops]
 

@@ -8,14 +8,10 @@ from nuntwist.database.limits import Limits
 from nuntwist.errors import CorruptData, StartError
 from nuntwist.files import MemoryFiles
 from nuntwist.language.parser import parse_number
-from nuntwist.oplog import reader
-from nuntwist.oplog.base import NAME as BASE
-from nuntwist.oplog.base import read_base, write_base
-from nuntwist.oplog.inspect import Logged, SegmentReport, operations, segment_reports
+from nuntwist.oplog.inspect import Logged, operations, segment_reports
 from nuntwist.oplog.log import FileOplog
-from nuntwist.oplog.reader import Record
 from nuntwist.oplog.record import encode
-from nuntwist.oplog.segment import SEGMENT_HEAD, Segment, segment_name
+from nuntwist.oplog.segment import BASE, SEGMENT_HEAD, Segment, read_base, segment_name, write_base
 from nuntwist.testing import MemoryNode
 from nuntwist.values import (
     BEGIN_EPOCH,
@@ -38,7 +34,6 @@ FIRST_STAMP = 1767323045678 << 16
 LIMITS = Limits(line=4_000, failed_logins=0)
 CHEAP = 1
 """What checking a secret may cost here: that has a target of its own."""
-WINDOWS = (64, 1 << 20)
 
 
 def _files(data: bytes) -> MemoryFiles:
@@ -50,13 +45,8 @@ def _files(data: bytes) -> MemoryFiles:
 def segment(data: bytes) -> None:
     """A segment: whoever looks at it finds the same records, and the same damage."""
     files = _files(data)
-    found = []
-    for window in WINDOWS:
-        with put(reader, WINDOW=window, FIRST_WINDOW=window):
-            found.append(_records(files))
-    assert found[0] == found[1]
     (report,) = segment_reports(files)
-    seen: list[Logged | SegmentReport] = []
+    seen: list[Logged | Segment] = []
     try:
         seen += operations(files)
         damage = None
@@ -70,22 +60,9 @@ def segment(data: bytes) -> None:
         kept = [op for ops in log.read(0) for op in ops]
         assert kept == [one.op for one in seen if isinstance(one, Logged)]
         assert log.last.index == len(kept)
-        assert tried(CorruptData, lambda: Segment(files, 1).check()) == 0
+        assert [(one.torn, one.damage) for one in segment_reports(files)] == [(0, None)]
     else:
         assert 0 <= damage.offset <= len(data)
-
-
-def _records(files: MemoryFiles) -> tuple[list[Record], str]:
-    found = list[Record]()
-    start = len(SEGMENT_HEAD)
-    with files.open_read(NAME) as file:
-        file.seek(start)
-        try:
-            # What comes before the damage is taken, too.
-            found.extend(reader.records(file, NAME, start, files.size(NAME)))
-        except CorruptData as error:
-            return found, str(error)
-    return found, ""
 
 
 def base(data: bytes) -> None:

@@ -23,9 +23,8 @@ from nuntwist.cluster.transport.frames import encode as framed
 from nuntwist.files import MemoryFiles
 from nuntwist.interfaces import SnapshotHeader
 from nuntwist.language.replies import OK, Reply
-from nuntwist.oplog import base
 from nuntwist.oplog.record import encode
-from nuntwist.oplog.segment import SEGMENT_HEAD
+from nuntwist.oplog.segment import BASE, SEGMENT_HEAD, write_base
 from nuntwist.security import hash_secret
 from nuntwist.sessions.signed_tokens import keys_from
 from nuntwist.snapshots.storage.disk import DiskStorage
@@ -129,8 +128,8 @@ def _identity() -> bytes:
 
 def _base() -> bytes:
     files = MemoryFiles()
-    base.write_base(files, POSITION)
-    return bytes(files.contents[base.NAME])
+    write_base(files, POSITION)
+    return bytes(files.contents[BASE])
 
 
 def _nundb() -> bytes:

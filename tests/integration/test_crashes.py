@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from nuntwist.files import DiskFiles
-from nuntwist.oplog.reader import records
+from nuntwist.oplog.record import records
 from nuntwist.oplog.segment import SEGMENT_HEAD, segments_in
 from tests.cases import CAMPAIGN
 from tests.integration.crashes import DURABILITIES, KINDS, Campaign, Plan, schedule
@@ -120,7 +120,7 @@ def _cut_last_record(data: Path, earlier: Path) -> None:
     with path.open("rb") as file:
         file.seek(start)
         size = path.stat().st_size
-        *_, (_, _, last) = records(file, segment.name, start, size)
+        *_, (_, _, last) = records(file, segment.name, size)
     os.truncate(path, last)
 
 

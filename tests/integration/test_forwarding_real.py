@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from nuntwist.files import DiskFiles
-from nuntwist.oplog.inspect import Logged, operations_in
+from nuntwist.oplog.inspect import Logged, operations
 from nuntwist.values import KEY
 from tests.integration.harness import LIMIT, Lines, no_trace_of_trouble, wait_until
 from tests.integration.replica_set import Nodes
@@ -98,7 +98,7 @@ def cut_off(nodes: Nodes, key: str) -> int:
         for files in disks
         for name in files.names()
         if name.startswith("divergent-")
-        for found in operations_in(files, name)
+        for found in operations(files, name=name)
     )
 
 

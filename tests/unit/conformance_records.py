@@ -247,7 +247,7 @@ class RecordsConformance(OplogConformance):
     @pytest.mark.parametrize("index", [-1, 1, 2, 5, 8])
     def test_only_whole_records_are_cut_off(self, index: int) -> None:
         log = self.filled(run(1, 3), run(4, 1), run(5, 2))
-        with pytest.raises(ValueError, match=f"no record ends with index {index}"):
+        with pytest.raises(ValueError, match=f"no record begins with index {index + 1}"):
             log.cut(index, "divergent")
         assert self.kept(log, "divergent") is None
         assert all_of(log) == run(1, 6)
@@ -272,7 +272,7 @@ class RecordsConformance(OplogConformance):
         log = self.opened()
         log.begin_after(Position(EPOCH, 7))
         settled(log.append(LATER, run(8, 2)))
-        with pytest.raises(ValueError, match="no record ends with index 6"):
+        with pytest.raises(ValueError, match="no record begins with index 7"):
             log.cut(6, "divergent")
         assert log.cut(7, "divergent") == 2
         for _ in range(2):

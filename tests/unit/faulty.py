@@ -17,7 +17,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from nuntwist.files import MemoryFiles
-from nuntwist.oplog.unflushed import NAME
+from nuntwist.oplog.segment import UNFLUSHED
 from nuntwist.testing import MemoryOplog
 
 
@@ -76,7 +76,7 @@ class FaultyFiles(MemoryFiles):
         super().restart(power_lost=power_lost)
         self.faults.clear()
         self._lying = False
-        if power_lost or NAME not in self.contents:
+        if power_lost or UNFLUSHED not in self.contents:
             self._lies.clear()
         self.room = self.at_most = None
 

@@ -420,7 +420,7 @@ def test_it_goes_on_when_the_log_accepts_writes_again(node: MemoryNode) -> None:
     log.refuse("No space left on device")
     rest = f"restore-write 1 {base64.b64encode(archive[half:]).decode()}"
     assert admin.ask(rest) == "error storage unavailable: No space left on device \n"
-    log.refusal = None
+    log.refusal = log.failed = None
     log.progressed()
     assert admin.ask(rest) == "ok \n"
     assert admin.ask("restore-commit 1").startswith("restored 1 ")

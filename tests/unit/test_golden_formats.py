@@ -9,12 +9,10 @@ import pytest
 
 from nuntwist.errors import CorruptData
 from nuntwist.files import MemoryFiles
-from nuntwist.oplog.base import NAME as BASE
-from nuntwist.oplog.base import read_base
 from nuntwist.oplog.inspect import Logged, operations, segment_reports
 from nuntwist.oplog.log import FileOplog
 from nuntwist.oplog.record import encode
-from nuntwist.oplog.segment import SEGMENT_HEAD, segment_name
+from nuntwist.oplog.segment import BASE, SEGMENT_HEAD, read_base, segment_name
 from nuntwist.values import Epoch, Op, Position
 
 FOLDER = Path(__file__).parents[1] / "golden_formats"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import gc
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -206,7 +207,7 @@ def test_a_start_on_a_full_disk_reads_and_refuses() -> None:
     log = Log("os")
     log.append()
     log.log.close()
-    log.files.free_reserve()
+    log.files.reserved.clear()
     log.files.room = 0
     with capturedLogs() as logged:
         log.log.open()
@@ -217,18 +218,30 @@ def test_a_start_on_a_full_disk_reads_and_refuses() -> None:
     assert log.log.refusal is None
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="needs fallocate")
 def test_the_reserve_takes_room_on_a_real_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("nuntwist.files.RESERVE", 1 << 16)
-    files = DiskFiles(str(tmp_path))
-    for _ in range(2):
-        files.reserve()
-        (path,) = tmp_path.iterdir()
-        assert (path.stat().st_size, path.stat().st_blocks * 512 >= 1 << 16) == (1 << 16, True)
-        assert files.names() == []
-    assert (files.free_reserve(), files.free_reserve()) == (True, False)
-    assert list(tmp_path.iterdir()) == []
+    log = FileOplog(DiskFiles(str(tmp_path)), 1, limit=1 << 20)
+    log.open()
+    while log.segments < 3:
+        log.append(EPOCH, run(log.count + 1, 100))
+        found = [path.stat() for path in sorted(tmp_path.iterdir())]
+        *full, active = (one.st_blocks * 512 - one.st_size for one in found)
+        assert active >= 1 << 16
+        assert all(ahead < 1 << 14 for ahead in full)
+    log.close()
+
+
+def test_no_other_program_can_take_the_reserve() -> None:
+    log = Log("os")
+    for _ in range(5):
+        log.files.room = 0
+        log.append(3)
+        log.threads.run_all()
+    assert (log.log.refusal, log.failed) == ("No space left on device", [])
+    assert all_of(log.restart().log) == run(1, 15)
 
 
 # -- a broken disk ---------------------------------------------------------------------------------

@@ -13,9 +13,8 @@ from nuntwist.cli import main
 from nuntwist.cluster.election.hard_state import FILE_NAME, Identity
 from nuntwist.errors import StartError
 from nuntwist.files import MemoryFiles, Stopped
-from nuntwist.oplog.base import NAME as BASE
-from nuntwist.oplog.repair import Held, carry_out, plan, set_aside
-from nuntwist.oplog.segment import segment_name
+from nuntwist.oplog.repair import Held, carry_out, plan
+from nuntwist.oplog.segment import BASE, segment_name
 from tests.unit.memory_set import MemorySet
 from tests.unit.test_recovery import LOG, killed, recover, snapshot, start, state, using
 
@@ -193,13 +192,10 @@ def test_a_repair_that_is_interrupted_anywhere_is_completed(files: MemoryFiles) 
         left = killed(files)
         left.stop_at = steps
         try:
-            set_aside(left, plan(left, held))
+            list(carry_out(left, plan(left, held)))
         except Stopped:
             left.restart()
-            todo = plan(left, held)
-            for cut in todo.cuts:
-                carry_out(left, cut)
-            set_aside(left, todo)
+            list(carry_out(left, plan(left, held)))
         else:
             break
         finally:

@@ -2,35 +2,29 @@
 
 from __future__ import annotations
 
-from nuntwist.oplog.epochs import Epochs
+from nuntwist.files import MemoryFiles
+from nuntwist.oplog.log import FileOplog
 from nuntwist.values import Epoch
+from tests.unit.conformance_oplog import run
 
 
 def test_the_row_of_epochs() -> None:
-    row = Epochs()
-    assert (row.newest, row.at(5), row.latest(3)) == (None, None, ())
+    log = FileOplog(MemoryFiles(), 1, limit=500)
+    log.open()
+    assert (log.epoch_at(5), log.latest_epochs(3)) == (None, ())
     first, second, third = Epoch(1, 1), Epoch(1, 2), Epoch(4, 1)
-    for epoch, index in ((first, 3), (first, 4), (second, 7), (third, 9), (third, 12)):
-        row.add(epoch, index)
-    assert row.latest(9) == ((first, 3), (second, 7), (third, 9))
-    assert [row.at(index) for index in (2, 3, 6, 7, 8, 9, 99)] == [
-        None,
-        first,
-        first,
-        second,
-        second,
-        third,
-        third,
-    ]
-    row.cut(9)
-    assert (row.newest, row.latest(1)) == (third, ((third, 9),))
-    row.cut(8)
-    assert (row.newest, row.latest(2)) == (second, ((first, 3), (second, 7)))
-    row.add(third, 9)
-    row.forget(8)
-    assert row.latest(9) == ((second, 7), (third, 9))
-    assert (row.at(6), row.at(7)) == (None, second)
-    row.forget(9)
-    assert row.at(8) == second
-    row.cut(2)
-    assert (row.newest, row.latest(2)) == (None, ())
+    epochs = [first, first, second, second, third, third]
+    for index, epoch in enumerate(epochs, 1):
+        log.append(epoch, run(index, 1))
+    assert log.latest_epochs(9) == ((first, 1), (second, 3), (third, 5))
+    assert [log.epoch_at(index) for index in range(8)] == [None, *epochs, None]
+    log.cut(5, "a")
+    assert (log.last.epoch, log.latest_epochs(1)) == (third, ((third, 5),))
+    log.cut(4, "b")
+    assert (log.last.epoch, log.latest_epochs(2)) == (second, ((first, 1), (second, 3)))
+    log.append(third, run(5, 1))
+    log.forget(3, 0)
+    assert log.latest_epochs(9) == ((second, 3), (third, 5))
+    assert (log.epoch_at(2), log.epoch_at(3)) == (None, second)
+    log.forget(4, 0)
+    assert log.epoch_at(4) == second

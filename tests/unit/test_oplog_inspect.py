@@ -12,14 +12,19 @@ import pytest
 
 from nuntwist.errors import CorruptData
 from nuntwist.files import MemoryFiles, Stopped, write_all
-from nuntwist.oplog import inspect, reader
-from nuntwist.oplog.base import NAME as BASE
-from nuntwist.oplog.base import write_base
-from nuntwist.oplog.inspect import Logged, SegmentReport, operations, segment_reports
+from nuntwist.oplog import inspect
+from nuntwist.oplog.inspect import Logged, operations, segment_reports
 from nuntwist.oplog.log import FileOplog
 from nuntwist.oplog.record import Newer, encode
 from nuntwist.oplog.repair import Plan, carry_out, plan
-from nuntwist.oplog.segment import SEGMENT_HEAD, segment_name, segments_in
+from nuntwist.oplog.segment import (
+    BASE,
+    SEGMENT_HEAD,
+    Segment,
+    segment_name,
+    segments_in,
+    write_base,
+)
 from nuntwist.values import Op, Position
 from tests.cases import bits
 from tests.unit.conformance_oplog import EPOCH, LATER, all_of, op, run
@@ -69,8 +74,7 @@ def damages(files: MemoryFiles) -> list[CorruptData]:
 
 def repaired(files: MemoryFiles) -> Plan:
     todo = plan(files)
-    for cut in todo.cuts:
-        carry_out(files, cut)
+    list(carry_out(files, todo))
     return todo
 
 
@@ -90,12 +94,12 @@ def test_what_a_whole_log_holds() -> None:
     assert [(report.first, report.last, report.operations) for report in reports] == [
         *((1, 4, 4), (5, 7, 3), (8, 9, 2), (10, 13, 4), (14, 13, 0)),
     ]
-    assert [report.epoch for report in reports] == [EPOCH, EPOCH, EPOCH, LATER, None]
-    assert [(report.first_stamp, report.last_stamp) for report in reports[2:]] == [
+    assert [report.epochs for report in reports[2:]] == [[(EPOCH, 8)], [(LATER, 10)], []]
+    assert [report.stamps for report in reports[2:]] == [
         *((1008, 1009), (1010, 1013), (0, 0)),
     ]
     assert [report.name for report in reports] == [one.name for one in segments_in(files)]
-    assert all(report.size == report.whole == len(before[report.name]) for report in reports)
+    assert all(report.file_size == report.size == len(before[report.name]) for report in reports)
     assert [(report.torn, report.damage) for report in reports] == [(0, None)] * 5
     assert (files.steps, contents(files)) == (steps, before)
 
@@ -108,7 +112,7 @@ def test_an_incomplete_last_record_is_no_damage() -> None:
         files = three()
         del files.contents[THREE][cut:]
         report = list(segment_reports(files))[-1]
-        assert (report.last, report.whole, report.torn, report.damage) == (
+        assert (report.last, report.size, report.torn, report.damage) == (
             *(8, kept, cut - kept),
             None,
         )
@@ -116,7 +120,7 @@ def test_an_incomplete_last_record_is_no_damage() -> None:
         given = list(operations(files))
         if cut > kept:
             torn = given.pop()
-            assert isinstance(torn, SegmentReport)
+            assert isinstance(torn, Segment)
             assert (torn.name, torn.torn) == (THREE, cut - kept)
         assert [one.op for one in given if isinstance(one, Logged)] == run(1, 8)
 
@@ -202,8 +206,7 @@ class Windows(MemoryFiles):
         return Window(super().open_read(name).read())
 
 
-def test_a_long_log_is_read_in_windows(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reader, "WINDOW", 4096)
+def test_a_long_log_is_read_in_pieces() -> None:
     files = Windows()
     put(files, ONE, segment(*[run(first, 1) for first in range(1, 1000)]))
     assert len(files.contents[ONE]) > 100_000
@@ -271,12 +274,10 @@ def test_side_files_are_named_by_what_they_hold() -> None:
     at = len(segment(run(5, 1)))
     todo = plan(files)
     assert contents(files) == before
-    assert [(cut.name, cut.offset, cut.size, cut.whole_file) for cut in todo.cuts] == [
-        (TWO, at, len(before[TWO]), False),
-        (THREE, 0, len(before[THREE]), True),
-    ]
+    assert [(cut.name, cut.offset) for cut in todo.cuts] == [(TWO, at), (THREE, None)]
     assert (todo.last, todo.lost) == (5, (6, 9))
-    assert [carry_out(files, cut) for cut in todo.cuts] == [f"{TWO}.cut-{at}", f"{THREE}.cut-0"]
+    named = [line.split()[-1] for line in carry_out(files, todo)]
+    assert named == [f"{TWO}.cut-{at}", f"{THREE}.cut-0"]
     assert contents(files) == {
         ONE: before[ONE],
         TWO: before[TWO][:at],

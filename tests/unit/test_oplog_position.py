@@ -12,7 +12,6 @@ from benchmarks.oplog_position import measure
 from nuntwist.files import MemoryFiles
 from nuntwist.oplog import segment
 from nuntwist.oplog.log import FileOplog
-from nuntwist.oplog.reader import FIRST_WINDOW
 from nuntwist.oplog.segment import INDEX_EVERY, segment_name
 from tests.unit.conformance_oplog import EPOCH, all_of, op
 
@@ -55,8 +54,8 @@ def test_little_is_read_before_the_first_operation(files: CountingFiles) -> None
     for after in range(0, 6000, 97):
         Counted.taken = 0
         assert list(next(log.read(after))) == [OPS[after]]
-        # The place is at most so far before it; each window but the first is twice the last.
-        assert Counted.taken <= INDEX_EVERY + 2 * FIRST_WINDOW, after
+        # The place is at most so far before it.
+        assert Counted.taken <= INDEX_EVERY + 300, after
     for after in range(0, 6000, 1499):
         assert all_of(log, after) == OPS[after:]
 

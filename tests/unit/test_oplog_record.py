@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import struct
 import zlib
 from collections.abc import Sequence
@@ -15,10 +16,8 @@ from nuntwist.errors import CorruptData
 from nuntwist.oplog import record
 from nuntwist.oplog.record import (
     HEAD_SIZE,
-    check_body,
     decode,
     encode,
-    read_head,
     split,
 )
 from nuntwist.values import CREATE_DATABASE, DROP_DATABASE, REMOVE, SET, Epoch, Op
@@ -45,9 +44,7 @@ def batches(draw: st.DrawFn) -> list[Op]:
 
 def parse(data: bytes) -> tuple[record.Head, list[Op]]:
     """A whole record, checked."""
-    head = read_head(data, 0, "f", 0)
-    body = data[HEAD_SIZE:]
-    check_body(head, body, "f", 0)
+    ((head, body, _),) = record.records(io.BytesIO(data), "f", len(data))
     return head, decode(head, body, "f", 0)
 
 

@@ -16,7 +16,7 @@ from zope.interface import provider
 from nuntwist.errors import CorruptData, LogFailed, StartError
 from nuntwist.files import MemoryFiles, Stopped
 from nuntwist.interfaces import IOplog
-from nuntwist.oplog import reader, segment
+from nuntwist.oplog import segment
 from nuntwist.oplog.log import FileOplog
 from nuntwist.oplog.record import encode
 from nuntwist.oplog.segment import SEGMENT_HEAD, segment_name
@@ -46,13 +46,6 @@ class TestFileOplog(RecordsConformance):
         log.open()
         assert all_of(log) == run(1, 3)
         assert log.count == 3
-
-    def test_a_window_may_end_anywhere(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        log = self.filled(run(1, 1), run(2, 3), run(5, 40), run(45, 1), run(46, 2))
-        log.close()
-        for window in (61, 72, 99, 100, 127, 1000, log.size - 1, log.size, log.size + 1):
-            monkeypatch.setattr(reader, "WINDOW", window)
-            assert all_of(self.again(log)) == run(1, 47), window
 
     def test_reading_on_begins_near(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(segment, "INDEX_EVERY", 500)
@@ -167,11 +160,10 @@ def test_a_torn_beginning_is_an_empty_log(files: MemoryFiles) -> None:
             assert all_of(opened(files)) == run(1, 1)
 
 
-@pytest.mark.parametrize("size", [1, 59, 60, 61, 4096])
+@pytest.mark.parametrize("size", [1, 59, 60, 61, 4096, 200_000])
 def test_zeros_at_the_end_are_a_torn_tail(
-    files: MemoryFiles, warnings: list[LogEvent], size: int, monkeypatch: pytest.MonkeyPatch
+    files: MemoryFiles, warnings: list[LogEvent], size: int
 ) -> None:
-    monkeypatch.setattr(reader, "WINDOW", 100)
     whole = fill(files)
     files.contents[NAME] += bytes(size)
     assert all_of(opened(files)) == run(1, 6)
@@ -423,6 +415,7 @@ def test_a_full_segment_is_used_until_the_next_can_be_created(
     log.append(EPOCH, batch)
     assert log.segments == len(files.contents) == 1
     files.failing.clear()
+    files.room = None
     log.append(EPOCH, run(log.count + 1, 3))
     assert log.segments == 2
     assert all_of(small(files)) == all_of(log) == run(1, log.count)
@@ -532,7 +525,7 @@ def test_the_system_is_asked_to_write_as_the_log_grows(
         asked.append(function.__name__)
         return execute(function, *args)
 
-    monkeypatch.setattr("nuntwist.oplog.log.WRITE_BACK_EVERY", 1_000)
+    monkeypatch.setattr("nuntwist.files.WRITE_BACK_EVERY", 1_000)
     monkeypatch.setattr(segment, "INDEX_EVERY", 100)
     log = FileOplog(files, ORIGIN, in_thread)
     log.open()

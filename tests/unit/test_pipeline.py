@@ -105,7 +105,7 @@ def test_a_log_that_refuses_writes_leaves_the_rest_as_it_is(
     for command in ("create-db e t", "drop-db d", "create-user ana s"):
         assert admin.ask(command) == refused
     assert watcher.received() == ""
-    oplog.refusal = None
+    oplog.refusal = oplog.failed = None
     oplog.progressed()
     assert client.ask("set a 3").endswith("ok \n")
     assert watcher.received() == "changed a 3\nchanged-version a 1 3\n"

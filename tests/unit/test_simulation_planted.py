@@ -34,13 +34,13 @@ from nuntwist.engine.pipeline import Pipeline
 from nuntwist.engine.recovery import Recovery
 from nuntwist.engine.retries import Retries
 from nuntwist.errors import CommandError
-from nuntwist.files import MemoryFiles
+from nuntwist.files import Files, MemoryFiles
 from nuntwist.interfaces import IOplog, Received
 from nuntwist.jsonrpc.changes import Changes
 from nuntwist.jsonrpc.history import History, index_in
 from nuntwist.language.replies import OK
 from nuntwist.net.tcp import TcpProtocol
-from nuntwist.oplog import removal
+from nuntwist.oplog.segment import Segment
 from nuntwist.sessions.session import Audience
 from nuntwist.testing.simulation.plan import PLANS, Plan
 from nuntwist.testing.simulation.run import Run, simulate
@@ -181,7 +181,11 @@ def cut_below(patch: Patch) -> None:
 
 def forget_the_tail(patch: Patch) -> None:
     """What is cut off is kept nowhere."""
-    patch.setattr(removal, "keep", lambda *arguments: None)
+
+    def copy_nothing(files: Files, segments: Sequence[Segment], index: int, name: str) -> int:
+        return next(one for one in segments if one.last > index).span(index)[0]
+
+    patch.setattr("nuntwist.oplog.log.copy_tail", copy_nothing)
 
 
 def apply_before_commit(patch: Patch) -> None:

@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 from nuntwist.errors import StartError
 from nuntwist.files import MemoryFiles, Stopped
 from nuntwist.interfaces import IOplog, IStorage
-from nuntwist.oplog.base import NAME as BASE
 from nuntwist.oplog.log import FileOplog
+from nuntwist.oplog.segment import BASE
 from nuntwist.server.node import Node
 from nuntwist.snapshots.storage.manifest import encode, manifest_name
 from nuntwist.testing import MemoryNode, MemoryOplog, memory_storage

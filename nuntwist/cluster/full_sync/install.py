@@ -35,8 +35,7 @@ from nuntwist.engine.pipeline import Pipeline
 from nuntwist.errors import StartError, StorageUnavailable
 from nuntwist.files import Files, replace_durably
 from nuntwist.interfaces import IStorage
-from nuntwist.oplog import base, unflushed
-from nuntwist.oplog.segment import remove_segments
+from nuntwist.oplog.segment import BASE, UNFLUSHED, remove_segments
 from nuntwist.snapshots.snapshotter import Snapshotter
 from nuntwist.values import NO_EPOCH
 
@@ -209,7 +208,7 @@ def remove_log(files: Files, identity: Identity) -> bool:
     try:
         identity.note(doubtful=True)
         remove_segments(files)
-        for name in {base.NAME, unflushed.NAME} & set(names):
+        for name in {BASE, UNFLUSHED} & set(names):
             files.remove(name)
     except OSError as error:
         raise StartError(

@@ -21,11 +21,12 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
+from io import BytesIO
 from typing import Final
 
 from nuntwist.cluster.replication.messages import Append, AppendReply, LogSummary, Truncate
 from nuntwist.interfaces import IOplog
-from nuntwist.oplog.record import HEAD_SIZE, read_head
+from nuntwist.oplog.record import records
 from nuntwist.values import NO_EPOCH, Position
 
 WINDOW: Final = 4 << 20
@@ -63,12 +64,9 @@ def last_index(data: bytes) -> int:
 
     :raise CorruptData: these are no records.
     """
-    at, last = 0, 0
-    while at < len(data):
-        head = read_head(data, at, "records", at)
-        last = head.last
-        at += HEAD_SIZE + head.length
-    return last
+    return max(
+        (head.last for head, _, _ in records(BytesIO(data), "records", len(data))), default=0
+    )
 
 
 class LogSender:

@@ -25,7 +25,7 @@ from zope.interface import implementer
 from nuntwist import __version__
 from nuntwist.archives.format import DatabaseHead, Head, Reader, Writer
 from nuntwist.errors import CorruptData, StartError, StorageUnavailable
-from nuntwist.files import WRITE_BACK_EVERY, Files, write_all
+from nuntwist.files import Files, InThread, WriteBack, write_all
 from nuntwist.interfaces import ISnapshotWriter, IStorage, SnapshotHeader
 from nuntwist.snapshots.storage.manifest import (
     MANIFEST,
@@ -43,7 +43,6 @@ if TYPE_CHECKING:
     # It imports boto3, which takes half a second.
     from nuntwist.snapshots.storage.s3 import BucketCopy
 
-InThread = Callable[..., Deferred[Any]]
 _READ = 1 << 20
 """Bytes of a partition file that are read at once."""
 
@@ -309,11 +308,9 @@ class _PartitionFile:
 
     def __init__(self, storage: DiskStorage, name: str) -> None:
         self.name = name
-        self._in_thread = storage.in_thread
+        self._write_back = WriteBack(storage.in_thread)
         self._file = storage.files.create(name)
         self._writer = Writer()
-        self._written_back = 0
-        self._hinting = False
 
     def begin(self, header: SnapshotHeader) -> None:
         """Write the head."""
@@ -324,14 +321,7 @@ class _PartitionFile:
     def write(self, entries: Sequence[Op]) -> None:
         """Append a block."""
         write_all(self._file, self._writer.entries(entries))
-        if self._file.size - self._written_back >= WRITE_BACK_EVERY and not self._hinting:
-            self._written_back, self._hinting = self._file.size, True
-            self._in_thread(self._file.write_back).addBoth(self._hinted)
-
-    def _hinted(self, result: object) -> None:
-        self._hinting = False
-        if isinstance(result, Failure):
-            result.trap(OSError)
+        self._write_back.grown(self._file, self._file.size)
 
     def finish(self) -> Part:
         """Write the end and flush the file; called in a thread."""

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING
 
 from nuntwist.config import NodeConfig
 from nuntwist.errors import StartError
-from nuntwist.files import Files
+from nuntwist.files import Files, InThread
 from nuntwist.interfaces import IStorage, IStorageKind, find_plugin
-from nuntwist.snapshots.storage.disk import DiskStorage, InThread
+from nuntwist.snapshots.storage.disk import DiskStorage
 
 if TYPE_CHECKING:
     from nuntwist.snapshots.storage.s3 import BucketCopy

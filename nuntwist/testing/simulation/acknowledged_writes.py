@@ -17,7 +17,7 @@ from collections.abc import Iterable, Iterator
 from nuntwist.database.database import CONFLICT_PREFIX
 from nuntwist.files import Files
 from nuntwist.interfaces import Received
-from nuntwist.oplog.inspect import Logged, operations_in
+from nuntwist.oplog.inspect import Logged, operations
 from nuntwist.values import KEY, KIND, SET, VALUE
 
 
@@ -104,7 +104,7 @@ def values_in_tails(disks: Iterable[Files]) -> set[bytes]:
         for name in files.names():
             if not name.startswith("divergent-"):
                 continue
-            for found in operations_in(files, name):
+            for found in operations(files, name=name):
                 value = found.op[VALUE] if isinstance(found, Logged) else None
                 if value is not None:
                     values.add(value)
