@@ -305,7 +305,7 @@ def test_what_cannot_be_used_is_one_sentence(
         ("NUN_LOG_LEVEL", "loud", "NUN_LOG_LEVEL is 'loud': "),
         ("NUN_MAX_LINE", "-1", "NUN_MAX_LINE is '-1': "),
         ("NUN_PWD", "", "NUN_USER is set but no password"),
-        ("NUN_CLIENT_MEMORY", "1KiB", "NUN_CLIENT_MEMORY is not a setting: it follows from"),
+        ("NUN_CLIENT_MEMORY", "1KiB", "The environment variable NUN_CLIENT_MEMORY is not a "),
     ],
 )
 def test_a_wrong_variable_is_one_sentence_and_makes_nothing(
