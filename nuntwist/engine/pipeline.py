@@ -28,7 +28,7 @@ from typing import Any, Final, Protocol
 from twisted.logger import Logger
 
 from nuntwist.counters import Counters
-from nuntwist.database.database import Database
+from nuntwist.database.database import LIFETIME_PREFIX, SESSION_PREFIX, Database
 from nuntwist.database.limits import Limits
 from nuntwist.database.versions import version_of
 from nuntwist.engine import fast_path
@@ -41,7 +41,7 @@ from nuntwist.interfaces import IOplog
 from nuntwist.language import parser
 from nuntwist.language.commands import Command
 from nuntwist.language.framing import Chunk
-from nuntwist.language.replies import NO_LONGER_PRIMARY, OK, Reply, failure
+from nuntwist.language.replies import NO_LONGER_PRIMARY, Reply, failure
 from nuntwist.sessions.lifecycle import Connections
 from nuntwist.sessions.output import Delivery
 from nuntwist.sessions.session import Client
@@ -80,7 +80,7 @@ class Pipeline:
     :param seconds: monotonic time, in seconds.
     :ivar dispatcher: parses, authorises and runs single commands.
     :ivar changes: tells sessions of the JSON dialect what has changed; set by
-        :mod:`nuntwist.jsonrpc.dialect`.
+        :mod:`nuntwist.server.node`.
     :ivar fast_messages: the fast path of that dialect; set there, too.
     :ivar deadline: when the time of the current turn is over; infinite between turns.
     :ivar connections: connects and disconnects sessions.
@@ -259,7 +259,7 @@ class Pipeline:
         """Add a reply to a session's output."""
         if client.watch_count and client.page is not None:
             self.changes.before_answer(client)
-        data = client.encoding.ok if reply is OK else client.encoding.reply(reply)
+        data = client.encoding.reply(reply)
         if reply.error is not None:
             self.counters.command_errors += 1
         client.out.append(data)
@@ -316,7 +316,7 @@ class Pipeline:
         if op[VERSION] != IN_RESOLUTION or version_of(old) == IN_RESOLUTION:
             # A key that comes into conflict keeps its value until the conflict is decided.
             self.notify(database, op)
-        if op[KEY].startswith(b"$$"):
+        if op[KEY][:2] == b"$$" and not op[KEY].startswith((SESSION_PREFIX, LIFETIME_PREFIX)):
             self.on_secure_key(database, op)
 
     def notify(self, database: Database, op: Op) -> None:

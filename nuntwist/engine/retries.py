@@ -13,9 +13,9 @@ Values are JSON: ``[LOWEST, {NUMBER: [[[MESSAGE, ...], ERROR], ...]}]``, with te
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import Final
 
-from msgspec import json
+from msgspec import Raw, Struct, json
 
 from nuntwist.database.database import SESSION_PREFIX, Database
 from nuntwist.engine.pipeline import Pipeline
@@ -29,15 +29,29 @@ PAGE_BYTES: Final = 64 << 10
 Answers = tuple[Reply, ...]
 
 
-class Kept(NamedTuple):
+class Kept(Struct, array_like=True):
     """What is known of a session.
 
     :ivar lowest: earlier requests are answered.
-    :ivar answers: by the number of the request.
+    :ivar answers: by the number of the request. They stay encoded, as few are read again.
     """
 
     lowest: int
-    answers: dict[int, Answers]
+    answers: dict[int, Raw]
+
+    def add(self, number: int, lowest: int, answers: Answers) -> None:
+        """Add the answers to a request.
+
+        :param lowest: the lowest request that is not answered yet.
+        """
+        if lowest > self.lowest:
+            self.lowest = lowest
+            self.answers = {one: found for one, found in self.answers.items() if one >= lowest}
+        self.answers[number] = Raw(json.encode(answers))
+
+    def replies(self, number: int) -> Answers:
+        """The answers to a request that is kept."""
+        return json.decode(self.answers[number], type=Answers)
 
 
 _decode = json.Decoder(Kept).decode
@@ -56,7 +70,7 @@ class Retries:
         :raise CommandError: writes are refused.
         """
         session = self._pipeline.journal.index + 1
-        self._put(session, Kept(1, {}))
+        self.keep(session, Kept(1, {}))
         return session
 
     def find(self, session: int | bytes) -> Kept | None:
@@ -70,23 +84,15 @@ class Retries:
         oldest = self._database.find(next(iter(sessions))) if len(sessions) >= MOST else None
         return oldest is not None and stamp_milliseconds(oldest[STAMP]) >= seconds * 1000.0
 
-    def keep(self, session: int | bytes, number: int, lowest: int, answers: Answers) -> None:
-        """Keep the answers to a request, in the batch with its changes.
-
-        :param lowest: the lowest request that is not answered yet.
-        """
-        kept = self.find(session) or Kept(1, {})
-        lowest = max(lowest, kept.lowest)
-        left = {one: found for one, found in kept.answers.items() if one >= lowest}
-        self._put(session, Kept(lowest, {**left, number: answers}))
-
-    def _put(self, session: int | bytes, kept: Kept) -> None:
+    def keep(self, session: int | bytes, kept: Kept) -> None:
+        """Store what is known of a session, in the batch with the changes of its requests."""
         change, database = self._pipeline.change, self._database
         value = json.encode(kept)
         while isinstance(session, bytes) and len(value) > PAGE_BYTES and len(kept.answers) > 1:
             first = min(kept.answers)
             del kept.answers[first]
-            value = json.encode(Kept(max(kept.lowest, first + 1), kept.answers))
+            kept.lowest = max(kept.lowest, first + 1)
+            value = json.encode(kept)
         change(database, SET, _key(session), value)
         if len(database.sessions) > MOST:
             change(database, REMOVE, next(iter(database.sessions)))

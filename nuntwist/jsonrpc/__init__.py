@@ -17,7 +17,6 @@ language sees their text.
 
 ``values`` and ``parser``, with the table of methods, are pure. ``encoding`` lays out answers.
 ``reading`` and ``writing`` are the handlers, with ``fast_path`` beside them. ``changes`` sends to
-watchers, and ``history`` finds the keys that a new or returning one lacks. ``presence`` ends
-ephemeral keys, ``exchange`` runs requests without a connection, and ``dialect`` has ``login`` and
-puts all of it together for a node.
+watchers, and ``history`` finds the keys that a new or returning one lacks. ``presence`` has
+``login`` and ends ephemeral keys, and ``exchange`` runs requests without a connection.
 """

@@ -13,8 +13,8 @@ from typing import Final
 
 from msgspec import MsgspecError, Raw, Struct, json
 
-from nuntwist.language.framing import Chunk
-from nuntwist.language.replies import OK, Reply
+from nuntwist.language.framing import Chunk, is_text
+from nuntwist.language.replies import Encoding, Reply
 from nuntwist.sessions.session import Audience, Client, Page
 
 LONGEST_ID: Final = 100
@@ -71,8 +71,7 @@ _request = json.Decoder(_Request).decode
 
 def is_id(text: bytes) -> bool:
     """Whether a JSON value can be the id of a request: a short string, a number or null."""
-    is_text = text.isascii() or text.decode("utf-8", "ignore").encode() == text
-    return len(text) <= LONGEST_ID and text[:1] in b'"-0123456789n' and is_text
+    return len(text) <= LONGEST_ID and text[:1] in b'"-0123456789n' and is_text(text)
 
 
 def _id_of(text: bytes) -> bytes | None:
@@ -148,7 +147,7 @@ def speak_json(client: Client, wrap: Callable[[bytes], bytes]) -> JsonEncoding:
     return encoding
 
 
-class JsonEncoding:
+class JsonEncoding(Encoding):
     """The encoding of one session.
 
     :ivar wrap: puts a message into a frame or line of the transport.
@@ -174,10 +173,6 @@ class JsonEncoding:
             self._trim_at = 2 * unsent + _SPARE_IDS
         return texts, False
 
-    @property
-    def ok(self) -> bytes:
-        return self.reply(OK)
-
     def reply(self, reply: Reply) -> bytes:
         number = _id_of(self.requests.popleft())
         self.answered.append(number)
@@ -193,10 +188,6 @@ class JsonEncoding:
             return b""
         text = b"%d" % number if isinstance(number, int) else number
         return self.wrap(b'{"jsonrpc":"2.0","id":%b,%b}' % (text, _body(reply)))
-
-    def message_head(self, length: int) -> bytes:
-        """Nothing: no command of this dialect writes an answer in pieces."""
-        return b""
 
     def event(self, message: bytes) -> bytes:
         """Events of the classic language: of tokens, lost rights and conflicts."""

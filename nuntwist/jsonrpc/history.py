@@ -16,6 +16,9 @@ from dataclasses import dataclass, field
 from typing import Final, TypeAlias
 from zlib import crc32
 
+from twisted.logger import Logger
+
+from nuntwist.counters import Counters
 from nuntwist.database.database import CONNECTIONS_KEY, Database
 from nuntwist.engine.journal import Journal
 from nuntwist.errors import CorruptData
@@ -115,18 +118,23 @@ class _Block:
 
     def changed(self, number: int, patterns: Patterns, since: int) -> list[bytes]:
         names, indexes = self.names, self.indexes
-        found = {(number, key): None for key in patterns.exact}
+        found = [key for key in patterns.exact if indexes.get((number, key), 0) > since]
         for prefix in patterns.prefixes:
             # No text in UTF-8 has the byte 0xff.
-            end = bisect_left(names, (number, prefix + b"\xff"))
-            found.update(dict.fromkeys(names[bisect_left(names, (number, prefix)) : end]))
-        return [name[1] for name in found if indexes.get(name, 0) > since]
+            begin = bisect_left(names, (number, prefix))
+            for name in names[begin : bisect_left(names, (number, prefix + b"\xff"), begin)]:
+                if indexes[name] > since:
+                    found.append(name[1])
+        return found
 
 
 class History:
     """The recent changes of a node's databases."""
 
-    def __init__(self, journal: Journal) -> None:
+    _log = Logger()
+
+    def __init__(self, journal: Journal, counters: Counters) -> None:
+        self._counters = counters
         self._journal = journal
         self._blocks: dict[int, _Block] = {}
         self._size = 0
@@ -205,9 +213,14 @@ class History:
                         block.indexes[name] = block.last
                 if block.last >= end or size > STEP_BYTES:
                     break
-        except (OSError, CorruptData):
-            # The segment was removed or damaged. The client gets the whole state instead.
-            pass
+        except (OSError, CorruptData) as error:
+            self._counters.resumes_failed += 1
+            if self._counters.resumes_failed == 1:
+                self._log.error(
+                    "the log cannot be read ({error}): returning pages get their whole state; take"
+                    " a snapshot, and check the disk",
+                    error=error,
+                )
         block.names.sort()
         block.epoch = oplog.epoch_at(block.last)
         return block.last > before

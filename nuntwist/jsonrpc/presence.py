@@ -1,4 +1,4 @@
-"""Ends sessions whose connection is gone, and with them their ephemeral keys.
+"""Begins the sessions of pages with ``login``, and ends them with their ephemeral keys.
 
 The owner of an ephemeral key is a session on a node. That node knows whether the session is
 connected. If it is not for the grace time, the node asks the primary to remove the keys; a page
@@ -9,17 +9,24 @@ ends the sessions of nodes that it cannot reach.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from hashlib import blake2b
+from typing import Any, Final
 
+from msgspec import json
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall
+
+from nuntwist.commands.common import selected
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import Database
+from nuntwist.engine.pipeline import Pipeline
+from nuntwist.engine.retries import Retries
 from nuntwist.jsonrpc.exchange import Exchange
+from nuntwist.jsonrpc.parser import Login
+from nuntwist.language.commands import BY_WORD
+from nuntwist.language.parser import Request
+from nuntwist.language.replies import Reply
 from nuntwist.sessions.session import Client, Page
-
-if TYPE_CHECKING:
-    from twisted.internet.interfaces import IDelayedCall
-
-    from nuntwist.engine.pipeline import Pipeline
 
 NODE_SECONDS: Final = 10.0
 """What is added to the grace time for the sessions of a node that cannot be reached."""
@@ -29,6 +36,7 @@ SWEEP_SECONDS: Final = 1.0
 class Presence:
     """The sessions of the JSON dialect on a node.
 
+    :param wall: wall time in seconds since 1970.
     :param address: of this node.
     :param reachable: gives the addresses of the nodes that the primary reaches; None on a node that
         is not primary.
@@ -39,14 +47,14 @@ class Presence:
         pipeline: Pipeline,
         catalogue: Catalogue,
         call_later: Callable[..., Any],
-        seconds: Callable[[], float],
+        wall: Callable[[], float],
         address: bytes,
         reachable: Callable[[], set[bytes] | None],
     ) -> None:
         self._pipeline = pipeline
         self._catalogue = catalogue
         self._call_later = call_later
-        self._seconds = seconds
+        self._wall = wall
         self._address = address
         self._grace = pipeline.limits.presence_grace
         self._reachable = reachable
@@ -67,11 +75,42 @@ class Presence:
             self._timer.cancel()
             self._timer = None
 
-    def joined(self, client: Client, name: bytes, public: bytes) -> None:
-        """A session has logged in.
+    def login(self, client: Client, arguments: tuple[Login]) -> Any:
+        """Select a database with its token, as a user, or with a signed token."""
+        (request,) = arguments
+        user = request.user
+        if not user and request.token.startswith("ey") and request.token.count(".") == 2:
+            user = "jwt"
+        names = (user, request.token) if user else (request.token, "")
+        given = tuple(text.encode("utf-8", "replace") for text in (request.database, *names))
 
-        :param name: of the session; an earlier connection with the same name is closed.
-        """
+        def checked(reply: Reply) -> Reply:
+            if reply.error is not None or client.closed:
+                return reply
+            return self._joined(client, request)
+
+        outcome = self._pipeline.dispatcher.outcome(client, Request(BY_WORD[b"use-db"], given))
+        if isinstance(outcome, Deferred):
+            return outcome.addCallback(checked)
+        return checked(outcome)  # type: ignore[arg-type]  # it writes no listing
+
+    def _joined(self, client: Client, request: Login) -> Reply:
+        # The name of a session lets others go on with it, so only its hash is kept.
+        name = blake2b(request.session.encode("utf-8", "replace"), digest_size=16).hexdigest()
+        session = name.encode() if request.session else b""
+        self._name(client, session, request.client.encode())
+        listed = None if client.audience is None else client.audience.permissions
+        answer = {
+            "resumed": Retries(self._pipeline, selected(client)).find(session) is not None,
+            "time": int(self._wall() * 1000.0),
+            "message_limit": self._pipeline.limits.line,
+            "user": None if client.user is None else client.user.decode("utf-8", "replace"),
+            "rights": "rwix *" if listed is None else listed.text.decode("utf-8", "replace"),
+        }
+        return Reply((json.encode(answer),))
+
+    def _name(self, client: Client, name: bytes, public: bytes) -> None:
+        """Name a session; an earlier connection with the same name is closed."""
         if client.page is not None and self._connected.get(client.page.name) is client:
             del self._connected[client.page.name]
         client.page = Page(name, public, self._address)
@@ -88,18 +127,15 @@ class Presence:
         if page is None or self._connected.get(page.name) is not client:
             return
         del self._connected[page.name]
-        for database in self._owned(page.owner):
-            self._seen[page.owner] = self._seconds()
-            if client.has_left:
-                self._end(database, page.owner)
-
-    def _owned(self, owner: bytes) -> list[Database]:
-        databases = self._catalogue.by_id.values()
-        return [one for one in databases if owner in one.lifetimes.by_owner]
+        for database in tuple(self._catalogue.by_id.values()):
+            if page.owner in database.lifetimes.by_owner:
+                self._seen[page.owner] = self._pipeline.seconds()
+                if client.has_left:
+                    self._end(database, page.owner)
 
     def _sweep(self) -> None:
         self._timer = None
-        now, reachable = self._seconds(), self._reachable()
+        now, reachable = self._pipeline.seconds(), self._reachable()
         seen: dict[bytes, float] = {}
         for database in tuple(self._catalogue.by_id.values()):
             for owner in tuple(database.lifetimes.by_owner):

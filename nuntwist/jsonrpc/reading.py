@@ -39,7 +39,7 @@ class Reading:
     ) -> None:
         self._pipeline = pipeline
         self._journal = pipeline.journal
-        self._history = History(pipeline.journal)
+        self._history = History(pipeline.journal, pipeline.counters)
         self._changes = changes
         self._call_later = call_later
 

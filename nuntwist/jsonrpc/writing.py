@@ -8,7 +8,6 @@ runs once however often it is sent (:mod:`nuntwist.engine.retries`).
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
 from msgspec import Raw, json
@@ -17,7 +16,7 @@ from nuntwist.commands.common import depends_on, refuse_over_quota, selected
 from nuntwist.database.database import Database
 from nuntwist.database.lifetimes import Lifetime
 from nuntwist.engine.expiry import Expiry, set_lifetime
-from nuntwist.engine.retries import Retries
+from nuntwist.engine.retries import Kept, Retries
 from nuntwist.errors import CommandError
 from nuntwist.jsonrpc.parser import (
     EMPTY,
@@ -80,13 +79,10 @@ class Writing:
         if client.page is None or not client.page.name:
             raise CommandError(b"invalid: `once` needs a session, named in the login")
         name, retries = client.page.name, Retries(self._pipeline, database)
-        answered = request.answered
-        if answered is None:
-            answered = max(0, request.once - UNANSWERED)
         kept = retries.find(name)
         if kept is not None and request.once in kept.answers:
-            return kept.answers[request.once][0]
-        lowest = max(answered + 1, request.once + 1 - UNANSWERED)
+            return kept.replies(request.once)[0]
+        lowest = max(request.answered or 0, request.once - UNANSWERED) + 1
         if kept is not None and request.once < kept.lowest:
             raise CommandError(_UNKNOWN)
         if kept is None and retries.has_dropped_since(self._wall() - REPEAT_SECONDS):
@@ -97,12 +93,13 @@ class Writing:
         reply = self._write(client, database, request)
         # A refusal is kept, too: repeated after later writes, it might succeed out of order. A
         # session without the right to write leaves nothing behind.
-        writes = [one for one in operations_of(request) if one.op != "check"]
-        if any(client.may(_RIGHTS[one.op], one.key.encode()) for one in writes):
-            is_long = reply.error is not None and len(reply.messages[0]) > KEPT_REFUSAL
-            retries.keep(
-                name, request.once, lowest, (Reply((), reply.error) if is_long else reply,)
-            )
+        for one in operations_of(request):
+            if one.op != "check" and client.may(_RIGHTS[one.op], one.key.encode()):
+                is_long = reply.error is not None and len(reply.messages[0]) > KEPT_REFUSAL
+                kept = kept or Kept(1, {})
+                kept.add(request.once, lowest, (Reply((), reply.error) if is_long else reply,))
+                retries.keep(name, kept)
+                break
         return reply
 
     # -- operations ----------------------------------------------------------------------------
@@ -131,8 +128,9 @@ class Writing:
                 changes.append((key, one, entry, self._new_value(one, entry)))
             except CommandError as error:
                 return Reply((b"{%b}" % where,), error.message)
-        writes = [(entry, key, value) for key, _, entry, value in changes if value is not None]
-        refuse_over_quota(self._pipeline, database, *writes)
+        if database.usage is not None:
+            writes = [(entry, key, value) for key, _, entry, value in changes if value is not None]
+            refuse_over_quota(self._pipeline, database, *writes)
         changed = [self._apply(client, database, *change) for change in changes]
         return _answer(client, request, changed)
 
@@ -264,13 +262,13 @@ def _sum(held: bytes | None, by: int) -> bytes:
 
 
 def _answer(client: Client, request: Single | Transaction, changed: Sequence[Op | None]) -> Reply:
-    last = max(filter(None, changed), key=itemgetter(INDEX), default=None)
+    last, sums = None, []
+    for one, op in zip(operations_of(request), changed, strict=True):
+        if op is not None and (last is None or op[INDEX] > last[INDEX]):
+            last = op
+        if one.op == "increment":
+            sums.append((op[VALUE] if op and client.may(b"r", op[KEY]) else None) or b"null")
     text = b'"version":null' if last is None else b'"version":"%b"' % version_of(last)
-    sums = [
-        (op[VALUE] if op and client.may(b"r", op[KEY]) else None) or b"null"
-        for one, op in zip(operations_of(request), changed, strict=True)
-        if one.op == "increment"
-    ]
     if isinstance(request, Transaction):
         text += b',"values":[%b]' % b",".join(sums)
     elif sums:

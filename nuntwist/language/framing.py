@@ -33,8 +33,11 @@ def is_plain(data: bytes) -> bool:
         return False
     if _SEMICOLON in data and (b";\n" in data or data.endswith(b";")):
         return False
-    if data.isascii():
-        return True
+    return data.isascii() or is_text(data)
+
+
+def is_text(data: bytes) -> bool:
+    """Whether bytes are valid UTF-8."""
     try:
         data.decode("utf-8")
     except UnicodeDecodeError:
@@ -67,10 +70,10 @@ class LineFramer:
 
         :return: the complete lines; None if there is none.
         """
-        end = data.rfind(b"\n")
-        if 0 <= end == len(data) - 1 <= self._limit and not self._parts and not self._overlong:
+        if not self.begun and data[-1:] == b"\n" and len(data) <= self._limit:
             # Complete lines and nothing else, which is the usual case.
-            return data[:end].split(b"\n"), is_plain(data)
+            return data[:-1].split(b"\n"), is_plain(data)
+        end = data.rfind(b"\n")
         if end < 0:
             self._keep(data)
             return None

@@ -23,6 +23,7 @@ from nuntwist.language.commands import (
     Command,
     Kind,
 )
+from nuntwist.language.framing import is_text
 
 Value: TypeAlias = bytes | int
 
@@ -58,27 +59,15 @@ def shorten(text: bytes, longest: int = SHOWN) -> bytes:
     return text[:longest].decode("utf-8", "ignore").encode() + b"..."
 
 
-def clean(text: bytes) -> bytes:
-    """Strip what the language ignores around a command, and check that it is UTF-8.
-
-    :raise CommandError: it is not.
-    """
-    text = text.rstrip(b";\r\n").lstrip(b" ")
-    if not text.isascii():
-        try:
-            text.decode("utf-8")
-        except UnicodeDecodeError:
-            raise CommandError(b"command is not valid UTF-8") from None
-    return text
-
-
 def parse(text: bytes) -> Request:
     """Parse one command.
 
     :param text: a line, or the text between two ``;``.
     :raise CommandError: with the message that the language defines.
     """
-    text = clean(text)
+    if not is_text(text):
+        raise CommandError(b"command is not valid UTF-8")
+    text = text.rstrip(b";\r\n").lstrip(b" ")
     word, _, rest = text.partition(b" ")
     if not word:
         raise CommandError(b"empty command")

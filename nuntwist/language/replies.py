@@ -11,7 +11,7 @@ Frames are those of RFC 6455 from a server: final, text, not masked.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any, NamedTuple, Protocol
+from typing import NamedTuple
 
 HIDDEN = b"<hidden>"
 EMPTY = b"<Empty>"
@@ -48,53 +48,36 @@ def failure(message: bytes) -> Reply:
     return Reply(error=message)
 
 
-class Encoding(Protocol):
-    """How messages, closing lines and events are encoded for one kind of transport."""
+class Encoding:
+    """How messages, closing lines and events are encoded for one kind of transport.
 
-    @property
-    def ok(self) -> bytes:
-        """A closing line ``ok``."""
+    This class is that of TCP: each message as it is.
+    """
 
-    def message_head(self, length: int) -> bytes:
-        """The bytes before a message of a given length."""
-
-    def reply(self, reply: Reply) -> bytes: ...
-
-    def again(self, count: int, reply: Reply) -> bytes:
-        """The answer to the last ``count`` commands, whose own answers were never sent."""
-
-    def event(self, message: bytes) -> bytes:
-        """A message that answers no command."""
-
-
-class _Stateless:
-    """What encodings without a state have in common."""
-
-    def again(self: Any, count: int, reply: Reply) -> bytes:
-        answer: bytes = self.reply(reply)
-        return answer * count
-
-
-class LineEncoding(_Stateless):
-    """TCP: each message as it is."""
-
+    __slots__ = ()
     ok = b"ok \n"
 
     def message_head(self, length: int) -> bytes:
+        """The bytes before a message of a given length."""
         return b""
 
     def reply(self, reply: Reply) -> bytes:
         closing = self.ok if reply.error is None else b"error %b \n" % reply.error
         return b"".join([*reply.messages, closing])
 
+    def again(self, count: int, reply: Reply) -> bytes:
+        """The answer to the last ``count`` commands, whose own answers were never sent."""
+        return self.reply(reply) * count
+
     def event(self, message: bytes) -> bytes:
+        """A message that answers no command."""
         return message
 
     def changed(self, key: bytes, value: bytes, version: int) -> bytes:
         return b"changed %b %b\nchanged-version %b %d %b\n" % (key, value, key, version, value)
 
     def removed(self, key: bytes) -> bytes:
-        return b"removed %b\n" % key
+        return self.event(b"removed %b\n" % key)
 
 
 SMALL_HEADS = [bytes((0x81, n)) for n in range(126)]
@@ -109,12 +92,12 @@ def frame_head(length: int) -> bytes:
     return b"\x81\x7f" + length.to_bytes(8, "big")
 
 
-def frame(payload: bytes) -> bytes:
+def frame(message: bytes) -> bytes:
     """A final, unmasked text frame."""
-    return frame_head(len(payload)) + payload
+    return frame_head(len(message)) + message
 
 
-class FrameEncoding(_Stateless):
+class FrameEncoding(Encoding):
     """WebSocket: a text frame for every message and for the closing line."""
 
     ok = frame(b"ok \n")
@@ -130,16 +113,13 @@ class FrameEncoding(_Stateless):
             b"changed-version %b %d %b\n" % (key, version, value)
         )
 
-    def removed(self, key: bytes) -> bytes:
-        return frame(b"removed %b\n" % key)
-
 
 _MARK, _END = b"\xfe", b"\xff"
 """What stands before each text, and after each command. No text in UTF-8 has these bytes."""
 _EVENT, _MESSAGE, _ERROR = _MARK + b"v", _MARK + b"m", _MARK + b"e"
 
 
-class MarkedEncoding(_Stateless):
+class MarkedEncoding(Encoding):
     """HTTP: all texts with marks, for :func:`first_messages` to choose from.
 
     A request gets no events but those of its own writes.
@@ -185,6 +165,6 @@ def first_messages(output: bytes, commands: Iterable[bytes]) -> bytes:
     return b";".join(answers)
 
 
-LINES = LineEncoding()
+LINES = Encoding()
 FRAMES = FrameEncoding()
 MARKED = MarkedEncoding()

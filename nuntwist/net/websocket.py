@@ -15,8 +15,10 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
+from itertools import takewhile
 from typing import Any, Final
 
+import autobahn.util
 from autobahn.twisted.websocket import WebSocketServerFactory, WebSocketServerProtocol
 from autobahn.websocket.types import ConnectionDeny, ConnectionRequest
 from OpenSSL import SSL
@@ -27,8 +29,8 @@ from twisted.python.failure import Failure
 
 from nuntwist.addresses import peer_name
 from nuntwist.engine.pipeline import Pipeline
-from nuntwist.jsonrpc.encoding import JsonEncoding, speak_json
-from nuntwist.language.framing import is_plain, parts_of, split_commands
+from nuntwist.jsonrpc.encoding import speak_json
+from nuntwist.language.framing import is_plain, is_text, parts_of, split_commands
 from nuntwist.language.replies import FRAMES, frame
 from nuntwist.net.connection import ClientConnection
 from nuntwist.net.limits import ConnectionPolicy
@@ -38,6 +40,10 @@ from nuntwist.net.timeouts import set_socket_options
 from nuntwist.net.tls import NO_TLS, TLS_RECORD, TLS_SPOKEN
 from nuntwist.net.web.http import HEAD_TOO_LARGE, plain_response
 from nuntwist.sessions.session import SIGNED_OUT, SILENT
+
+# Where click is installed, Autobahn colours the arguments of debug lines that are never logged,
+# which takes a tenth of the time of a handshake.
+autobahn.util._HAS_CLICK = False
 
 HEAD: Final = 6
 """Bytes before the payload: two of head, four of mask."""
@@ -57,12 +63,8 @@ def read_small_frames(data: bytes, limit: int = LONGEST_TAKEN) -> tuple[list[byt
     :param limit: bytes of a message; Autobahn refuses longer ones.
     :return: their unmasked payloads, and how many bytes of ``data`` they took.
     """
-    at, end = 0, len(data)
-    if end > AT_ONCE:
-        end = AT_ONCE
-    masked: list[bytes] = []
-    masks: list[bytes] = []
-    sizes: list[int] = []
+    at, end = 0, min(len(data), AT_ONCE)
+    masks, places = [], []
     while at + HEAD <= end and data[at] == _FINAL_TEXT:
         size = data[at + 1] - _MASKED
         start = at + HEAD
@@ -75,26 +77,12 @@ def read_small_frames(data: bytes, limit: int = LONGEST_TAKEN) -> tuple[list[byt
         stop = start + size
         if stop > end:
             break
-        masked.append(data[start:stop])
-        masks.append((data[start - 4 : start] * (size // 4 + 1))[:size])
-        sizes.append(size)
+        # Over the head, too, so that one operation unmasks all frames.
+        masks.append((data[start - 4 : start] * (size // 4 + 3))[8 + at - start : 8 + size])
+        places.append((start, stop))
         at = stop
-    if not sizes:
-        return [], 0
-    if len(sizes) == 1:
-        return [_xor(masked[0], masks[0])], at
-    plain = _xor(b"".join(masked), b"".join(masks))
-    texts = []
-    start = 0
-    for size in sizes:
-        texts.append(plain[start : start + size])
-        start += size
-    return texts, at
-
-
-def _xor(left: bytes, right: bytes) -> bytes:
-    number = int.from_bytes(left, "little") ^ int.from_bytes(right, "little")
-    return number.to_bytes(len(left), "little")
+    plain = (int.from_bytes(data[:at]) ^ int.from_bytes(b"".join(masks))).to_bytes(at)
+    return [plain[start:stop] for start, stop in places], at
 
 
 def frame_size(data: bytes) -> int | None:
@@ -356,18 +344,15 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
         return size
 
     def _run(self, texts: list[bytes]) -> None:
-        if self._json is not None:
-            self._run_json(self._json, texts)
-            return
+        assert self.client is not None
         whole = b"\n".join(texts)
-        if not whole.isascii():
-            for text in texts:
-                try:
-                    text.decode("utf-8")
-                except UnicodeDecodeError:
-                    self._fail_connection(INVALID_PAYLOAD, "text is not valid UTF-8")
-                    return
-                self._run_split([text])
+        if not whole.isascii() and not is_text(whole):
+            if valid := list(takewhile(is_text, texts)):
+                self._run(valid)
+            self._fail_connection(INVALID_PAYLOAD, "text is not valid UTF-8")
+            return
+        if self._json is not None:
+            self._receive(self.client, self._json.expect(self.client, texts))
             return
         simple = _SEMICOLON not in whole and whole[:1] != b" " and b"\n " not in whole
         if not simple or whole.count(b"\n") >= len(texts) or b"" in texts:
@@ -382,24 +367,12 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
             # before, a line end may stand between a space and the "$" of a secure key.
             self._receive(self.client, (lines, is_plain(b"\n".join(lines))))
 
-    def _run_json(self, encoding: JsonEncoding, texts: list[bytes]) -> None:
-        """Each message is one command of the JSON dialect."""
-        for text in texts:
-            if not text.isascii():
-                try:
-                    text.decode("utf-8")
-                except UnicodeDecodeError:
-                    self._fail_connection(INVALID_PAYLOAD, "text is not valid UTF-8")
-                    return
-        assert self.client is not None
-        self._receive(self.client, encoding.expect(self.client, texts))
-
     def onMessage(self, payload: bytes, isBinary: bool) -> None:
         """A message that came through Autobahn."""
         if isBinary:
             self._fail_connection(UNSUPPORTED_DATA, "binary messages are not supported")
         elif self._json is not None:
-            self._run_json(self._json, [payload])
+            self._run([payload])
         else:
             self._parts.extend(parts_of(payload))
 

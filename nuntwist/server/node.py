@@ -28,6 +28,8 @@ from nuntwist.commands.writing import Writing
 from nuntwist.counters import Counters, NodeInfo
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.clock_skew import ForeignStamps
+from nuntwist.database.database import Database
+from nuntwist.database.lifetimes import Lifetime
 from nuntwist.database.limits import Limits
 from nuntwist.engine.access import Access
 from nuntwist.engine.apply import StateMachine
@@ -38,7 +40,9 @@ from nuntwist.engine.pipeline import Pipeline
 from nuntwist.engine.recovery import Recovery
 from nuntwist.engine.replica_set import ReplicaSet, SetOfOne
 from nuntwist.interfaces import IOplog, IStorage
-from nuntwist.jsonrpc.dialect import add_dialect
+from nuntwist.jsonrpc import fast_path, parser, reading, writing
+from nuntwist.jsonrpc.changes import Changes
+from nuntwist.jsonrpc.presence import Presence
 from nuntwist.security import ScryptSecrets
 from nuntwist.sessions.login_throttle import LoginThrottle
 from nuntwist.sessions.signed_tokens import SigningKeys
@@ -117,10 +121,34 @@ class Node:
             partial(Restore, self.state, pipeline, catalogue, self.snapshots.take_if_due),
         )
         pipeline.dispatcher.handlers = self._handlers(call_later)
-        self.presence = add_dialect(
-            *(pipeline, catalogue, self.expiry, info.address.encode()),
-            *(self._reachable, wall, call_later),
-        )
+        address = info.address.encode()
+        self.presence = Presence(pipeline, catalogue, call_later, wall, address, self._reachable)
+        catalogue.on_lifetime = self._on_lifetime
+        self._add_json(call_later)
+
+    def _add_json(self, call_later: Callable[..., Any]) -> None:
+        pipeline = self.pipeline
+        pipeline.changes = changes = Changes(pipeline)
+        reads = reading.Reading(pipeline, changes, call_later)
+        writes = writing.Writing(pipeline, self.expiry, self.wall)
+        pipeline.connections.on_left = self.presence.left
+        pipeline.fast_messages = fast_path.run
+        pipeline.dispatcher.parse_message = parser.parse
+        pipeline.dispatcher.handlers |= {
+            parser.GET.word: reads.get,
+            parser.LIST.word: reads.list_keys,
+            parser.WATCH.word: reads.watch,
+            parser.UNWATCH.word: reads.unwatch,
+            parser.LOGIN.word: self.presence.login,
+            parser.WRITE.word: writes.write,
+            parser.PUBLISH.word: writes.publish,
+            parser.END.word: writes.end,
+        }
+
+    def _on_lifetime(self, database: Database, key: bytes, lifetime: Lifetime) -> None:
+        self.expiry.note(database, key, lifetime)
+        if lifetime.owner:
+            self.presence.watch_owners()
 
     def _handlers(self, call_later: Callable[..., Any]) -> dict[str, Handler]:
         """Build the commands, each subject from what it uses."""

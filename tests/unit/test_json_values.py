@@ -119,6 +119,46 @@ def test_the_fast_path_answers_as_the_general_one(writes: list[Any]) -> None:
     assert run(True) == run(False)
 
 
+NUMBERS = st.sampled_from([0, 1, 2, 3, 4, 65, 67])
+
+
+@given(st.lists(st.tuples(st.sampled_from("abc"), NUMBERS, NUMBERS), max_size=8))
+def test_so_it_does_for_numbered_writes_of_a_watcher_with_permissions(writes: list[Any]) -> None:
+    def run(is_fast: bool) -> object:
+        node = board()
+        node.admin("use-db board tok", "set-permissions all rw a*|rw b*")
+        if not is_fast:
+            node.node.pipeline.fast_messages = lambda pipeline, client, lines, at, stop: at
+        page = node.page("board", session="secret")
+        page.call("watch", patterns=["a*"])
+        answers = [
+            page.call("set", key=key, value=at, once=once, answered=answered, again=False)
+            for at, (key, once, answered) in enumerate([("a", 1, 0), ("a", 2, 0), *writes])
+        ]
+        assert bool(node.node.counters.sets) == is_fast
+        return answers, page.told, list(node.oplog.read(0))
+
+    assert run(True) == run(False)
+
+
+def test_numbered_writes_that_come_together_store_their_session_once() -> None:
+    node = board()
+    page = node.page("board", session="secret")
+    page.call("set", key="k", value=1, once=1)
+    page.call("watch", patterns=["k"])
+    before = node.oplog.last.index
+    text = b'{"id":%d,"method":"set","params":{"key":"k","value":%d,"once":%d}}'
+    frames = b"".join(client_frame(text % (at, at, at)) for at in (2, 3, 4, 3))
+    page.deliver(frames)
+    changed, *answers = page.messages()
+    assert changed["params"]["changes"] == [{"key": "k", "value": 4, **answers[2]["result"]}]
+    assert answers[1] == answers[3]
+    again = node.page("board", session="secret")
+    again.deliver(frames)
+    assert again.messages() == answers
+    assert [len(record) for record in node.oplog.read(before)] == [4]
+
+
 @pytest.mark.parametrize("method", METHODS)
 def test_bad_parameters_are_an_error_and_nothing_else(method: str) -> None:
     good: dict[str, Any] = {

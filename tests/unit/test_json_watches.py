@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import json
 from typing import Any
+from unittest.mock import Mock
 
 import jwt
 import pytest
+from twisted.logger import capturedLogs
 
 from nuntwist.database.limits import Limits
+from nuntwist.errors import CorruptData
 from nuntwist.jsonrpc import changes, history
 from nuntwist.net.limits import PolicySettings
 from nuntwist.testing import EPOCH_2026, MemoryNode, PageConnection, client_frame
@@ -253,3 +256,18 @@ def test_a_page_that_was_refused_is_told_of_new_rights(node: MemoryNode) -> None
     page = watching(node, "k")
     write(node, "set-permissions all r k")
     assert [one["params"] for one in page.messages()] == [{"patterns": [], "reason": "rights"}]
+
+
+@pytest.mark.parametrize("error", [OSError("I/O error"), CorruptData("segment", 0, "damaged")])
+def test_an_unreadable_log_gives_the_whole_state_and_is_reported(
+    node: MemoryNode, monkeypatch: pytest.MonkeyPatch, error: Exception
+) -> None:
+    since = node.page("board").call("watch", patterns=["k"])["position"]
+    write(node, "set k 1")
+    monkeypatch.setattr(node.oplog, "read", Mock(side_effect=error))
+    with capturedLogs() as logged:
+        for page in (node.page("board"), node.page("board")):
+            assert page.call("watch", patterns=["k"], since=since)["reset"]
+            assert seen(page) == {"k": 1}
+    assert [event["error"] for event in logged if "error" in event] == [error]
+    assert node.node.counters.resumes_failed == 2

@@ -32,7 +32,7 @@ from nuntwist.engine.arbitration import Arbitration
 from nuntwist.engine.journal import Journal
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.engine.recovery import Recovery
-from nuntwist.engine.retries import Retries
+from nuntwist.engine.retries import Kept
 from nuntwist.errors import CommandError
 from nuntwist.files import Files, MemoryFiles
 from nuntwist.interfaces import IOplog, Received
@@ -228,7 +228,7 @@ def forward_twice(patch: Patch) -> None:
 
     usual = Executor.run
     patch.setattr(Executor, "run", run)
-    patch.setattr(Retries, "keep", lambda self, *args: None)
+    patch.setattr(Kept, "add", lambda self, *args: None)
 
 
 def reveal_before_commit(patch: Patch) -> None:

@@ -20,7 +20,7 @@ from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward, is_for
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.engine.blocking import is_blocking
 from nuntwist.engine.pipeline import Pipeline
-from nuntwist.engine.retries import Retries
+from nuntwist.engine.retries import Kept, Retries
 from nuntwist.errors import CommandError
 from nuntwist.language.parser import Request
 from nuntwist.language.replies import LINES, Reply, failure
@@ -74,7 +74,7 @@ class Executor:
         if kept is None:
             answer(0, journal.index, ())
         elif number in kept.answers:
-            answer(session, journal.index, kept.answers[number])
+            answer(session, journal.index, kept.replies(number))
         elif number >= kept.lowest and (session, number) not in self._waiting:
             self._run(sender, message, answer)
 
@@ -124,7 +124,9 @@ class Executor:
     ) -> None:
         pipeline, sent = self._pipeline, tuple(replies)
         if changed:
-            self._retries.keep(message.session, message.request, message.lowest, sent)
+            kept = self._retries.find(message.session) or Kept(1, {})
+            kept.add(message.request, message.lowest, sent)
+            self._retries.keep(message.session, kept)
         pipeline.open_turn()
         answer(message.session, pipeline.journal.index, sent)
 
