@@ -122,7 +122,7 @@ def refuse_long_key(pipeline: Pipeline, database: Database, key: bytes) -> None:
 
 
 def refuse_over_quota(pipeline: Pipeline, database: Database, *writes: Write) -> None:
-    """Refuse writes for which a database has no room. Count them, and log the first one.
+    """Refuse writes for which a database has no room. Count them, and log one a minute.
 
     :raise CommandError: its quota is used up.
     """
@@ -132,8 +132,7 @@ def refuse_over_quota(pipeline: Pipeline, database: Database, *writes: Write) ->
         return
     pipeline.counters.quota_refusals += 1
     now = pipeline.seconds()
-    # A database whose size changes around its quota would log a line each time.
-    if not usage.full and (usage.told_at is None or now >= usage.told_at + TELL_SECONDS):
+    if usage.told_at is None or now >= usage.told_at + TELL_SECONDS:
         usage.told_at = now
         _log.warn(
             "the database {name} is full, its writes are refused: {keys} keys of {size} bytes"
@@ -142,5 +141,4 @@ def refuse_over_quota(pipeline: Pipeline, database: Database, *writes: Write) ->
             keys=usage.keys,
             size=usage.size,
         )
-    usage.full = True
     raise CommandError(refusal)

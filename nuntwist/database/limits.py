@@ -14,8 +14,6 @@ from typing import Final, TypeAlias
 
 from nuntwist.values import INDEX, KEY, VALUE, Op
 
-_ROOM_AGAIN: Final = 0.95
-"""Below this part of its quota a database is no longer full, and is logged again when it is."""
 TELL_SECONDS: Final = 60.0
 """The least time between two log lines about a full database."""
 
@@ -48,17 +46,14 @@ class Usage:
 
     :ivar keys: how many keys have a value.
     :ivar size: bytes of these keys and their values.
-    :ivar full: whether a write was refused, and the size has not dropped well below the quota
-        since.
-    :ivar told_at: when that was last logged, by the monotonic clock; None for never.
+    :ivar told_at: when a refusal was last logged, by the monotonic clock; None for never.
     """
 
-    __slots__ = ("full", "keys", "quota", "size", "told_at")
+    __slots__ = ("keys", "quota", "size", "told_at")
 
     def __init__(self, quota: Quota) -> None:
         self.quota = quota
         self.keys = self.size = 0
-        self.full = False
         self.told_at: float | None = None
 
     def note(self, old: Op | None, new: Op | None) -> None:
@@ -85,15 +80,7 @@ class Usage:
             return b"quota of %d keys of this database is used up" % quota.keys
         if quota.size and more > 0 and self.size + more > quota.size:
             return b"quota of %d bytes of this database is used up" % quota.size
-        if self.full:
-            self.full = not self._has_room_again()
         return None
-
-    def _has_room_again(self) -> bool:
-        quota = self.quota
-        return (not quota.keys or self.keys < quota.keys * _ROOM_AGAIN) and (
-            not quota.size or self.size < quota.size * _ROOM_AGAIN
-        )
 
 
 OUTPUT_LIMIT: Final = 16 << 20

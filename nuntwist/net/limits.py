@@ -11,6 +11,7 @@ one gives the address of the client for the log, or None if the connection stays
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import asdict, dataclass
 from functools import partial
@@ -114,7 +115,7 @@ class ConnectionLimit:
         self._refused = refused
         self._trusted = trusted
         self._count = 0
-        self._by_address: dict[str, int] = {}
+        self._by_address = Counter[str]()
 
     def add(self, host: str | None, spare: int = 0) -> bool:
         """Count a connection, if it is within the limits.
@@ -140,11 +141,10 @@ class ConnectionLimit:
         if host is None or self._trusted.includes(host):
             return True
         address = address_of(host)
-        count = self._by_address.get(address, 0)
-        if self._per_address and count >= self._per_address + spare:
+        if self._per_address and self._by_address[address] >= self._per_address + spare:
             self.refuse(host)
             return False
-        self._by_address[address] = count + 1
+        self._by_address[address] += 1
         return True
 
     def remove_client(self, host: str | None) -> None:
@@ -158,10 +158,8 @@ class ConnectionLimit:
 
     def is_over(self, host: str | None) -> bool:
         """Whether a connection that was counted is one of the spare ones."""
-        if self._total and self._count > self._total:
-            return True
-        count = 0 if host is None else self._by_address.get(address_of(host), 0)
-        return bool(self._per_address) and count > self._per_address
+        of_address = self._by_address[address_of(host or "")]
+        return 0 < self._total < self._count or 0 < self._per_address < of_address
 
     def refuse(self, host: str | None) -> None:
         """Report that a connection was refused."""

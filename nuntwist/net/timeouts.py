@@ -143,9 +143,7 @@ class Closing:
 
     def close(self, transport: Any) -> None:
         """Close a connection on which input may still come."""
-        if isinstance(transport, TLSMemoryBIOProtocol):
-            transport.loseConnection()
-        elif hasattr(transport, "loseWriteConnection"):
+        if below_tls(transport) is transport and hasattr(transport, "loseWriteConnection"):
             transport.loseWriteConnection()
             transport.resumeProducing()
         else:

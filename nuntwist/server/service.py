@@ -50,7 +50,7 @@ from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.timeouts import PING_SECONDS
 from nuntwist.net.tls import Certificates
 from nuntwist.net.web.http import HttpResource, HttpSite
-from nuntwist.net.web.monitoring import Health, Metrics, Monitoring
+from nuntwist.net.web.monitoring import Monitoring
 from nuntwist.net.websocket import WebSocketFactory
 from nuntwist.oplog.log import FileOplog
 from nuntwist.security import ScryptSecrets
@@ -315,20 +315,16 @@ class NodeService(Service):
         peers = self._replicas.accept_peer
         self._lines = TcpFactory(pipeline, policy, peers, bool(config.peer_ca))
         self._frames = WebSocketFactory(pipeline, policy, self._reactor, config.allowed_origins)
-        self._health = Health(lambda: self.node.replica_set)
-        metrics = Metrics(
-            *(lambda: self.node.replica_set, pipeline, self.node.catalogue),
-            *(policy, self._lines, self._frames),
+        monitoring = self._monitoring = Monitoring(
+            lambda: self.node.replica_set, self.node.catalogue, self._lines, self._frames
         )
-        monitoring = Monitoring(self._health, metrics, policy.trusted)
         answers = HttpResource(
             pipeline, config.allowed_origins, monitoring.by_path, config.public_dir
         )
         self._rest = answers.rest
         self._site = HttpSite(answers, policy, self._reactor, config.max_body, pipeline)
         self._site.frames = self._frames
-        open_to_all = Monitoring(self._health, metrics, policy.trusted, open_to_all=True)
-        figures = HttpSite(open_to_all, policy, self._reactor, 0, pipeline)
+        figures = HttpSite(monitoring, policy, self._reactor, 0, pipeline)
         # Other nodes, and monitoring, also connect when there are too many clients.
         plan = (
             ("TCP", "NUN_TCP_ADDR", config.tcp_endpoints, self._lines, SPARE),
@@ -411,7 +407,7 @@ class NodeService(Service):
         if not self._started:
             return
         self._started = False
-        self._health.stopping = True
+        self._monitoring.stopping = True
         notify.notify(notify.STOPPING, os.environ)
         self._log_timer.stop()
         self._deleted_files.stop()

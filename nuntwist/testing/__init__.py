@@ -36,7 +36,7 @@ from nuntwist.net.limits import ConnectionPolicy, PolicySettings
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.timeouts import Timeout
 from nuntwist.net.web.http import HttpResource, HttpSite
-from nuntwist.net.web.monitoring import Health, Metrics, Monitoring
+from nuntwist.net.web.monitoring import Monitoring
 from nuntwist.net.websocket import WebSocketFactory, frame_size
 from nuntwist.oplog.log import FileOplog
 from nuntwist.oplog.record import HEAD_SIZE
@@ -284,7 +284,7 @@ class MemoryNode:
         :func:`nuntwist.cluster.full_sync.install.start_empty` does.
     :param policy: limits and timeouts for clients, other than the defaults.
     :ivar policy: shared by the transports.
-    :ivar health: whether the node reports that it is ready.
+    :ivar monitoring: answers ``/metrics`` and the health checks.
     """
 
     def __init__(
@@ -335,13 +335,10 @@ class MemoryNode:
         self.policy = ConnectionPolicy(self.node.counters, clock.callLater, clock.seconds, policy)
         self.lines = TcpFactory(pipeline, self.policy)
         self.frames = WebSocketFactory(pipeline, self.policy, clock)
-        self.health = Health(lambda: self.node.replica_set)
-        metrics = Metrics(
-            *(lambda: self.node.replica_set, pipeline, self.node.catalogue),
-            *(self.policy, self.lines, self.frames),
+        self.monitoring = Monitoring(
+            lambda: self.node.replica_set, self.node.catalogue, self.lines, self.frames
         )
-        monitoring = Monitoring(self.health, metrics, self.policy.trusted)
-        resource = HttpResource(pipeline, (), monitoring.by_path)
+        resource = HttpResource(pipeline, (), self.monitoring.by_path)
         self.site = HttpSite(resource, self.policy, clock, 8 << 20, pipeline)
         self.site.frames = self.frames
 

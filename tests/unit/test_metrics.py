@@ -5,7 +5,6 @@ from __future__ import annotations
 import dataclasses
 import re
 from pathlib import Path
-from typing import Any
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
@@ -15,7 +14,7 @@ from nuntwist.counters import BOUNDS, EVENTS, Counters, Histogram
 from nuntwist.database.limits import Limits
 from nuntwist.files import MemoryFiles
 from nuntwist.net.web.monitoring import (
-    Metrics,
+    Monitoring,
 )
 from nuntwist.net.websocket import WebSocketFactory
 from nuntwist.oplog.log import FileOplog
@@ -41,12 +40,8 @@ def read(text: bytes) -> Figures:
     return figures
 
 
-def _metrics(node: Any, *transports: Any) -> Metrics:
-    return Metrics(lambda: node.replica_set, node.pipeline, node.catalogue, *transports)
-
-
 def text_of(node: MemoryNode) -> bytes:
-    return _metrics(node.node, node.policy, node.lines, node.frames).text()
+    return node.monitoring.text()
 
 
 def figures_of(node: MemoryNode) -> Figures:
@@ -56,7 +51,9 @@ def figures_of(node: MemoryNode) -> Figures:
 def figures_in_set(node: SimulatedNode) -> Figures:
     policy, lines = node._policy, node._lines
     frames = WebSocketFactory(node.node.pipeline, policy, node.process)
-    return read(_metrics(node.node, policy, lines, frames).text())
+    return read(
+        Monitoring(lambda: node.node.replica_set, node.node.catalogue, lines, frames).text()
+    )
 
 
 def test_names_and_texts_follow_the_conventions() -> None:

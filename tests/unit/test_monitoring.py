@@ -9,7 +9,7 @@ from twisted.internet.address import IPv4Address, IPv6Address, UNIXAddress
 
 from nuntwist.net.limits import PolicySettings
 from nuntwist.net.web.http import HttpSite
-from nuntwist.net.web.monitoring import ELSEWHERE, Health, Metrics, Monitoring
+from nuntwist.net.web.monitoring import ELSEWHERE
 from nuntwist.testing import Connection, MemoryNode
 from tests.unit.full_sync_pair import small_pieces
 from tests.unit.quiet_set import QuietSet
@@ -19,8 +19,12 @@ THERE = IPv4Address("TCP", "192.0.2.7", 4000)
 PROXY = PolicySettings(proxies=("127.0.0.1",))
 
 
-def health_of(node: Any) -> Health:
-    return Health(lambda: node.node.replica_set)
+def not_ready(node: Any) -> str | None:
+    """The reason that /readyz gives for a member of a set."""
+    front = MemoryNode()
+    front.monitoring.replica_set = lambda: node.node.replica_set
+    status, _, text = ask(front, "/readyz")
+    return None if status == 200 else text.removeprefix("not ready: ").strip()
 
 
 def ask(
@@ -116,12 +120,7 @@ def test_metrics_are_not_for_a_proxy_that_adds_no_header() -> None:
 
 def test_an_address_of_their_own_shows_them_to_everybody_and_takes_no_commands() -> None:
     node = MemoryNode()
-    metrics = Metrics(
-        *(lambda: node.node.replica_set, node.node.pipeline, node.node.catalogue),
-        *(node.policy, node.lines, node.frames),
-    )
-    monitoring = Monitoring(node.health, metrics, node.policy.trusted, open_to_all=True)
-    site = HttpSite(monitoring, node.policy, node.clock, 0, node.node.pipeline)
+    site = HttpSite(node.monitoring, node.policy, node.clock, 0, node.node.pipeline)
     for path in ("/metrics", "/healthz", "/readyz"):
         assert ask(node, path, THERE, site=site, host="db.example.com")[0] == 200
     assert ask(node, "/", THERE, site=site)[0] == 404
@@ -152,7 +151,7 @@ def test_monitoring_is_no_client() -> None:
 
 def test_a_node_that_stops_is_not_ready() -> None:
     node = MemoryNode()
-    node.health.stopping = True
+    node.monitoring.stopping = True
     assert ask(node, "/readyz")[::2] == (503, "not ready: this node is stopping\n")
     assert ask(node, "/readyz", method="HEAD")[0] == 503
     assert ask(node, "/healthz")[0] == 200
@@ -161,18 +160,17 @@ def test_a_node_that_stops_is_not_ready() -> None:
 def test_a_set_is_ready_while_it_has_a_primary() -> None:
     set_ = QuietSet()
     set_.start(1)
-    assert health_of(set_.nodes[1]).not_ready() == "no primary is known"
+    assert not_ready(set_.nodes[1]) == "no primary is known"
     set_.until(set_.primaries)
     set_.start(2, 3)
     set_.until(set_.is_formed)
     set_.run(1.0)
-    healths = {place: health_of(node) for place, node in set_.nodes.items()}
-    assert [health.not_ready() for health in healths.values()] == [None] * 3
+    assert [not_ready(node) for node in set_.nodes.values()] == [None] * 3
     survivor, *dead = set_.places
     for place in dead:
         set_.nodes[place].crash()
     set_.run(5.0)
-    assert healths[survivor].not_ready() == "no primary is known"
+    assert not_ready(set_.nodes[survivor]) == "no primary is known"
 
 
 def test_a_node_is_not_ready_before_it_has_a_full_sync(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -194,12 +192,11 @@ def test_a_node_is_not_ready_before_it_has_a_full_sync(monkeypatch: pytest.Monke
     set_.start(3)
     sender = set_.nodes[primary].member.sync_sender
     set_.until(lambda: sender.count == 1)
-    health = health_of(set_.nodes[3])
     set_.run(0.05)
-    assert health.not_ready() == "a full sync from the primary is under way"
+    assert not_ready(set_.nodes[3]) == "a full sync from the primary is under way"
     set_.until(set_.is_formed)
     set_.run(1.0)
-    assert health.not_ready() is None
+    assert not_ready(set_.nodes[3]) is None
 
 
 def test_a_secondary_whose_disk_is_full_is_not_ready() -> None:
@@ -213,9 +210,9 @@ def test_a_secondary_whose_disk_is_full_is_not_ready() -> None:
     disk.room = 0
     set_.ask(primary, "use-db d t", "set k 1")
     set_.run(0.3)
-    told = health_of(set_.nodes[secondary]).not_ready()
+    told = not_ready(set_.nodes[secondary])
     assert told is not None
     assert "not in sync" in told
     disk.room = None
     set_.run(3.0)
-    assert health_of(set_.nodes[secondary]).not_ready() is None
+    assert not_ready(set_.nodes[secondary]) is None

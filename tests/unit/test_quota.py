@@ -102,7 +102,7 @@ def test_a_key_that_was_removed_a_moment_ago_is_a_new_one(chunks: int) -> None:
     assert usage(node).keys == TOKEN_KEYS + 3
 
 
-def test_the_log_tells_once_until_there_was_room() -> None:
+def test_the_log_tells_once_a_minute() -> None:
     from twisted.logger import globalLogPublisher
 
     told: list[Any] = []
@@ -121,7 +121,6 @@ def test_the_log_tells_once_until_there_was_room() -> None:
             for n in range(2):
                 client.ask(f"remove k{n}")
 
-        # Nor does it more than once a minute, whatever a client does.
         for _ in range(3):
             fill_and_empty()
             assert len(told) == 1

@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import re
 from collections import deque
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from io import BytesIO
 from typing import Any, Final
 
@@ -411,7 +411,7 @@ class HttpResource(Resource):
     """What the HTTP port serves.
 
     :param origins: of the pages that may send commands, in lower case; empty for all.
-    :param others: resources for other paths than ``/``.
+    :param others: what answers other paths than ``/``.
     :param public: the directory whose files are served; None for none.
     """
 
@@ -421,7 +421,7 @@ class HttpResource(Resource):
         self,
         pipeline: Pipeline,
         origins: Sequence[str] = (),
-        others: Mapping[bytes, Resource] | None = None,
+        others: Mapping[bytes, Callable[[Request], int]] | None = None,
         public: str | None = None,
     ) -> None:
         super().__init__()
@@ -434,7 +434,7 @@ class HttpResource(Resource):
     def render(self, request: Request) -> Any:
         method, path = request.method, request.path
         if path in self._others:
-            return self._others[path].render(request)
+            return self._others[path](request)
         is_rest = path.startswith(b"/v1/") and path not in MODULES
         is_preflight = method == b"OPTIONS" and request.getHeader(b"origin") is not None
         if is_rest or is_preflight or method == b"POST":

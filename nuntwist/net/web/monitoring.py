@@ -23,7 +23,7 @@ from __future__ import annotations
 import platform
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from functools import partial
 from itertools import accumulate
 from typing import Any, Final
 from urllib.parse import urlsplit
@@ -36,7 +36,6 @@ from prometheus_client.core import (
     InfoMetricFamily,
     Metric,
 )
-from prometheus_client.registry import Collector
 from twisted.web.resource import Resource
 from twisted.web.server import Request
 
@@ -44,9 +43,7 @@ from nuntwist import __version__
 from nuntwist.addresses import in_short, is_loopback
 from nuntwist.counters import BOUNDS, EVENTS
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.engine.pipeline import Pipeline
 from nuntwist.engine.replica_set import ReplicaSet, SetView
-from nuntwist.net.limits import ConnectionPolicy
 from nuntwist.net.proxy import TrustedProxies
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.web.http import PLAIN_TEXT, answer
@@ -55,23 +52,62 @@ from nuntwist.values import stamp_milliseconds
 
 CONTENT_TYPE: Final = b"text/plain; version=0.0.4; charset=utf-8"
 """Of the format that every release of Prometheus reads."""
+ROUTES: Final = frozenset((b"/metrics", b"/healthz", b"/readyz"))
+FORWARDING: Final = (
+    *(b"x-forwarded-for", b"forwarded", b"x-real-ip", b"via"),
+    *(b"x-forwarded-host", b"x-forwarded-proto"),
+)
+"""Headers that only proxies add."""
+ELSEWHERE: Final = (
+    b"/metrics is for this machine only: set NUN_METRICS_ADDR to another address, and ask there\n"
+)
+UNKNOWN: Final = b"nothing here: GET /metrics, /healthz or /readyz\n"
+GET_ONLY: Final = b"this path takes GET and HEAD; POST commands to /\n"
 
 
-@dataclass(eq=False)
-class Metrics(Collector):
-    """The figures of a node and its process.
+class Monitoring(Resource):
+    """Answers the three paths. As the resource of a site it answers every client.
 
     :param replica_set: gives the set of this node.
-    :param lines: makes the connections over TCP.
-    :param frames: makes those over WebSocket.
+    :param lines: makes the connections over TCP, and ``frames`` those over WebSocket.
+    :ivar stopping: the node has begun to stop.
+    :ivar by_path: what answers each path on the HTTP port.
     """
 
-    replica_set: Callable[[], ReplicaSet]
-    pipeline: Pipeline
-    catalogue: Catalogue
-    policy: ConnectionPolicy
-    lines: TcpFactory
-    frames: WebSocketFactory
+    isLeaf = True
+
+    def __init__(
+        self,
+        replica_set: Callable[[], ReplicaSet],
+        catalogue: Catalogue,
+        lines: TcpFactory,
+        frames: WebSocketFactory,
+    ) -> None:
+        super().__init__()
+        self.replica_set, self.catalogue = replica_set, catalogue
+        self.lines, self.frames = lines, frames
+        self.pipeline, self.policy = lines.pipeline, lines.policy
+        self.stopping = False
+        self.by_path = dict.fromkeys(ROUTES, partial(self.render, only_local=True))
+
+    def render(self, request: Request, only_local: bool = False) -> int:
+        if request.path not in ROUTES:
+            return answer(request, 404, UNKNOWN)
+        if request.method not in (b"GET", b"HEAD"):
+            request.setHeader(b"allow", b"GET, HEAD")
+            return answer(request, 405, GET_ONLY)
+        if request.path == b"/healthz":
+            return answer(request, 200, b"ok\n")
+        if request.path == b"/readyz":
+            # A full or broken disk is no reason on a primary, because reads and watches go on.
+            reason = "this node is stopping" if self.stopping else self.replica_set().not_serving()
+            if reason is None:
+                return answer(request, 200, b"ready\n")
+            return answer(request, 503, f"not ready: {reason}\n".encode())
+        if only_local and not is_local_request(request, self.policy.trusted):
+            return answer(request, 403, ELSEWHERE)
+        headers = (*PLAIN_TEXT, (b"content-type", CONTENT_TYPE))
+        return answer(request, 200, self.text(), headers)
 
     def text(self) -> bytes:
         """All figures, as text for Prometheus."""
@@ -181,79 +217,6 @@ def _labelled(kind: Any, name: str, text: str, label: str, values: Mapping[str, 
         family.add_metric([key], value)
     metric: Metric = family
     return metric
-
-
-ROUTES: Final = frozenset((b"/metrics", b"/healthz", b"/readyz"))
-FORWARDING: Final = (
-    *(b"x-forwarded-for", b"forwarded", b"x-real-ip", b"via"),
-    *(b"x-forwarded-host", b"x-forwarded-proto"),
-)
-"""Headers that only proxies add."""
-ELSEWHERE: Final = (
-    b"/metrics is for this machine only: set NUN_METRICS_ADDR to another address, and ask there\n"
-)
-UNKNOWN: Final = b"nothing here: GET /metrics, /healthz or /readyz\n"
-GET_ONLY: Final = b"this path takes GET and HEAD; POST commands to /\n"
-
-
-class Health:
-    """Whether clients can use a node.
-
-    :param replica_set: gives the set of this node.
-    :ivar stopping: the node has begun to stop.
-    """
-
-    def __init__(self, replica_set: Callable[[], ReplicaSet]) -> None:
-        self.replica_set = replica_set
-        self.stopping = False
-
-    def not_ready(self) -> str | None:
-        """The reason why clients should use another node, or None.
-
-        A full or broken disk is no reason on a primary, because reads and watches go on.
-        """
-        if self.stopping:
-            return "this node is stopping"
-        return self.replica_set().not_serving()
-
-
-class Monitoring(Resource):
-    """Answers the three paths.
-
-    :param trusted: the proxies that are trusted about the address of a client.
-    :param open_to_all: answer ``/metrics`` to every client, not to local requests only.
-    :ivar by_path: this resource, by each of its paths.
-    """
-
-    isLeaf = True
-
-    def __init__(
-        self, health: Health, metrics: Metrics, trusted: TrustedProxies, open_to_all: bool = False
-    ) -> None:
-        super().__init__()
-        self._health = health
-        self._metrics = metrics
-        self._trusted = trusted
-        self._open_to_all = open_to_all
-        self.by_path = dict.fromkeys(ROUTES, self)
-
-    def render(self, request: Request) -> int:
-        if request.path not in ROUTES:
-            return answer(request, 404, UNKNOWN)
-        if request.method not in (b"GET", b"HEAD"):
-            request.setHeader(b"allow", b"GET, HEAD")
-            return answer(request, 405, GET_ONLY)
-        if request.path == b"/healthz":
-            return answer(request, 200, b"ok\n")
-        if request.path == b"/readyz":
-            reason = self._health.not_ready()
-            if reason is None:
-                return answer(request, 200, b"ready\n")
-            return answer(request, 503, f"not ready: {reason}\n".encode())
-        if not self._open_to_all and not is_local_request(request, self._trusted):
-            return answer(request, 403, ELSEWHERE)
-        headers = (*PLAIN_TEXT, (b"content-type", CONTENT_TYPE))
-        return answer(request, 200, self._metrics.text(), headers)
 
 
 def is_local_request(request: Request, trusted: TrustedProxies) -> bool:
