@@ -84,7 +84,7 @@ def _measure(bench: Bench, server: Server, groups: set[str]) -> dict[Line, Side]
             whole, wait = _list(bench, server, prefix, matches)
             sides[Line(name, f"{words}: {matches:,} of {label}", "ms")] = whole
             sides[Line(f"{name}-wait", "  longest wait of others", "ms")] = wait
-    if "restart" in groups:
+    if groups & {"restart", "memory"}:
         for name, words, number in (
             ("restart-killed", "kill -9", signal.SIGKILL),
             ("restart-stopped", "a stop", signal.SIGTERM),
@@ -94,6 +94,9 @@ def _measure(bench: Bench, server: Server, groups: set[str]) -> dict[Line, Side]
             line = Line(name, f"Restart after {words}, {label}", "s")
             sides[line] = Side([server.start()], notes={"stop seconds": stop})
             read_some(bench, server)
+            if "memory" in groups:
+                used = (server.memory() - before) / count
+                sides[Line(f"memory-{name}", "  memory of a key then", "B")] = Side([used])
     return sides
 
 

@@ -7,18 +7,18 @@ these operations.
 
 from __future__ import annotations
 
-from collections.abc import Generator, Sequence
+from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 
 from twisted.internet.defer import Deferred
 
 from nuntwist import __version__
-from nuntwist.archives.format import DatabaseHead, Head, Writer
+from nuntwist.archives.format import DatabaseHead, Head, archive_of
 from nuntwist.database.catalogue import ADMIN_NAME, Catalogue
 from nuntwist.database.database import SERVER_PREFIXES, SHARDS, Database
 from nuntwist.database.view import View
 from nuntwist.engine.journal import Journal
-from nuntwist.values import INDEX, KEY, stamp_milliseconds
+from nuntwist.values import INDEX, KEY, Op, stamp_milliseconds
 
 PIECE = 256 << 10
 """Bytes of a piece, approximately: a few milliseconds of work."""
@@ -48,7 +48,7 @@ class Backup:
         self._views = [(database, View(database, self.index)) for database in databases]
         wall = stamp_milliseconds(journal.stamps.wall()) / 1000.0
         # Copied now, because names and strategies may change meanwhile.
-        self._head = Head(
+        head = Head(
             datetime.fromtimestamp(wall, UTC).isoformat(timespec="seconds"),
             self.index,
             f"nuntwist {__version__}",
@@ -56,8 +56,8 @@ class Backup:
         )
         self._listings = frozenset((d.number, d.name) for d in catalogue.by_id.values())
         self._journal = journal
-        self._blocks = self._write()
-        self._left = memoryview(b"")
+        self._blocks = archive_of(head, [self._entries(*one) for one in self._views])
+        self._left = bytearray()
         self.entries = sum(database.key_count() for database in databases)
 
     def ready(self) -> Deferred[None]:
@@ -73,38 +73,26 @@ class Backup:
 
         :param limit: bytes.
         """
-        if len(self._left) < limit:
-            parts, size = [self._left], len(self._left)
-            while size < limit and (block := next(self._blocks, None)) is not None:
-                parts.append(memoryview(block))
-                size += len(block)
-            self._left = memoryview(b"".join(parts))
-        # A view, because copying the rest of a large value for each piece would take long.
-        piece, self._left = bytes(self._left[:limit]), self._left[limit:]
+        while len(self._left) < limit and (block := next(self._blocks, None)):
+            self._left += block
+        piece = bytes(self._left[:limit])
+        del self._left[:limit]
         return piece
 
     def close(self) -> None:
         """Release the views."""
-        self._blocks.close()
+        self._blocks = iter(())
         for _, view in self._views:
             view.close()
 
-    def _write(self) -> Generator[bytes, None, None]:
-        writer = Writer()
-        yield writer.begin(self._head)
-        for (_, view), database in zip(self._views, self._head.databases, strict=True):
-            yield writer.database(database)
-            for shard in range(SHARDS):
-                entries = view.read(shard)
-                if database.name == ADMIN_NAME and not self._for_member:
-                    # Leave out keys that the server derives from existing databases, and those of
-                    # forwarded writes, which only this set understands.
-                    entries = [
-                        op
-                        for op in entries
-                        if (op[INDEX], op[KEY]) not in self._listings
-                        and not op[KEY].startswith(SERVER_PREFIXES)
-                    ]
-                yield from writer.blocks(entries)
-            view.close()
-        yield writer.end()
+    def _entries(self, database: Database, view: View) -> Iterator[Op]:
+        # Of $admin, leave out keys that the server derives from existing databases, and those of
+        # forwarded writes, which only this set understands.
+        whole = database.name != ADMIN_NAME or self._for_member
+        for shard in range(SHARDS):
+            for op in view.read(shard):
+                if whole or not (
+                    (op[INDEX], op[KEY]) in self._listings or op[KEY].startswith(SERVER_PREFIXES)
+                ):
+                    yield op
+        view.close()

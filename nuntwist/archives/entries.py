@@ -58,6 +58,11 @@ def check(key: bytes, value: bytes, version: int) -> None:
                 text.decode()
             except UnicodeDecodeError:
                 raise WrongEntry(f"the {what} is not valid UTF-8") from None
+    if key.startswith(PERMISSION_PREFIX):
+        try:
+            check_list(value)
+        except CommandError as error:
+            raise WrongEntry(str(error)) from None
 
 
 def entry(key: bytes, value: bytes, version: int) -> Op:
@@ -68,11 +73,6 @@ def entry(key: bytes, value: bytes, version: int) -> Op:
     check(key, value, version)
     if len(key) + len(value) > LARGEST:
         raise WrongEntry(f"the key and the value have over {LARGEST} bytes")
-    if key.startswith(PERMISSION_PREFIX):
-        try:
-            check_list(value)
-        except CommandError as error:
-            raise WrongEntry(str(error)) from None
     return value, version, 0, 0, SET, 0, key
 
 
@@ -86,18 +86,11 @@ def check_entry(op: Op) -> None:
 
     :raise CommandError: no client could have set it.
     """
-    key, value = op[KEY], op[VALUE] or b""
     try:
-        check(key, value, op[VERSION])
-    except WrongEntry:
-        raise CommandError(
-            b"the backup holds what no client could set: " + printable(key)
-        ) from None
-    if key.startswith(PERMISSION_PREFIX):
-        try:
-            check_list(value)
-        except CommandError as error:
-            raise CommandError(b"%b: %b" % (printable(key), error.message)) from None
+        check(op[KEY], op[VALUE] or b"", op[VERSION])
+    except WrongEntry as error:
+        what = b"%b: %b" % (printable(op[KEY]), str(error).encode())
+        raise CommandError(b"the backup holds what no client could set: " + what) from None
 
 
 def conflict_in(name: bytes, key: bytes, message: bytes) -> bytes | None:

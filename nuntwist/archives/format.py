@@ -15,6 +15,7 @@ import json
 import struct
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from io import BytesIO
 from typing import Final
 from zlib import crc32
 
@@ -28,6 +29,9 @@ LARGEST_BLOCK: Final = 1 << 27
 
 BLOCK_ENTRIES, BLOCK_BYTES = 1_000, 256 << 10
 """The limits of a block that is written; one large value may exceed them."""
+
+_SHARED_STAMPS: Final = 1 << 17
+"""How many stamps a reader remembers: a table of 5 MB."""
 
 HEAD_BLOCK, DATABASE_BLOCK, ENTRY_BLOCK, END_BLOCK = 1, 2, 3, 4
 
@@ -69,20 +73,8 @@ class Head:
     databases: tuple[DatabaseHead, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class End:
-    """The end of a complete archive.
-
-    :ivar entries: the number of entries.
-    """
-
-    entries: int
-
-
-Piece = Head | DatabaseHead | list[Op] | End
-"""A part of an archive: the head; the beginning of a database; some of its entries, as SET
-operations; the end.
-"""
+Piece = Head | DatabaseHead | list[Op]
+"""The head of an archive, the beginning of a database, or some of its entries as SET operations."""
 
 
 def _head(kind: int, body: bytes) -> bytes:
@@ -131,19 +123,6 @@ class Writer:
         self._count += len(ops)
         return self._block(ENTRY_BLOCK, b"".join(parts))
 
-    def blocks(self, ops: Iterable[Op]) -> Iterator[bytes]:
-        """Any number of entries of the current database, in blocks of a moderate size."""
-        waiting: list[Op] = []
-        size = 0
-        for op in ops:
-            waiting.append(op)
-            size += len(op[KEY]) + len(op[VALUE] or b"")
-            if len(waiting) >= BLOCK_ENTRIES or size >= BLOCK_BYTES:
-                yield self.entries(waiting)
-                waiting, size = [], 0
-        if waiting:
-            yield self.entries(waiting)
-
     def end(self) -> bytes:
         """The last bytes."""
         return self._block(END_BLOCK, _END.pack(self._count, self.checksum))
@@ -155,27 +134,48 @@ class Writer:
         return head + body
 
 
+def archive_of(head: Head, contents: Iterable[Iterable[Op]]) -> Iterator[bytes]:
+    """Write a whole archive, in blocks of a moderate size.
+
+    :param contents: the entries of each database of the head.
+    """
+    writer = Writer()
+    yield writer.begin(head)
+    for database, entries in zip(head.databases, contents, strict=True):
+        yield writer.database(database)
+        block, size = [], 0
+        for op in entries:
+            block.append(op)
+            size += len(op[KEY]) + len(op[VALUE] or b"")
+            if len(block) >= BLOCK_ENTRIES or size >= BLOCK_BYTES:
+                yield writer.entries(block)
+                block, size = [], 0
+        if block:
+            yield writer.entries(block)
+    yield writer.end()
+
+
 class Reader:
     """Reads one archive.
 
     :param name: for errors.
     :ivar database: the id of the database in the entries that come next.
-    :ivar checksum: as of the :class:`Writer`, when all was read.
+    :ivar ended: whether the last block was read.
+    :param stamps: shared by the readers of one snapshot. The entries of a batch have equal stamps;
+        to make these one object saves 32 bytes a key.
     """
 
-    def __init__(self, name: str, database: int = 0) -> None:
+    def __init__(self, name: str, database: int = 0, stamps: dict[int, int] | None = None) -> None:
         self._name = name
         self.database = database
-        # What was read and is not complete: pieces, their size, and the size wanted.
-        self._waiting: list[bytes] = []
-        self._size = 0
-        self._wanted = 1
+        self._stamps = {} if stamps is None else stamps
+        self._unread = bytearray()
         self._offset = 0
         self._count = 0
         self.checksum = 0
         self._head: Head | None = None
         self._begun = 0
-        self._ended = False
+        self.ended = False
 
     def feed(self, data: bytes) -> Iterator[Piece]:
         """Read the next bytes; give the parts that are complete. The iterator must be exhausted.
@@ -183,75 +183,68 @@ class Reader:
         :raise CorruptData: they are damaged, or no archive.
         """
         for kind, body in self.blocks(data):
-            yield self._piece(kind, body)
+            if kind == HEAD_BLOCK and self._head is None:
+                self._head = self._decode_head(body)
+                yield self._head
+            elif kind == DATABASE_BLOCK and self._head is not None:
+                databases = self._head.databases
+                if self._begun == len(databases) or databases[self._begun].name != body:
+                    raise self._damaged("it has a database that its head does not name there")
+                self._begun += 1
+                yield databases[self._begun - 1]
+            elif kind == ENTRY_BLOCK and self._begun:
+                yield self._entries(body)
+            elif kind != END_BLOCK or self._head is None:
+                raise self._damaged("it has a block where none of that kind may be")
+            elif body != _END.pack(self._count, self.checksum):
+                raise self._damaged("it does not hold what its end says")
+            elif self._begun < len(self._head.databases):
+                raise self._damaged("it lacks databases that its head names")
 
-    def finish(self) -> None:
+    def finish(self, checksum: int | None = None) -> None:
         """Check that the archive is complete.
 
-        :raise CorruptData: it is cut short.
+        :param checksum: that of its :class:`Writer`, if a manifest has it.
+        :raise CorruptData: it is cut short, or another one.
         """
-        if not self._ended or self._size:
+        if not self.ended or self._unread:
             raise self._damaged("it is cut short")
+        if checksum not in (None, self.checksum):
+            raise CorruptData(self._name, 0, "it is not the file that the manifest names")
 
     def blocks(self, data: bytes) -> Iterator[tuple[int, bytes]]:
         """Read the next bytes as :meth:`feed` does, but only check the blocks.
 
         :return: kind and body of each.
         """
-        self._waiting.append(data)
-        self._size += len(data)
-        if self._size < self._wanted:
-            return
-        data, at = b"".join(self._waiting), 0
+        unread = self._unread
+        unread += data
         if self._offset == 0:
-            if not MAGIC.startswith(data[: len(MAGIC)]):
+            if not MAGIC.startswith(unread[: len(MAGIC)]):
                 raise self._damaged("it does not begin as a backup or a snapshot does")
-            if len(data) < len(MAGIC):
-                return
-            at = self._offset = len(MAGIC)
-        self._wanted = _HEAD_SIZE
-        while len(data) - at >= _HEAD_SIZE:
-            if self._ended:
+            if len(unread) >= len(MAGIC):
+                self._take(len(MAGIC))
+        while len(unread) >= _HEAD_SIZE:
+            if self.ended:
                 raise self._damaged("something follows its end")
-            kind, length = _START.unpack_from(data, at)
+            kind, length = _START.unpack_from(unread)
             if length > LARGEST_BLOCK:
                 raise self._damaged("the length of a block makes no sense")
-            start = at + _HEAD_SIZE
-            if start + length > len(data):
-                self._wanted = _HEAD_SIZE + length
-                break
-            head, body = data[at:start], data[start : start + length]
+            if len(unread) < _HEAD_SIZE + length:
+                return
+            offset, head, body = self._offset, self._take(_HEAD_SIZE), self._take(length)
             if _head(kind, body) != head:
-                raise self._damaged("a block does not match its checksum")
-            at = start + length
-            self._offset += _HEAD_SIZE + length
-            self._ended = kind == END_BLOCK
-            if not self._ended:
+                raise CorruptData(self._name, offset, "a block does not match its checksum")
+            self.ended = kind == END_BLOCK
+            if not self.ended:
                 self.checksum = crc32(head, self.checksum)
             yield kind, body
-        self._waiting, self._size = [data[at:]], len(data) - at
 
-    def _piece(self, kind: int, body: bytes) -> Piece:
-        if kind == ENTRY_BLOCK and self._begun:
-            ops = self._entries(body)
-            self._count += len(ops)
-            return ops
-        if kind == HEAD_BLOCK and self._head is None:
-            self._head = self._decode_head(body)
-            return self._head
-        if kind == DATABASE_BLOCK and self._head is not None:
-            databases = self._head.databases
-            if self._begun == len(databases) or databases[self._begun].name != body:
-                raise self._damaged("it has a database that its head does not name there")
-            self._begun += 1
-            return databases[self._begun - 1]
-        if kind == END_BLOCK and self._head is not None:
-            if body != _END.pack(self._count, self.checksum):
-                raise self._damaged("it does not hold what its end says")
-            if self._begun < len(self._head.databases):
-                raise self._damaged("it lacks databases that its head names")
-            return End(self._count)
-        raise self._damaged("it has a block where none of that kind may be")
+    def _take(self, size: int) -> bytes:
+        taken = bytes(memoryview(self._unread)[:size])
+        del self._unread[:size]
+        self._offset += size
+        return taken
 
     def _decode_head(self, body: bytes) -> Head:
         try:
@@ -268,22 +261,18 @@ class Reader:
         return Head(str(made), index, str(release), databases)
 
     def _entries(self, body: bytes) -> list[Op]:
+        if len(self._stamps) > _SHARED_STAMPS:
+            self._stamps.clear()
         ops: list[Op] = []
-        add = ops.append
-        unpack, size, database = _ENTRY.unpack_from, _ENTRY.size, self.database
-        at, stop = 0, len(body)
-        try:
-            while at < stop:
-                key_size, value_size, version, index, stamp = unpack(body, at)
-                middle = at + size + key_size
-                end = middle + value_size
-                key = body[at + size : middle]
-                add((body[middle:end], version, index, stamp, SET, database, key))
-                at = end
-        except struct.error:
-            at = -1
-        if at != stop:
+        read, shared = BytesIO(body).read, self._stamps.setdefault
+        unpack, size, database = _ENTRY.unpack, _ENTRY.size, self.database
+        while len(head := read(size)) == size:
+            key_size, value_size, version, index, stamp = unpack(head)
+            key, value = read(key_size), read(value_size)
+            ops.append((value, version, index, shared(stamp, stamp), SET, database, key))
+        if head or (ops and len(key) + len(value) != key_size + value_size):
             raise self._damaged("a block ends within an entry")
+        self._count += len(ops)
         return ops
 
     def _damaged(self, reason: str) -> CorruptData:

@@ -17,10 +17,10 @@ resolution without its conflict, or a conflict without its key, could never be r
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Generator
-from typing import Any
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager
 
-from twisted.internet.defer import Deferred, inlineCallbacks
+from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from nuntwist.archives.entries import (
@@ -100,7 +100,6 @@ class Restore:
         self._lifetimes: list[tuple[Database, Op]] = []
         self._left_out = 0
         self._target: Database | None = None
-        self._in_admin = False
         self._admin: dict[bytes, Op] | None = None
         self._admin_bytes = 0
         self._count = 0
@@ -110,45 +109,40 @@ class Restore:
 
     # -- pieces ------------------------------------------------------------------------------
 
-    @inlineCallbacks
-    def write(self, data: bytes) -> Generator[Deferred[Any], Any, None]:
-        """Write the next piece.
+    async def write(self, data: bytes) -> None:
+        """Write the next piece, and wait until it is in the log.
 
-        :return: fires with None when it is in the log; fails with CommandError, and then the
-            restore must be closed.
+        :raise CommandError: it failed; the restore must be closed.
         """
-        self._begin_step()
-        try:
+        with self._step():
             # Otherwise a large restore would exceed the limit of the log.
-            yield self._take_if_due()
-            for piece in self._pieces(data):
+            await self._take_if_due()
+            for piece in self._reader.feed(data):
                 if isinstance(piece, Head):
                     self._check_head(piece)
                 elif isinstance(piece, DatabaseHead):
-                    self._begin_database(piece)
-                elif isinstance(piece, list):
-                    self._take(piece)
-            yield self._logged()
-        finally:
-            self._busy = False
+                    self._target = self._target_for(piece)
+                elif self._target is not None:
+                    self._set(self._target, piece)
+                    self._count += len(piece)
+            await self._logged()
 
-    def _begin_step(self) -> None:
+    @contextmanager
+    def _step(self) -> Iterator[None]:
         if self._busy or self._over:
             raise CommandError(b"the restore is busy: wait for the last answer")
         self._busy = True
         self._pipeline.commit()
-
-    def _pieces(self, data: bytes) -> Generator[Any, None, None]:
         try:
-            yield from self._reader.feed(data)
+            yield
         except CorruptData as error:
             raise CommandError(str(error).encode()) from None
+        finally:
+            self._busy = False
 
-    @inlineCallbacks
-    def _logged(self) -> Generator[Deferred[Any], Any, None]:
-        pipeline = self._pipeline
-        pipeline.commit()
-        yield pipeline.journal.when_visible(pipeline.journal.index)
+    def _logged(self) -> Deferred[None]:
+        self._pipeline.commit()
+        return self._pipeline.journal.when_visible(self._pipeline.journal.index)
 
     def _is_wanted(self, name: bytes) -> bool:
         return not self._names or name in self._names
@@ -160,10 +154,9 @@ class Restore:
         missing = sorted(self._names.difference(names))
         if missing:
             raise CommandError(b"the backup has no database " + shorten(missing[0]))
-        for database in head.databases:
-            if not self._is_wanted(database.name):
-                continue
-            self._databases += 1
+        wanted = [one for one in head.databases if self._is_wanted(one.name)]
+        self._databases = len(wanted)
+        for database in wanted:
             if database.strategy not in STRATEGIES:
                 raise CommandError(b"unknown strategy: " + printable(database.strategy))
             if database.name != ADMIN_NAME and not is_name(database.name):
@@ -193,27 +186,20 @@ class Restore:
             if not is_listing(op, catalogue.by_id) and not op[KEY].startswith(SERVER_PREFIXES)
         ]
 
-    def _begin_database(self, database: DatabaseHead) -> None:
-        self._target, self._in_admin = None, False
+    def _target_for(self, database: DatabaseHead) -> Database | None:
         if not self._is_wanted(database.name):
-            return
+            return None
         there = self._catalogue.by_name.get(database.name)
         if self._mode == MERGE and there is not None:
-            self._target = there
-        elif database.name == ADMIN_NAME:
-            self._in_admin, self._admin = True, {}
-        else:
-            name, value = STAGED + database.name, database.strategy + b" "
-            op = self._state.decide(CREATE_DATABASE, None, name, value)
-            self._target = self._staged[database.name] = self._catalogue.by_id[op[DATABASE]]
-
-    def _take(self, entries: list[Op]) -> None:
-        if self._target is not None:
-            self._set(self._target, entries)
-            self._count += len(entries)
-        elif self._in_admin:
-            self._keep_admin(entries)
-            self._count += len(entries)
+            return there
+        if database.name == ADMIN_NAME:
+            # It cannot be staged, so its entries wait for the commit.
+            self._admin = {}
+            return there
+        name, value = STAGED + database.name, database.strategy + b" "
+        op = self._state.decide(CREATE_DATABASE, None, name, value)
+        staged = self._staged[database.name] = self._catalogue.by_id[op[DATABASE]]
+        return staged
 
     def _set(self, database: Database, entries: list[Op]) -> None:
         pipeline = self._pipeline
@@ -225,35 +211,36 @@ class Restore:
             if key == CONNECTIONS_KEY or (database.number == ADMIN_ID and is_local(key)):
                 continue
             check_entry(op)
-            if key.startswith(SERVER_PREFIXES):
+            if database.number == ADMIN_ID and self._admin is not None:
+                self._admin[key] = op
+                self._admin_bytes += len(key) + len(value or b"")
+                if self._admin_bytes > ADMIN_BYTES:
+                    raise CommandError(b"the keys of $admin are too large together")
+            elif key.startswith(SERVER_PREFIXES):
                 if key.startswith(LIFETIME_PREFIX):
                     self._lifetimes.append((database, op))
             elif key.startswith(CONFLICT_PREFIX):
-                if not merging:
-                    self._set_conflict(database, key, value or b"", version)
-                elif not (value or b"").startswith(RESOLVED):
-                    self._left_out += 1
+                self._set_conflict(database, op, merging)
             elif not merging:
                 if version == IN_RESOLUTION:
                     self._in_resolution.append((database, key))
                 pipeline.change(database, SET, key, value, version)
             elif key != TOKEN_KEY:
-                held = database.find(key)
-                if held is not None and held[VALUE] is not None:
-                    if held[VERSION] < 0:
-                        raise CommandError(b"a conflict is open on the key " + shorten(key))
-                    version = max(version, held[VERSION] + 1)
-                pipeline.change(database, SET, key, value, max(version, 0))
+                held = version_of(database.find(key))
+                if held == IN_RESOLUTION:
+                    raise CommandError(b"a conflict is open on the key " + shorten(key))
+                pipeline.change(database, SET, key, value, max(version, held + 1))
 
-    def _set_conflict(self, database: Database, key: bytes, value: bytes, version: int) -> None:
-        message: bytes | None = value
+    def _set_conflict(self, database: Database, op: Op, merging: bool) -> None:
+        value = op[VALUE] or b""
+        message = None if merging else value
         if not value.startswith(RESOLVED):
+            fits = not merging and database.strategy == b"arbiter"
             name = database.name.removeprefix(STAGED)
-            message = conflict_in(name, key, value) if database.strategy == b"arbiter" else None
-        if message is None:
-            self._left_out += 1
-        else:
-            self._pipeline.change(database, SET, key, message, max(version, 0))
+            message = conflict_in(name, op[KEY], value) if fits else None
+            self._left_out += message is None
+        if message is not None:
+            self._pipeline.change(database, SET, op[KEY], message, max(op[VERSION], 0))
 
     def _check_conflicts(self) -> None:
         """Make keys and conflicts consistent: each key in resolution has an open conflict, and each
@@ -270,41 +257,23 @@ class Restore:
                         change(database, REMOVE, conflict)
                         self._left_out += 1
 
-    def _keep_admin(self, entries: list[Op]) -> None:
-        assert self._admin is not None
-        for op in entries:
-            if not is_local(op[KEY]):
-                check_entry(op)
-                self._admin[op[KEY]] = (op[VALUE], max(op[VERSION], 0), *op[2:])
-                self._admin_bytes += len(op[KEY]) + len(op[VALUE] or b"")
-        if self._admin_bytes > ADMIN_BYTES:
-            raise CommandError(b"the keys of $admin are too large together")
-
     # -- commit ------------------------------------------------------------------------------
 
-    @inlineCallbacks
-    def commit(self) -> Generator[Deferred[Any], Any, tuple[int, int]]:
-        """Let all databases appear.
+    async def commit(self) -> tuple[int, int]:
+        """Let all databases appear; give the numbers of databases and entries.
 
-        :return: fires with the numbers of databases and entries; fails with CommandError, and then
-            no database appears.
+        :raise CommandError: it failed; no database appears.
         """
-        self._begin_step()
-        try:
-            try:
-                self._reader.finish()
-            except CorruptData as error:
-                raise CommandError(str(error).encode()) from None
+        with self._step():
+            self._reader.finish()
             # After their keys: a time that is over would end before its key has come.
             if self._lifetimes:
-                yield self._pipeline.streams.work(self._set_lifetimes())
+                await self._pipeline.streams.work(self._set_lifetimes())
             self._check_conflicts()
-            yield self._logged()
+            await self._logged()
             self._commit_all()
             self._over = True
-            yield self._logged()
-        finally:
-            self._busy = False
+            await self._logged()
         self._log.info(
             "restored databases: {databases}, entries: {entries}",
             databases=self._databases,
@@ -318,7 +287,7 @@ class Restore:
             )
         return self._databases, self._count
 
-    def _set_lifetimes(self) -> Generator[None, None, None]:
+    def _set_lifetimes(self) -> Iterator[None]:
         for count, (database, op) in enumerate(self._lifetimes, 1):
             self._pipeline.change(database, SET, op[KEY], op[VALUE])
             if count % AT_ONCE == 0:
@@ -344,7 +313,7 @@ class Restore:
                 if key not in self._admin:
                     self._pipeline.change(catalogue.admin, REMOVE, key)
             for key, op in self._admin.items():
-                self._pipeline.change(catalogue.admin, SET, key, op[VALUE], op[VERSION])
+                self._pipeline.change(catalogue.admin, SET, key, op[VALUE], max(op[VERSION], 0))
 
     def close(self) -> None:
         """Drop the staged databases, unless they were committed."""

@@ -21,12 +21,14 @@ from __future__ import annotations
 import json
 import re
 import struct
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any, Final
+from codecs import BOM_UTF8
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final
 
-from nuntwist.archives.entries import LARGEST, WrongEntry, entry
-from nuntwist.archives.format import DatabaseHead, Head, Writer
-from nuntwist.database.catalogue import ADMIN_NAME
+import msgspec
+
+from nuntwist.archives.entries import LARGEST, WrongEntry, entry, printable
+from nuntwist.database.catalogue import ADMIN_NAME, NAMED
 from nuntwist.database.database import CONNECTIONS_KEY, TOKEN_KEY, USER_PREFIX
 from nuntwist.errors import CorruptData, NuntwistError
 from nuntwist.values import KEY, VALUE, VERSION, Op
@@ -75,29 +77,17 @@ def with_token(name: bytes, entries: Iterable[Op]) -> Iterator[Op]:
         )
 
 
-def archive_of(
-    databases: Sequence[tuple[DatabaseHead, Iterable[Op]]], made: str, release: str
-) -> Iterator[bytes]:
-    """Make an archive, in pieces.
-
-    :param databases: each with its entries.
-    :param made: the time, as ISO 8601 with time zone.
-    :param release: the program that wrote the data.
-    """
-    writer = Writer()
-    yield writer.begin(Head(made, 0, release, tuple(database for database, _ in databases)))
-    for database, entries in databases:
-        yield writer.database(database)
-        yield from writer.blocks(entries)
-    yield writer.end()
-
-
 # -- lines of JSON -------------------------------------------------------------------------------
 
 LONGEST: Final = 6 * LARGEST + 1_000
 """The limit for a line in bytes: JSON may need six bytes for one."""
 _quoted = json.JSONEncoder(ensure_ascii=False).encode
-_FIELDS = frozenset(("key", "value", "version"))
+
+
+class _Line(msgspec.Struct, forbid_unknown_fields=True):
+    key: str
+    value: str
+    version: int = 0
 
 
 class WrongLine(NuntwistError):
@@ -117,42 +107,14 @@ def read_lines(lines: Iterable[bytes]) -> Iterator[Op]:
     :raise WrongLine: a line is invalid.
     """
     for number, line in enumerate(lines, 1):
-        if not line.strip():
-            continue
         try:
-            yield _read(line)
-        except WrongEntry as error:
-            raise WrongLine(f"line {number}: {error}") from None
-
-
-def _read(line: bytes) -> Op:
-    if len(line) > LONGEST:
-        raise WrongEntry(f"it has over {LONGEST} bytes")
-    try:
-        fields: Any = json.loads(line.decode("utf-8-sig"))
-    except UnicodeDecodeError:
-        raise WrongEntry("it is not valid UTF-8") from None
-    except (ValueError, RecursionError):
-        raise WrongEntry("it is not JSON") from None
-    if not isinstance(fields, dict):
-        raise WrongEntry("it is not a JSON object")
-    unknown = sorted(fields.keys() - _FIELDS)
-    if unknown:
-        raise WrongEntry(f"there is no field {unknown[0][:40]!r}")
-    version = fields.get("version", 0)
-    if not isinstance(version, int) or isinstance(version, bool):
-        raise WrongEntry('"version" must be a whole number')
-    return entry(_text(fields, "key"), _text(fields, "value"), version)
-
-
-def _text(fields: dict[str, Any], name: str) -> bytes:
-    text = fields.get(name)
-    if not isinstance(text, str):
-        raise WrongEntry(f'"{name}" must be a text')
-    try:
-        return text.encode()
-    except UnicodeEncodeError:
-        raise WrongEntry(f"the {name} is not valid UTF-8") from None
+            if len(line) > LONGEST:
+                raise WrongEntry(f"it has over {LONGEST} bytes")
+            if line.strip():
+                found = msgspec.json.decode(line.removeprefix(BOM_UTF8), type=_Line)
+                yield entry(found.key.encode(), found.value.encode(), found.version)
+        except (WrongEntry, msgspec.DecodeError, UnicodeError) as error:
+            raise WrongLine(f"line {number}: {printable(str(error).encode()).decode()}") from None
 
 
 # -- files of NunDB ------------------------------------------------------------------------------
@@ -161,29 +123,16 @@ KEYS, VALUES, META = "-nun.data.keys", "-nun.data.values", "-nun.madadata"
 OLD: Final = "-nun.data"
 """The single file of a database in early releases of NunDB."""
 DELETED: Final = -1
-_LISTING = b"{}"
-"""The value of keys in ``$admin`` that name a database."""
 _STRATEGIES = {0: b"none", 1: b"newer", 2: b"arbiter"}
-_LENGTH = struct.Struct("<Q")
+_LENGTH_SIZE = 8
 _PLACE = struct.Struct("<iQ")
 _STATUS_SIZE = 4
 _META = struct.Struct("<Qi")
 
 
-def databases_in(names: Iterable[str]) -> list[str]:
-    """The databases in a directory, from the names of its files; sorted."""
-    return sorted(name.removesuffix(KEYS) for name in names if _is_of(name, KEYS))
-
-
-def old_databases_in(names: Iterable[str]) -> list[str]:
-    """The databases that only early releases of NunDB can read; sorted."""
-    there = set(names)
-    found = (name.removesuffix(OLD) for name in there if _is_of(name, OLD))
-    return sorted(name for name in found if name + KEYS not in there)
-
-
-def _is_of(name: str, ending: str) -> bool:
-    return name.endswith(ending) and name != ending
+def databases_in(names: Iterable[str], ending: str = KEYS) -> list[str]:
+    """The databases that have a kind of file, from the names in a directory; sorted."""
+    return sorted(name.removesuffix(ending) for name in names if name[1:].endswith(ending))
 
 
 def strategy_in(file: str, content: bytes) -> bytes:
@@ -206,51 +155,33 @@ def entries_in(name: str, keys: bytes, values: bytes) -> Iterator[Op]:
     :param name: of the database.
     :raise CorruptData: a file is cut short, or damaged.
     """
-    for key, (version, address, offset) in _places(name + KEYS, keys).items():
-        if version == DELETED:
-            continue
-        value = _value(name + VALUES, values, address)
-        try:
-            yield entry(key, value, version)
-        except WrongEntry as error:
-            raise CorruptData(name + KEYS, offset, str(error)) from None
+    # The last occurrence of a key counts.
+    places: dict[bytes, tuple[int, int, int]] = {}
+    at = 0
+    while at < len(keys):
+        key, end = _text_at(name + KEYS, keys, at, _PLACE.size)
+        places[key] = (at, *_PLACE.unpack_from(keys, end))
+        at = end + _PLACE.size
+    for key, (at, version, address) in places.items():
+        if version != DELETED:
+            value, _ = _text_at(name + VALUES, values, address, _STATUS_SIZE)
+            try:
+                yield entry(key, value, version)
+            except WrongEntry as error:
+                raise CorruptData(name + KEYS, at, str(error)) from None
 
 
-def _places(file: str, keys: bytes) -> dict[bytes, tuple[int, int, int]]:
-    """The last version, address and offset of each key."""
-    found: dict[bytes, tuple[int, int, int]] = {}
-    at, end = 0, len(keys)
-    while at < end:
-        if end - at < _LENGTH.size:
-            raise CorruptData(file, at, "it ends within the length of a key")
-        (length,) = _LENGTH.unpack_from(keys, at)
-        start = at + _LENGTH.size
-        middle = start + length
-        if end - middle < _PLACE.size:
-            raise CorruptData(file, at, f"it ends within a key of {length} bytes")
-        version, address = _PLACE.unpack_from(keys, middle)
-        # Keep the order of the last occurrences.
-        key = keys[start:middle]
-        found.pop(key, None)
-        found[key] = version, address, at
-        at = middle + _PLACE.size
-    return found
-
-
-def _value(file: str, values: bytes, at: int) -> bytes:
-    if len(values) - at < _LENGTH.size:
-        raise CorruptData(file, at, "it ends before the value that a key points to")
-    (length,) = _LENGTH.unpack_from(values, at)
-    start = at + _LENGTH.size
-    if len(values) - start - _STATUS_SIZE < length:
-        raise CorruptData(file, at, f"it ends within a value of {length} bytes")
-    return values[start : start + length]
+def _text_at(file: str, content: bytes, at: int, followed_by: int) -> tuple[bytes, int]:
+    """A text that stands after its length, and where it ends."""
+    start = at + _LENGTH_SIZE
+    end = start + int.from_bytes(content[at:start], "little")
+    if end + followed_by > len(content):
+        raise CorruptData(file, at, "it ends within an entry")
+    return content[start:end], end
 
 
 def of_admin(entries: Iterable[Op]) -> list[Op]:
     """The entries of NunDB's ``$admin``, without those that name databases."""
     return [
-        op
-        for op in entries
-        if op[VALUE] != _LISTING and op[KEY] not in (TOKEN_KEY, CONNECTIONS_KEY)
+        op for op in entries if op[VALUE] != NAMED and op[KEY] not in (TOKEN_KEY, CONNECTIONS_KEY)
     ]

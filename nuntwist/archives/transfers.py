@@ -9,10 +9,12 @@ a while.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Generic, TypeVar
 
 from twisted.logger import Logger
 
+from nuntwist.archives.backup import Backup
+from nuntwist.archives.restore import Restore
 from nuntwist.errors import CommandError
 
 IDLE_SECONDS = 60.0
@@ -21,14 +23,7 @@ AT_ONCE = 4
 """The limit of backups, and that of restores."""
 
 
-class Transfer(Protocol):
-    """A backup or a restore."""
-
-    def close(self) -> None:
-        """Discard unfinished work and release memory."""
-
-
-_T = TypeVar("_T", bound=Transfer)
+_T = TypeVar("_T", bound=Backup | Restore)
 
 
 class Transfers(Generic[_T]):

@@ -27,7 +27,7 @@ import click
 from nuntwist import __version__
 from nuntwist.archives import sources
 from nuntwist.archives.entries import WrongEntry, entry
-from nuntwist.archives.format import DatabaseHead
+from nuntwist.archives.format import DatabaseHead, Head, archive_of
 from nuntwist.cli.client import Refused, RemoteNode, batches, first_line, word
 from nuntwist.cli.exec import STRATEGIES
 from nuntwist.cli.files import STANDARD, file_errors, reading
@@ -141,11 +141,8 @@ def _restore(node: RemoteNode, mode: str, databases: list[Database], token: str 
         return found if mode == "merge" else sources.with_token(name, found)
 
     made = datetime.now(UTC).isoformat(timespec="seconds")
-    pieces = sources.archive_of(
-        [(database, prepared(database.name, entries)) for database, entries in databases],
-        made,
-        f"nun-db {__version__}",
-    )
+    head = Head(made, 0, f"nun-db {__version__}", tuple(one for one, _ in databases))
+    pieces = archive_of(head, [prepared(one.name, entries) for one, entries in databases])
     with tempfile.TemporaryFile() as file:
         with file_errors("a temporary file"):
             file.writelines(pieces)
@@ -172,7 +169,7 @@ def _of_directory(directory: str, names: list[str], strategy: str | None) -> lis
     if missing or not found:
         what = f"database {missing[0]}" if missing else "databases"
         raise CliError(f"{shown(directory)} has no {what} of a NunDB.")
-    old = sources.old_databases_in(listing)
+    old = [name for name in sources.databases_in(listing, sources.OLD) if name not in found]
     if old:
         raise CliError(
             f"{shown(directory)} has a database of an early NunDB, {shown(old[0])}:"

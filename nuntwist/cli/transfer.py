@@ -16,7 +16,7 @@ from typing import IO, Final
 
 import click
 
-from nuntwist.archives.format import DatabaseHead, End, Head, Reader
+from nuntwist.archives.format import DatabaseHead, Head, Reader
 from nuntwist.archives.sources import line_of
 from nuntwist.cli.client import Refused, RemoteNode, word
 from nuntwist.cli.files import S3, STANDARD, reading, writing
@@ -91,7 +91,7 @@ class Contents:
                 self.head = piece
             elif isinstance(piece, DatabaseHead):
                 self.counts[piece.name.decode()] = 0
-            elif not isinstance(piece, End):
+            else:
                 self.counts[next(reversed(self.counts))] += len(piece)
                 found += piece
         return found

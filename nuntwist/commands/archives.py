@@ -87,7 +87,7 @@ class Archives:
             piece = binascii.a2b_base64(text, strict_mode=True)
         except binascii.Error:
             raise CommandError(b"restore-write takes base64") from None
-        written = restore.write(piece)
+        written = Deferred.fromCoroutine(restore.write(piece))
         written.addErrback(self._drop_restore, number)
         return written.addCallback(lambda _: OK)
 
@@ -98,7 +98,7 @@ class Archives:
             self.restores.drop(number)
             return Reply((b"restored %d %d\n" % counts,))
 
-        committed: Deferred[Any] = self.restores.find(number).commit()
+        committed: Deferred[Any] = Deferred.fromCoroutine(self.restores.find(number).commit())
         committed.addErrback(self._drop_restore, number)
         answered: Deferred[Reply] = committed.addCallback(done)
         return answered

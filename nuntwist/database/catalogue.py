@@ -105,24 +105,16 @@ class Catalogue:
     def adopt(self, database: Database) -> None:
         """Add a database by its id. It reports its arbiters, conflicts and lifetimes here."""
         self.by_id[database.number] = database
-        database.on_arbiters = self._tell_arbiters
-        database.on_conflicts = self._tell_conflicts
-        database.on_lifetime = self._tell_lifetime
-
-    def _tell_lifetime(self, database: Database, key: bytes, lifetime: Lifetime) -> None:
-        self.on_lifetime(database, key, lifetime)
-
-    def _tell_arbiters(self, database: Database, client: Session) -> None:
-        self.on_arbiters(database, client)
-
-    def _tell_conflicts(self, database: Database, key: bytes, conflict: bytes) -> None:
-        self.on_conflicts(database, key, conflict)
+        # The listeners may be set after the database was loaded.
+        database.on_arbiters = lambda *about: self.on_arbiters(*about)
+        database.on_conflicts = lambda *about: self.on_conflicts(*about)
+        database.on_lifetime = lambda *about: self.on_lifetime(*about)
 
     def drop(self, op: Op) -> Database | None:
         """Remove and return the database of a DROP_DATABASE operation."""
-        return self._take_out(op[DATABASE], op[KEY])
+        return self._remove(op[DATABASE], op[KEY])
 
-    def _take_out(self, number: int, name: bytes) -> Database | None:
+    def _remove(self, number: int, name: bytes) -> Database | None:
         database = self.by_id.pop(number, None)
         if database is not None and self.by_name.get(name) is database:
             del self.by_name[name]
@@ -136,7 +128,7 @@ class Catalogue:
         :return: the database that had the name, which is dropped.
         """
         name = op[KEY]
-        before = self._take_out(int(op[VALUE]), name) if op[VALUE] else None
+        before = self._remove(int(op[VALUE]), name) if op[VALUE] else None
         database = self.by_id.get(op[DATABASE])
         if database is not None:
             database.name = name

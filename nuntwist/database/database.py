@@ -13,17 +13,16 @@ begin with ``$``.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
+from typing import Any, Protocol, TypeAlias
 from zlib import crc32
 
 from nuntwist.database.lifetimes import Lifetime, Lifetimes
+from nuntwist.database.limits import Usage
 from nuntwist.database.permissions import Permissions
 from nuntwist.errors import CommandError
 from nuntwist.values import ADMIN_ID, INDEX, KEY, SET, STAMP, VALUE, Op, permanent_dicts
-
-if TYPE_CHECKING:
-    from nuntwist.database.limits import Usage
 
 SHARDS = 64
 MASK = SHARDS - 1
@@ -69,10 +68,10 @@ class OpenView(Protocol):
 
     of_values: bool
 
-    def note(self, shard_number: int, old: Op | None, comes_or_goes: bool) -> None:
+    def before_replace(self, shard_number: int, old: Op | None, comes_or_goes: bool) -> None:
         """An entry is about to be replaced."""
 
-    def take(self, shard_number: int) -> None:
+    def before_clear(self, shard_number: int) -> None:
         """A shard is about to be emptied."""
 
     def move(self, database: Database) -> None:
@@ -84,6 +83,7 @@ def is_secret(key: bytes) -> bool:
     return key in (TOKEN_KEY, SIGNING_KEYS) or key.startswith(USER_PREFIX)
 
 
+@dataclass(eq=False, repr=False, slots=True)
 class Database:
     """The state of one database.
 
@@ -117,60 +117,31 @@ class Database:
         by their index.
     """
 
-    __slots__ = (
-        "arbiters",
-        "conflicts",
-        "last_index",
-        "lifetimes",
-        "name",
-        "number",
-        "on_arbiters",
-        "on_conflicts",
-        "on_lifetime",
-        "partitions",
-        "pattern_lengths",
-        "permissions",
-        "removed_from",
-        "removed_stamp",
-        "resolved",
-        "saved_index",
-        "saved_stamp",
-        "scans",
-        "selected",
-        "selected_at",
-        "sessions",
-        "shards",
-        "strategy",
-        "usage",
-        "watchers",
-    )
-
-    def __init__(self, number: int, name: bytes, strategy: bytes) -> None:
-        self.number = number
-        self.name = name
-        self.strategy = strategy
-        self.shards: list[dict[bytes, Op]] = permanent_dicts(SHARDS)
-        self.watchers: dict[bytes, dict[Any, dict[Session, None]]] = {}
-        self.pattern_lengths: dict[int, int] = {}
-        self.selected: dict[Session, None] = {}
-        self.permissions: dict[bytes, Permissions] = {}
-        self.conflicts: dict[bytes, list[bytes]] = {}
-        self.resolved: dict[bytes, None] = {}
-        self.arbiters: dict[Session, None] = {}
-        self.on_arbiters: Callable[[Database, Session], None] = _ignore
-        self.on_conflicts: Callable[[Database, bytes, bytes], None] = _ignore
-        self.on_lifetime: Callable[[Database, bytes, Lifetime], None] = _ignore
-        self.lifetimes = Lifetimes()
-        self.sessions: dict[bytes, None] = {}
-        self.scans: list[OpenView] = []
-        self.usage: Usage | None = None
-        self.last_index = 0
-        self.saved_index = -1
-        self.saved_stamp = 0
-        self.removed_stamp = 0
-        self.selected_at = 0.0
-        self.partitions = 1
-        self.removed_from: set[int] = set()
+    number: int
+    name: bytes
+    strategy: bytes
+    shards: list[dict[bytes, Op]] = field(default_factory=lambda: permanent_dicts(SHARDS))
+    watchers: dict[bytes, dict[Any, dict[Session, None]]] = field(default_factory=dict)
+    pattern_lengths: dict[int, int] = field(default_factory=dict)
+    selected: dict[Session, None] = field(default_factory=dict)
+    permissions: dict[bytes, Permissions] = field(default_factory=dict)
+    conflicts: dict[bytes, list[bytes]] = field(default_factory=dict)
+    resolved: dict[bytes, None] = field(default_factory=dict)
+    arbiters: dict[Session, None] = field(default_factory=dict)
+    on_arbiters: Callable[[Database, Session], None] = lambda *about: None
+    on_conflicts: Callable[[Database, bytes, bytes], None] = lambda *about: None
+    on_lifetime: Callable[[Database, bytes, Lifetime], None] = lambda *about: None
+    lifetimes: Lifetimes = field(default_factory=Lifetimes)
+    sessions: dict[bytes, None] = field(default_factory=dict)
+    scans: list[OpenView] = field(default_factory=list)
+    usage: Usage | None = None
+    last_index: int = 0
+    saved_index: int = -1
+    saved_stamp: int = 0
+    removed_stamp: int = 0
+    selected_at: float = 0.0
+    partitions: int = 1
+    removed_from: set[int] = field(default_factory=set)
 
     def find(self, key: bytes) -> Op | None:
         """The entry or tombstone of a key; None if there is none."""
@@ -193,14 +164,14 @@ class Database:
         if self.scans:
             comes_or_goes = old is None or (old[VALUE] is None) != (op[VALUE] is None)
             for scan in self.scans:
-                scan.note(shard_number, old, comes_or_goes)
+                scan.before_replace(shard_number, old, comes_or_goes)
         shard[key] = op
         if self.usage is not None and not key.startswith(SERVER_PREFIXES):
             self.usage.note(old, op)
         if op[INDEX] > self.last_index:
             self.last_index = op[INDEX]
         if key.startswith(b"$"):
-            self._note_special(key, op)
+            self._index_special(key, op[VALUE])
         return old
 
     def load(self, entries: Sequence[Op]) -> None:
@@ -228,7 +199,7 @@ class Database:
         shard_number = hash(key) & MASK
         old = self.shards[shard_number].get(key)
         for scan in self.scans:
-            scan.note(shard_number, old, True)
+            scan.before_replace(shard_number, old, True)
         self.shards[shard_number].pop(key, None)
         self.removed_from.add(partition_of(key, self.partitions))
 
@@ -283,16 +254,12 @@ class Database:
             for scan in database.scans:
                 scan.move(database)
 
-    def before_change(self, shard_number: int) -> None:
-        """Let open views copy a shard that is about to be emptied."""
-        for scan in self.scans:
-            scan.take(shard_number)
-
     def free(self) -> Iterator[None]:
         """Free the memory of a dropped database, a shard a turn: a million keys at once take 100
         ms."""
         for number, shard in enumerate(self.shards):
-            self.before_change(number)
+            for scan in self.scans:
+                scan.before_clear(number)
             shard.clear()
             yield None
 
@@ -308,15 +275,14 @@ class Database:
         entry = self.find(key)
         return 0 if entry is None else entry[INDEX]
 
-    def _note_special(self, key: bytes, op: Op | None) -> None:
-        value = None if op is None else op[VALUE]
+    def _index_special(self, key: bytes, value: bytes | None) -> None:
         if key.startswith(PERMISSION_PREFIX):
-            self._note_permissions(key[len(PERMISSION_PREFIX) :], value)
+            self._index_permissions(key[len(PERMISSION_PREFIX) :], value)
         elif key.startswith(CONFLICT_PREFIX):
-            self._note_conflict(key, value)
+            self._index_conflict(key, value)
         elif key.startswith(LIFETIME_PREFIX):
             about = key[len(LIFETIME_PREFIX) :]
-            lifetime = self.lifetimes.note(about, value)
+            lifetime = self.lifetimes.update(about, value)
             if lifetime is not None:
                 self.on_lifetime(self, about, lifetime)
         elif key.startswith(SESSION_PREFIX):
@@ -324,7 +290,7 @@ class Database:
             if value is not None:
                 self.sessions[key] = None
 
-    def _note_permissions(self, user: bytes, value: bytes | None) -> None:
+    def _index_permissions(self, user: bytes, value: bytes | None) -> None:
         self.permissions.pop(user, None)
         if value is None:
             return
@@ -334,7 +300,7 @@ class Database:
             # An invalid list allows nothing.
             self.permissions[user] = Permissions()
 
-    def _note_conflict(self, key: bytes, value: bytes | None) -> None:
+    def _index_conflict(self, key: bytes, value: bytes | None) -> None:
         about = key[len(CONFLICT_PREFIX) :].rpartition(b"_")[0]
         self.resolved.pop(key, None)
         if value is not None and value.startswith(RESOLVED):
@@ -354,10 +320,6 @@ _CONTENT = frozenset(Database.__slots__) - {
     *("on_lifetime", "pattern_lengths", "watchers"),
 }
 """The attributes that follow from operations, and the views of them."""
-
-
-def _ignore(database: Database, *about: object) -> None:
-    """The callback if none is set."""
 
 
 def partition_of(key: bytes, partitions: int) -> int:

@@ -51,7 +51,7 @@ class Lifetimes:
         found = None if entry is None else self.by_key.get(entry[KEY])
         return found if found and entry and found.version == entry[VERSION] else None
 
-    def note(self, key: bytes, value: bytes | None) -> Lifetime | None:
+    def update(self, key: bytes, value: bytes | None) -> Lifetime | None:
         """The lifetime of a key was written or removed; gives the new one."""
         old = self.by_key.pop(key, None)
         if old is not None and old.owner:

@@ -36,20 +36,22 @@ class Scan:
         self._next = 0
         database.scans.append(self)
 
-    def take(self, shard_number: int) -> None:
+    def _copy(self, shard_number: int) -> None:
         """Copy a shard, if it was not copied yet; the database calls this before it changes."""
         if shard_number >= self._next and shard_number not in self._taken:
             self._taken[shard_number] = list(self._database.shards[shard_number].values())
 
-    def note(self, shard_number: int, old: Op | None, comes_or_goes: bool) -> None:
+    before_clear = _copy
+
+    def before_replace(self, shard_number: int, old: Op | None, comes_or_goes: bool) -> None:
         """An entry is about to be replaced; this matters only if a key is added or removed."""
         if comes_or_goes:
-            self.take(shard_number)
+            self._copy(shard_number)
 
     def shards(self) -> Iterator[list[Op]]:
         """The entries of all shards, one a step."""
         while self._next < SHARDS:
-            self.take(self._next)
+            self._copy(self._next)
             entries = self._taken.pop(self._next)
             self._next += 1
             yield entries

@@ -46,14 +46,14 @@ class View:
         self._kept: list[list[Op] | None] = [[] for _ in range(SHARDS)]
         database.scans.append(self)
 
-    def note(self, shard_number: int, old: Op | None, comes_or_goes: bool) -> None:
+    def before_replace(self, shard_number: int, old: Op | None, comes_or_goes: bool) -> None:
         """An entry is about to be replaced."""
         if old is not None and 0 < old[INDEX] <= self._index and old[VALUE] is not None:
             kept = self._kept[shard_number]
             if kept is not None:
                 kept.append(old)
 
-    def take(self, shard_number: int) -> None:
+    def before_clear(self, shard_number: int) -> None:
         """A shard is about to be emptied."""
         kept = self._kept[shard_number]
         if kept is not None:

@@ -11,14 +11,13 @@ Life cycle of a snapshot:
    when the log has grown by a quarter of its limit, or again after a failure.
 2. :class:`~nuntwist.snapshots.snapshotter.Snapshotter` goes through the databases, one after the
    other, a slice a turn, while clients read and write.
-3. :class:`~nuntwist.snapshots.database_snapshot.DatabaseSnapshots` writes the partitions that have
-   changed. So its entries are from slightly different moments; the log after the index at which it
-   began corrects that.
+3. It writes the partitions that have changed. So its entries are from slightly different moments;
+   the log after the index at which it began corrects that.
 4. It waits until everything in the snapshot is committed and the log is flushed, and then commits
    the snapshot. So a snapshot never holds what the log may lose.
 5. The log removes segments that all snapshots cover.
 
 A start loads the snapshots and replays the log after them (``nuntwist/engine/recovery.py``).
 
-Read ``snapshotter`` and ``database_snapshot`` first.
+Read ``snapshotter`` first.
 """

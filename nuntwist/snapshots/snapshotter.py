@@ -1,5 +1,10 @@
 """Takes snapshots of all databases that have changed, while clients go on.
 
+The entries of a database are read from live shards, a slice a turn, so they are from slightly
+different moments. Replaying the log from the index at which the snapshot began corrects that,
+because operations hold outcomes. Only partitions with changes are written: those with an entry
+later than the last snapshot, and those in ``Database.removed_from``.
+
 The order matters: the snapshot of ``$admin`` is taken last, and only if all others succeeded. So if
 it exists, with the index M, every database that existed at M has a snapshot, and recovery needs no
 operation before M. It also names those databases, so that a missing snapshot is noticed, and the
@@ -12,27 +17,37 @@ one before it and the log still hold everything.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
+from itertools import chain, islice
 from typing import Any, TypeVar
+from zlib import crc32
 
-from twisted.internet.defer import Deferred, DeferredLock, inlineCallbacks, succeed
+from twisted.internet.defer import Deferred, DeferredList, DeferredLock, inlineCallbacks, succeed
 from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.database.database import Database
+from nuntwist.database.database import SHARDS, Database
+from nuntwist.database.limits import Limits
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.errors import CommandError, StorageUnavailable
-from nuntwist.interfaces import IStorage
-from nuntwist.snapshots.database_snapshot import DatabaseSnapshots, NotCommitted, Steps
-from nuntwist.values import stamp_milliseconds
+from nuntwist.interfaces import ISnapshotWriter, IStorage, SnapshotHeader
+from nuntwist.values import INDEX, KEY, Op, stamp_milliseconds
 
 _T = TypeVar("_T")
+SLICE = 1_000
+"""Entries that are read and encoded in one turn."""
+BLOCK = 500
+"""Entries of a partition that are written together, at least."""
 COMMITTING = 2
-"""Snapshots that are committed at the same time: one is flushed while another is finished."""
+"""Snapshots that are taken at the same time: one is flushed while another is written."""
 _FULL_LOG = 8
 """At how many times ``Limits.replay``, a quarter of NUN_MAX_OP_LOG_SIZE, the log refuses writes."""
+
+
+class NotCommitted(StorageUnavailable):
+    """The set may still lose operations that the snapshot holds."""
 
 
 class Snapshotter:
@@ -57,7 +72,6 @@ class Snapshotter:
         self._catalogue = catalogue
         self._storage = storage
         self._pipeline = pipeline
-        self._single = DatabaseSnapshots(pipeline, storage, catalogue, self._committed)
         self._lock = DeferredLock()
         self._taken_at = 0
 
@@ -71,14 +85,7 @@ class Snapshotter:
         :return: fires with None when all are on the disk; fails with CommandError if one could not
             be written (its previous snapshot stays).
         """
-        done: Deferred[Any] = self._lock.run(self._work, databases, whole)
-        return done.addCallbacks(lambda _: None, self._failed)
-
-    def _taken(self, _: object, began: float) -> None:
-        counters = self._pipeline.counters
-        counters.snapshots_taken += 1
-        counters.snapshot_seconds = self._pipeline.seconds() - began
-        counters.snapshot_at = stamp_milliseconds(self._pipeline.journal.stamps.wall()) / 1000.0
+        return self._lock.run(self._round, databases, whole).addErrback(self._failed)
 
     def take_changed(self) -> Deferred[None]:
         """Take a snapshot of every database that has changed since its last one, and of
@@ -140,7 +147,7 @@ class Snapshotter:
 
         :return: fires with None when all are on the disk; fails with StorageUnavailable.
         """
-        yield self._pipeline.streams.work(self._steps([self._catalogue.admin], False))
+        yield Deferred.fromCoroutine(self._take_all([self._catalogue.admin], False))
         for number in sorted(set(self._storage.held) - set(self._catalogue.by_id)):
             yield self._storage.drop(number)
 
@@ -192,13 +199,21 @@ class Snapshotter:
 
     # -- one round ---------------------------------------------------------------------------
 
-    def _work(self, databases: Sequence[Database], whole: bool) -> Deferred[Any]:
-        began = self._pipeline.seconds()
-        work = self._pipeline.streams.work(self._steps(databases, whole))
-        work.addCallback(lambda _: self._storage.finish_round())
-        return work.addCallback(self._taken, began)
+    async def _round(self, databases: Sequence[Database], whole: bool) -> None:
+        began, counters = self._pipeline.seconds(), self._pipeline.counters
+        await self._take_all(databases, whole)
+        await self._storage.finish_round()
+        counters.snapshots_taken += 1
+        counters.snapshot_seconds = self._pipeline.seconds() - began
+        counters.snapshot_at = stamp_milliseconds(self._pipeline.journal.stamps.wall()) / 1000.0
 
-    def _steps(self, databases: Sequence[Database], whole: bool) -> Steps:
+    async def _next_turn(self) -> None:
+        """Leave the command or the callback of the log that runs, and log the batch."""
+        await self._pipeline.streams.work(iter(()))
+        self._pipeline.commit()
+
+    async def _take_all(self, databases: Sequence[Database], whole: bool) -> None:
+        await self._next_turn()
         journal, admin = self._pipeline.journal, self._catalogue.admin
         start = journal.replayed_after
         names = tuple((d.number, d.name) for d in self._catalogue.by_id.values() if d is not admin)
@@ -207,22 +222,81 @@ class Snapshotter:
             self._taken_at = journal.oplog.appended
             databases = [*databases, *self._changed()]
         failures: list[Failure] = []
-        committing: list[Deferred[None]] = []
-        for database in dict.fromkeys(databases):
-            is_there = self._catalogue.by_id.get(database.number) is database
-            if database is not admin and is_there and not failures:
-                done = yield from self._single.take(database, database in named)
-                committing.append(done.addErrback(failures.append))
-                if len(committing) >= COMMITTING:
-                    yield committing.pop(0)
-        for done in committing:
-            yield done
-        if admin in databases and not failures:
-            done = yield from self._single.take(admin, admin in named, start, names)
-            yield done.addErrback(failures.append)
-            yield journal.forget(self.covered())
+        others = (one for one in dict.fromkeys(databases) if one is not admin and not failures)
+
+        async def take_others() -> None:
+            for database in others:
+                await self._take_one(database, database in named)
+
+        workers = [Deferred.fromCoroutine(take_others()) for _ in range(COMMITTING)]
+        await DeferredList([one.addErrback(failures.append) for one in workers])
         if failures:
             failures[0].raiseException()
+        if admin in databases:
+            await self._take_one(admin, admin in named, start, names)
+            await self._next_turn()
+            await journal.forget(self.covered())
+
+    async def _take_one(
+        self,
+        database: Database,
+        whole: bool,
+        index: int | None = None,
+        names: tuple[tuple[int, bytes], ...] | None = None,
+    ) -> None:
+        await self._next_turn()
+        if self._is_dropped(database):
+            return
+        journal, held = self._pipeline.journal, self._storage.held.get(database.number)
+        header = SnapshotHeader(
+            database_id=database.number,
+            name=database.name,
+            strategy=database.strategy,
+            index=journal.replayed_after if index is None else index,
+            epoch=journal.epoch,
+            partitions=partitions_for(database, held, self._pipeline.limits),
+            stamp=journal.stamps.catch_up(),
+            databases=names,
+        )
+        repartitioned = header.partitions != database.partitions
+        whole = whole or repartitioned or held is None or held.index != database.saved_index
+        # Later removals count for the next snapshot.
+        removed_from, database.removed_from = database.removed_from, set()
+        try:
+            await self._write(database, header, None if whole else set(removed_from))
+        except Exception:
+            database.removed_from |= removed_from
+            if not self._is_dropped(database):
+                raise
+        if self._is_dropped(database):
+            self.drop(database.number)
+            return
+        database.saved_index, database.saved_stamp = header.index, header.stamp
+        database.partitions = header.partitions
+        if repartitioned and database.removed_from:
+            # These are numbers of the old partitions, so all new ones count as changed.
+            database.removed_from = set(range(header.partitions))
+
+    def _is_dropped(self, database: Database) -> bool:
+        return self._catalogue.by_id.get(database.number) is not database
+
+    async def _write(
+        self, database: Database, header: SnapshotHeader, changed: set[int] | None
+    ) -> None:
+        work, journal = self._pipeline.streams.work, self._pipeline.journal
+        if changed is not None:
+            await work(_find_changed(database, changed))
+        writer = self._storage.begin(header, changed)
+        try:
+            if changed is None or changed:
+                await work(write_partitions(writer, database, header.partitions, changed))
+            self._pipeline.commit()
+            await self._committed(journal.index)
+            await journal.oplog.sync()
+        except Exception:
+            writer.abort()
+            raise
+        await writer.commit()
 
     def _committed(self, index: int) -> Deferred[None]:
         """Wait until the set cannot lose an operation any more, but no longer than the timeout."""
@@ -248,3 +322,54 @@ class Snapshotter:
         waiting = self._call_later(0.0 if self._exclusive_waiting else self._commit_timeout, expire)
         self._waiting[expire] = None
         return settled.addBoth(stop)
+
+
+def partitions_for(database: Database, held: SnapshotHeader | None, limits: Limits) -> int:
+    """The number of partitions of a database. A small one is not split. One that was split stays
+    so: otherwise each time its size crosses the threshold all of it would be written.
+
+    :param held: its last snapshot.
+    """
+    if held is not None and 1 < held.partitions <= limits.partitions:
+        return held.partitions
+    return limits.partitions if database.key_count() >= limits.one_partition else 1
+
+
+def _find_changed(database: Database, changed: set[int]) -> Iterator[None]:
+    """Add the partitions with entries that have changed since the last snapshot."""
+    count, since, looked_at = database.partitions, database.saved_index, 0
+    for shard in database.shards:
+        if len(changed) == count:
+            return
+        changed.update(crc32(op[KEY]) % count for op in shard.values() if op[INDEX] > since)
+        looked_at += len(shard)
+        if looked_at >= SLICE:
+            looked_at = 0
+            yield None
+
+
+def write_partitions(
+    writer: ISnapshotWriter, database: Database, count: int, changed: set[int] | None
+) -> Iterator[None]:
+    """Write the entries of a database in blocks, a slice a step.
+
+    :param count: the number of partitions.
+    :param changed: the partitions to write; None for all.
+    :raise StorageUnavailable: a block could not be written.
+    """
+    blocks: list[list[Op]] = [[] for _ in range(count)]
+
+    def write(least: int) -> None:
+        for number, block in enumerate(blocks):
+            if len(block) >= least:
+                if changed is None or number in changed:
+                    writer.write(number, block)
+                block.clear()
+
+    entries = chain.from_iterable(map(database.entries, range(SHARDS)))
+    while some := list(islice(entries, SLICE)):
+        for op in some:
+            blocks[crc32(op[KEY]) % count].append(op)
+        write(BLOCK)
+        yield None
+    write(1)

@@ -7,14 +7,15 @@ import base64
 from nuntwist import security
 from nuntwist.archives import sources
 from nuntwist.archives.entries import HIGHEST_VERSION
-from nuntwist.archives.format import DatabaseHead, End, Head, Piece, Reader, Writer
-from nuntwist.archives.sources import WrongLine, archive_of, line_of, read_lines
+from nuntwist.archives.format import DatabaseHead, Head, Piece, Reader, Writer
+from nuntwist.archives.sources import WrongLine, line_of, read_lines
 from nuntwist.errors import CorruptData
 from nuntwist.files import MemoryFiles
 from nuntwist.language.parser import parse_number
 from nuntwist.oplog.log import FileOplog
 from nuntwist.testing import MemoryNode
 from nuntwist.values import IN_RESOLUTION, KEY, SET, VALUE, VERSION, Op
+from tests.archives import archive_of
 from tests.fuzz.oplog import CHEAP, content_of, use
 from tests.fuzz.target import nothing_fails, put, tried, unbundle, ways_to_cut
 
@@ -58,9 +59,7 @@ def _written(pieces: list[Piece]) -> list[Piece]:
             written += writer.database(piece)
         elif isinstance(piece, list):
             written += writer.entries(piece)
-        elif isinstance(piece, End):
-            written += writer.end()
-    return list(Reader("a test").feed(written))
+    return list(Reader("a test").feed(written + writer.end()))
 
 
 def _entries(pieces: list[Piece]) -> list[object]:

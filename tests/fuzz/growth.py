@@ -11,12 +11,12 @@ import time
 from collections.abc import Callable, Iterator
 
 from nuntwist.archives.format import DatabaseHead
-from nuntwist.archives.sources import archive_of
 from nuntwist.cluster.election.messages import Vote
 from nuntwist.cluster.transport.frames import encode
 from nuntwist.oplog import record
 from nuntwist.oplog.segment import SEGMENT_HEAD
 from nuntwist.values import INDEX, SET, Epoch
+from tests.archives import archive_of
 from tests.fuzz.seeds import seeds_of
 from tests.fuzz.table import TARGETS
 from tests.fuzz.target import Target, bundle

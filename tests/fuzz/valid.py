@@ -12,7 +12,6 @@ from twisted.internet.defer import execute
 from nuntwist.archives import sources
 from nuntwist.archives.entries import entry
 from nuntwist.archives.format import DatabaseHead
-from nuntwist.archives.sources import archive_of
 from nuntwist.cluster.election.hard_state import FILE_NAME, Identity
 from nuntwist.cluster.election.messages import Alive, Heartbeat, HeartbeatReply, PreVote, Rank
 from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward, Outcome
@@ -32,6 +31,7 @@ from nuntwist.snapshots.storage.manifest import Part, Snapshot
 from nuntwist.snapshots.storage.manifest import encode as encode_manifest
 from nuntwist.testing import client_frame
 from nuntwist.values import DATABASE, KEY, KIND, VALUE, VERSION, Epoch, Op, Position
+from tests.archives import archive_of
 from tests.fuzz.cluster import handshake_lines
 from tests.fuzz.signing import NOW
 from tests.fuzz.signing import SECRET as SECRET_KEY

@@ -15,7 +15,7 @@ import pytest
 
 from nuntwist.archives.entries import entry
 from nuntwist.archives.format import DatabaseHead
-from nuntwist.archives.sources import archive_of
+from tests.archives import archive_of
 from tests.cases import CAMPAIGN
 from tests.integration.conftest import Start
 from tests.integration.harness import (
@@ -291,7 +291,7 @@ def test_lines_go_out_and_come_in(start: Start, tmp_path: Path) -> None:
     with open(file, "ab") as lines:
         lines.write(b"[]\n")
     refused = run(node, "import", "--db", "bad", "--token", "tok", file)
-    is_refused(refused, "line 101: it is not a JSON object; nothing was changed")
+    is_refused(refused, "line 101: Expected `object`, got `array`; nothing was changed")
     assert "bad" not in databases(node)
 
 

@@ -13,11 +13,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nuntwist.archives.entries import HIGHEST_VERSION, LARGEST, WrongEntry, entry
-from nuntwist.archives.format import MAGIC, DatabaseHead, End, Head, Piece, Reader, Writer
+from nuntwist.archives.format import MAGIC, DatabaseHead, Head, Piece, Reader, Writer
 from nuntwist.archives.sources import (
     NoToken,
     WrongLine,
-    archive_of,
     line_of,
     read_lines,
     secured,
@@ -27,6 +26,7 @@ from nuntwist.database.catalogue import ADMIN_NAME
 from nuntwist.database.database import TOKEN_KEY
 from nuntwist.errors import CorruptData
 from nuntwist.values import KEY, SET, VALUE, VERSION, Op
+from tests.archives import archive_of
 from tests.cases import bits
 
 MADE = "2026-01-02T03:04:05+00:00"
@@ -75,7 +75,7 @@ def test_what_is_written_is_read_again() -> None:
     expected: list[Piece] = [Head(MADE, 12, "test", MEMBERS)]
     for member in MEMBERS:
         expected += [member, *([op] for op in ENTRIES[member.name])]
-    assert read(WHOLE) == [*expected, End(8)]
+    assert read(WHOLE) == expected
 
 
 @pytest.mark.parametrize("size", [1, 2, 7, 64, 511])
@@ -179,7 +179,7 @@ def test_many_databases_take_the_time_of_each() -> None:
     members = [(DatabaseHead(b"%d" % number, b"none"), ()) for number in range(20_000)]
     data = b"".join(archive_of(members, MADE, "test"))
     began = time.process_time()
-    assert len(read(data)) == 20_002
+    assert len(read(data)) == 20_001
     assert time.process_time() - began < 10
 
 
@@ -281,23 +281,24 @@ def test_a_reason_is_a_line_that_can_be_sent(form: object) -> None:
 @pytest.mark.parametrize(
     ("line", "words"),
     [
-        (b"nope", "it is not JSON"),
-        (b"[" * 100_000, "it is not JSON"),
-        (b'{"key": "k", "value": "v", "version": ' + b"9" * 5_000 + b"}", "it is not JSON"),
-        (b'["k", "v"]', "it is not a JSON object"),
-        (b"\xff", "it is not valid UTF-8"),
-        (b'{"key": "k"}', '"value" must be a text'),
-        (b'{"value": "v"}', '"key" must be a text'),
-        (b'{"key": "k", "value": 1}', '"value" must be a text'),
-        (b'{"key": "k", "value": "v", "verison": 1}', "there is no field 'verison'"),
-        (b'{"key": "k", "value": "v", "version": true}', "must be a whole number"),
-        (b'{"key": "k", "value": "v", "version": 1.5}', "must be a whole number"),
+        (b"nope", "JSON is malformed"),
+        (b"[" * 100_000, "Expected `object`"),
+        (b'{"key": "k", "value": "v", "version": ' + b"9" * 5_000 + b"}", "out of range"),
+        (b'["k", "v"]', "Expected `object`"),
+        (b"\xff", "JSON is malformed"),
+        (b'{"key": "\xff"}', "UTF-8"),
+        (b'{"key": "k"}', "missing required field `value`"),
+        (b'{"value": "v"}', "missing required field `key`"),
+        (b'{"key": "k", "value": 1}', "Expected `str`.*value"),
+        (b'{"key": "k", "value": "v", "verison": 1}', "unknown field `verison`"),
+        (b'{"key": "k", "value": "v", "version": true}', "Expected `int`.*version"),
+        (b'{"key": "k", "value": "v", "version": 1.5}', "Expected `int`.*version"),
         (b'{"key": "k", "value": "v", "version": -1}', "-1 is not a version"),
         (
             b'{"key": "k", "value": "v", "version": ' + b"9" * 4_000 + b"}",
             "a number of so many digits is not a version$",
         ),
-        (b'{"key": "k", "value": "\\ud800"}', "the value is not valid UTF-8"),
+        (b'{"key": "k", "value": "\\ud800", "version": 1}', "surrogate"),
         (b'{"key": "a b", "value": "v"}', "the key holds a space"),
         (b" " * 7 * LARGEST + b"x", "it has over"),
     ],

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 import pytest
 from twisted.internet.defer import maybeDeferred
 
-from nuntwist.archives.format import DatabaseHead, End, Head, Reader, Writer
+from nuntwist.archives.format import DatabaseHead, Head, Reader, Writer
 from nuntwist.archives.transfers import AT_ONCE, IDLE_SECONDS
 from nuntwist.database.database import MEMBERS_KEY
 from nuntwist.files import MemoryFiles
@@ -34,7 +34,7 @@ def contents(archive: bytes) -> Contents:
             assert not current.keys() & {op[KEY] for op in piece}
             current.update({op[KEY]: (op[VALUE], op[VERSION]) for op in piece})
         else:
-            assert isinstance(piece, Head | End)
+            assert isinstance(piece, Head)
     reader.finish()
     return found
 
@@ -81,6 +81,9 @@ def restore(
 
 def raw(text: str) -> bytes:
     return text.encode("utf-8", "surrogateescape")
+
+
+UNSETTABLE = "error the backup holds what no client could set: "
 
 
 def archive_of(name: str, entries: Sequence[tuple[str, str, int]], strategy: str = "none") -> bytes:
@@ -345,33 +348,33 @@ def test_one_left_alone_is_given_up(node: MemoryNode) -> None:
         (archive_of("d", [("k", "v", 0)]), "error no token for the database d "),
         (
             archive_of("d", [("a b", "v", 0)]),
-            "error the backup holds what no client could set: a b ",
+            UNSETTABLE + "a b: the key holds a space or a line break ",
         ),
         (
             archive_of("d", [("k", "v\nw", 0)]),
-            "error the backup holds what no client could set: k ",
+            UNSETTABLE + "k: the value holds a line break ",
         ),
         (
             archive_of("$admin", [("", "v", 0)]),
-            "error the backup holds what no client could set:  ",
+            UNSETTABLE + ": the key is empty ",
         ),
         (
             archive_of("d", [("$$token", "h", 0), ("k", "v", (1 << 63) - 1)]),
-            "error the backup holds what no client could set: k ",
+            UNSETTABLE + "k: 9223372036854775807 is not a version ",
         ),
         (
             archive_of("d", [("$$token", "h", 0), ("k\nok ", "v", 0)]),
-            "error the backup holds what no client could set: k?ok  ",
+            UNSETTABLE + "k?ok : the key holds a space or a line break ",
         ),
         (
             archive_of("d", [("$$token", "h", 0), ("k\udc80", "v", 0)]),
-            "error the backup holds what no client could set: k\ufffd ",
+            UNSETTABLE + "k\ufffd: the key is not valid UTF-8 ",
         ),
         (archive_of("d\nok ", [("$$token", "h", 0)]), "error invalid database name: d?ok  "),
         (archive_of("d", [("$$token", "h", 0)], "a\nb"), "error unknown strategy: a?b "),
         (
             archive_of("$admin", [("k", "v", -3)]),
-            "error the backup holds what no client could set: k ",
+            UNSETTABLE + "k: -3 is not a version ",
         ),
         (archive_of("$x", [("$$token", "h", 0)]), "error invalid database name: $x "),
         (archive_of("a b", [("$$token", "h", 0)]), "error invalid database name: a b "),

@@ -101,9 +101,9 @@ def test_wrong_lines_change_nothing(
     Path("x").write_text(LINES + "\n[]\n")
     words = ("import", "--db", "d", "--token", "t", "--force")
     refused = run(*HERE, *words, "x")
-    is_refused(refused, "x, line 4: it is not a JSON object; nothing was changed.")
+    is_refused(refused, "x, line 4: Expected `object`, got `array`; nothing was changed.")
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(b"\xff")))
-    is_refused(run(*HERE, *words, "-"), "standard input, line 1: it is not valid UTF-8")
+    is_refused(run(*HERE, *words, "-"), "standard input, line 1: JSON is malformed")
     is_refused(run(*HERE, *words, "no"), "no cannot be read or written: No such file")
     assert net.bodies == []
 
@@ -184,7 +184,7 @@ def test_a_directory_that_cannot_be_read(
     values = directory / ("shop" + sources.VALUES)
     whole = values.read_bytes()
     values.write_bytes(whole[:-1])
-    assert "shop-nun.data.values is damaged at byte 33: it ends within a value" in said("nundb")
+    assert "shop-nun.data.values is damaged at byte 33: it ends within an entry" in said("nundb")
     values.unlink()
     assert "shop-nun.data.values cannot be read: No such file" in said("nundb")
     values.write_bytes(whole)

@@ -10,10 +10,10 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from nuntwist.archives.sources import (
+    OLD,
     databases_in,
     entries_in,
     of_admin,
-    old_databases_in,
     strategy_in,
 )
 from nuntwist.errors import CorruptData
@@ -134,7 +134,7 @@ def test_which_databases_a_directory_has() -> None:
     names += ["keys-nun.keys", "oplog-nun.op", "b-nun.data.keys.old", "-nun.data.keys"]
     names += ["old-nun.data", "b-nun.data", "a-b-nun.data.keys"]
     assert databases_in(names) == ["$admin", "a-b", "b"]
-    assert old_databases_in(names) == ["old"]
+    assert databases_in(names, OLD) == ["b", "old"]
 
 
 def test_what_is_taken_of_admin() -> None:

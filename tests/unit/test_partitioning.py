@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import random
 from collections.abc import Sequence
 
 import pytest
@@ -10,7 +9,7 @@ import pytest
 from nuntwist.database.database import Database, partition_of
 from nuntwist.database.limits import Limits
 from nuntwist.interfaces import SnapshotHeader
-from nuntwist.snapshots.database_snapshot import Blocks, partitions_for
+from nuntwist.snapshots.snapshotter import BLOCK, partitions_for, write_partitions
 from nuntwist.values import KEY, SET, Epoch, Op
 
 LIMITS = Limits(partitions=8, one_partition=10)
@@ -34,18 +33,20 @@ class Writer:
         self.written.append((partition, list(entries)))
 
 
+def written_by(entries: list[Op], count: int, changed: set[int] | None = None) -> Writer:
+    writer, database = Writer(), Database(7, b"d", b"none")
+    database.load(entries)
+    list(write_partitions(writer, database, count, changed))
+    return writer
+
+
 @pytest.mark.parametrize("count", [1, 8])
 @pytest.mark.parametrize("changed", [None, {0}, {0, 5}])
 def test_each_entry_comes_into_its_partition_if_that_is_written(
     count: int, changed: set[int] | None
 ) -> None:
-    writer, chance, entries = Writer(), random.Random(1), [entry(number) for number in range(300)]
-    blocks, at = Blocks(writer, count, 20, changed), 0
-    while at < len(entries):
-        some = chance.randrange(40)
-        blocks.add(entries[at : at + some])
-        at += some
-    blocks.finish()
+    entries = [entry(number) for number in range(5_300)]
+    writer = written_by(entries, count, changed)
     written = [(number, op) for number, block in writer.written for op in block]
     wanted = [(partition_of(op[KEY], count), op) for op in entries]
     assert sorted(written) == sorted(
@@ -54,17 +55,11 @@ def test_each_entry_comes_into_its_partition_if_that_is_written(
 
 
 def test_only_the_last_block_of_a_partition_is_small() -> None:
-    writer = Writer()
-    blocks = Blocks(writer, 4, 20)
-    for number in range(500):
-        blocks.add([entry(number)])
-    before = len(writer.written)
-    assert {len(block) for _, block in writer.written} == {20}
-    blocks.finish()
-    assert sorted(number for number, _ in writer.written[before:]) == [0, 1, 2, 3]
-    blocks = Blocks(writer, 4, 20)
-    blocks.finish()
-    assert len(writer.written) == before + 4
+    written = written_by([entry(number) for number in range(9_100)], 4).written
+    for partition in range(4):
+        *sizes, _ = (len(block) for number, block in written if number == partition)
+        assert BLOCK <= min(sizes) <= max(sizes) < 2 * BLOCK
+    assert written_by([], 4).written == []
 
 
 def held(partitions: int) -> SnapshotHeader:

@@ -292,7 +292,8 @@ def test_those_that_were_written_beside_a_failure_count(storage: Recording) -> N
     assert node.node.snapshots.covered() < 1
     storage.taken()
     assert take(node, "snapshot false $admin") == "ok \n"
-    assert [number for number, *_ in storage.taken()[0]] == [2, 3, 4, 0]
+    *others, last = (number for number, *_ in storage.taken()[0])
+    assert (sorted(others), last) == ([2, 3, 4], 0)
     assert sorted(storage.held) == [0, 1, 2, 3, 4]
 
 

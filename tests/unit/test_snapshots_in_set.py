@@ -74,6 +74,19 @@ def test_what_is_never_committed_is_in_no_snapshot(three: MemorySet) -> None:
     assert_all_alike(three)
 
 
+def test_a_drop_that_is_never_committed_leaves_the_snapshot(three: MemorySet) -> None:
+    take(three, 1)
+    before = held(three, 1)
+    admin = three.nodes[1].admin("use-db d t")
+    three.isolate(1)
+    admin.send("set a 2")
+    take(three, 1)
+    three.nodes[1].admin().send("drop-db d")
+    assert b"d" not in three.nodes[1].node.catalogue.by_name
+    three.run(61.0)
+    assert held(three, 1) == before
+
+
 def test_a_node_that_stops_waits_for_no_majority(three: MemorySet) -> None:
     three.isolate(1)
     three.nodes[1].admin("use-db d t", "set a 2")

@@ -340,6 +340,14 @@ def test_snapshots_that_cannot_be_read_stop_the_start(files: MemoryFiles) -> Non
         opened(files)
 
 
+def test_equal_stamps_are_loaded_as_one_object(files: MemoryFiles) -> None:
+    ops = [(*op[:3], 1 << 57, *op[4:]) for op in entries(7, 4)]
+    save_parts(opened(files), split(2), None, {0: ops[:2], 1: ops[2:]})
+    _, loaded = load(opened(files))[7]
+    assert loaded == ops
+    assert len({id(op[3]) for op in loaded}) == 1
+
+
 def test_only_what_changed_is_written(files: MemoryFiles) -> None:
     storage = opened(files)
     save_parts(storage, split(3), None, {n: entries(7, 50) for n in range(3)})

@@ -24,7 +24,7 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from nuntwist.archives.format import DatabaseHead, End, Head, Reader
+from nuntwist.archives.format import DatabaseHead, Head, Reader
 from nuntwist.cluster.full_sync.messages import (
     SyncAck,
     SyncBegin,
@@ -73,9 +73,9 @@ class StagedState:
                 self._begin_database(piece)
             elif isinstance(piece, Head) and len(piece.databases) != len(self._databases):
                 raise CorruptData("a full sync", 0, "it has other databases than it says")
-            elif isinstance(piece, End):
-                self.catalogue.loaded()
-                self.complete = True
+        if self._reader.ended:
+            self.catalogue.loaded()
+            self.complete = True
 
     def _begin_database(self, member: DatabaseHead) -> None:
         number, last_index = self._databases.popleft()

@@ -14,7 +14,7 @@ from __future__ import annotations
 import os
 import random
 from collections.abc import Callable, Collection, Generator, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred, DeferredLock, fail, inlineCallbacks, succeed
@@ -25,7 +25,7 @@ from zope.interface import implementer
 from nuntwist import __version__
 from nuntwist.archives.format import DatabaseHead, Head, Reader, Writer
 from nuntwist.errors import CorruptData, StartError, StorageUnavailable
-from nuntwist.files import Files, InThread, WriteBack, write_all
+from nuntwist.files import Files, Handle, InThread, WriteBack, pieces_of, write_all
 from nuntwist.interfaces import ISnapshotWriter, IStorage, SnapshotHeader
 from nuntwist.snapshots.storage.manifest import (
     MANIFEST,
@@ -42,9 +42,6 @@ from nuntwist.values import ADMIN_ID, Op
 if TYPE_CHECKING:
     # It imports boto3, which takes half a second.
     from nuntwist.snapshots.storage.s3 import BucketCopy
-
-_READ = 1 << 20
-"""Bytes of a partition file that are read at once."""
 
 
 @implementer(IStorage)
@@ -105,35 +102,31 @@ class DiskStorage:
         """Load all snapshots, by rising id, so that a database comes after a dropped one of the
         same name.
         """
+        stamps: dict[int, int] = {}
         try:
             for number, snapshot in sorted(self.snapshots.items()):
                 database(snapshot.header)
                 for part in filter(None, snapshot.parts):
-                    self._load(part, number, entries)
+                    self._load(part, Reader(part.name, number, stamps), entries)
         except CorruptData:
             return fail()
         except OSError as error:
             return fail(_cannot_read(error))
         return succeed(None)
 
-    def _load(self, part: Part, number: int, entries: Callable[[Sequence[Op]], None]) -> None:
+    def _load(self, part: Part, reader: Reader, entries: Callable[[Sequence[Op]], None]) -> None:
         try:
-            file = self.files.open_read(part.name)
-        except FileNotFoundError:
-            raise CorruptData(part.name, 0, "the file is missing") from None
-        reader = Reader(part.name, number)
-        with file:
-            while data := file.read(_READ):
+            for data in pieces_of(self.files, part.name, 0):
                 for piece in reader.feed(data):
                     if isinstance(piece, list):
                         entries(piece)
-        reader.finish()
-        if reader.checksum != part.checksum:
-            raise CorruptData(part.name, 0, "it is not the file that the manifest names")
+        except FileNotFoundError:
+            raise CorruptData(part.name, 0, "the file is missing") from None
+        reader.finish(part.checksum)
 
     def tidy(self) -> Deferred[None]:
         """Remove files that no manifest names."""
-        kept = {name for one in self.snapshots.values() for name in one.files}
+        kept = self._needed()
         left = [n for n in self.files.names() if WRITTEN.fullmatch(n) and n not in kept]
         if not left:
             return succeed(None)
@@ -151,20 +144,16 @@ class DiskStorage:
 
         :return: fires with their names; with none if the directory cannot be read.
         """
-        before = dict(self.snapshots)
 
-        def missing() -> list[tuple[int, str]]:
-            try:
-                there = frozenset(self.files.names())
-            except OSError:
-                return []
-            return [(n, f) for n, one in before.items() for f in one.files if f not in there]
+        def missing() -> list[str]:
+            with suppress(OSError):
+                return sorted(self._needed().difference(self.files.names()))
+            return []
 
-        def still_missing(found: list[tuple[int, str]]) -> list[str]:
-            # Files of a snapshot that was replaced or dropped meanwhile are removed on purpose.
-            return [name for n, name in found if self.snapshots.get(n) is before[n]]
+        return self.changing.run(self.in_thread, missing)
 
-        return self.in_thread(missing).addCallback(still_missing)
+    def _needed(self) -> set[str]:
+        return {name for one in self.snapshots.values() for name in one.files}
 
     # -- writing -------------------------------------------------------------------------------
 
@@ -233,21 +222,31 @@ class _DiskWriter:
         self._name = name
         self._new = new
         self._before = storage.snapshots.get(new.header.database_id)
-        self._written: dict[int, _PartitionFile] = {}
+        self._written: dict[int, tuple[Handle, Writer, WriteBack]] = {}
         self._failed: StorageUnavailable | None = None
 
     def write(self, partition: int, entries: Sequence[Op]) -> None:
         """Append a block to the file of a partition; the first block creates the file."""
         try:
-            file = self._written.get(partition)
-            if file is None:
-                file = _PartitionFile(self._storage, f"{self._name}-{partition:02d}.part")
-                self._written[partition] = file
-                file.begin(self._new.header)
-            file.write(entries)
+            if partition not in self._written:
+                self._create(partition)
+            file, writer, write_back = self._written[partition]
+            write_all(file, writer.entries(entries))
+            write_back.grown(file, file.size)
         except OSError as error:
             self._failed = _unavailable(error)
             raise self._failed from None
+
+    def _file_name(self, partition: int) -> str:
+        return f"{self._name}-{partition:02d}.part"
+
+    def _create(self, partition: int) -> None:
+        file, writer = self._storage.files.create(self._file_name(partition)), Writer()
+        self._written[partition] = file, writer, WriteBack(self._storage.in_thread)
+        header = self._new.header
+        database = DatabaseHead(header.name, header.strategy)
+        head = Head("", header.index, f"nuntwist {__version__}", (database,))
+        write_all(file, writer.begin(head) + writer.database(database))
 
     @inlineCallbacks
     def commit(self) -> Generator[Deferred[Any], Any, None]:
@@ -264,15 +263,11 @@ class _DiskWriter:
 
     def _flush(self) -> None:
         files, parts = self._storage.files, list(self._new.parts)
-        for partition, file in self._written.items():
-            parts[partition] = file.finish()
+        for partition, (file, writer, _) in self._written.items():
+            _finish(file, writer.end())
+            parts[partition] = Part(self._file_name(partition), writer.checksum)
         self._new = Snapshot(self._new.header, tuple(parts))
-        manifest = files.create(self._name + ".new")
-        try:
-            write_all(manifest, encode([self._new]))
-            manifest.sync()
-        finally:
-            manifest.close()
+        _finish(files.create(self._name + ".new"), encode([self._new]))
         files.sync_names()
 
     @inlineCallbacks
@@ -291,48 +286,20 @@ class _DiskWriter:
 
     def abort(self) -> None:
         """Remove the files. If that fails, the next start removes them."""
-        names = [self._name + ".new"]
-        while self._written:
-            file = self._written.popitem()[1]
-            names.append(file.name)
+        written, self._written = self._written, {}
+        for file, _, _ in written.values():
             # It may report an earlier write that failed.
             with suppress(OSError):
                 file.close()
-        for name in names:
+        for name in (self._name + ".new", *map(self._file_name, written)):
             with suppress(OSError):
                 self._storage.files.remove(name)
 
 
-class _PartitionFile:
-    """A partition file while it is written; an existing file of the same name is replaced."""
-
-    def __init__(self, storage: DiskStorage, name: str) -> None:
-        self.name = name
-        self._write_back = WriteBack(storage.in_thread)
-        self._file = storage.files.create(name)
-        self._writer = Writer()
-
-    def begin(self, header: SnapshotHeader) -> None:
-        """Write the head."""
-        database = DatabaseHead(header.name, header.strategy)
-        head = Head("", header.index, f"nuntwist {__version__}", (database,))
-        write_all(self._file, self._writer.begin(head) + self._writer.database(database))
-
-    def write(self, entries: Sequence[Op]) -> None:
-        """Append a block."""
-        write_all(self._file, self._writer.entries(entries))
-        self._write_back.grown(self._file, self._file.size)
-
-    def finish(self) -> Part:
-        """Write the end and flush the file; called in a thread."""
-        write_all(self._file, self._writer.end())
-        self._file.sync()
-        self._file.close()
-        return Part(self.name, self._writer.checksum)
-
-    def close(self) -> None:
-        """Close the file; a second call does nothing."""
-        self._file.close()
+def _finish(file: Handle, data: bytes) -> None:
+    with closing(file):
+        write_all(file, data)
+        file.sync()
 
 
 def _unavailable(error: OSError | StorageUnavailable) -> StorageUnavailable:

@@ -303,21 +303,19 @@ class BucketCopy:
             reader = Reader(uri)
             for _ in reader.blocks(one[0]):
                 pass
-            reader.finish()
-            if reader.checksum != part.checksum:
-                raise CorruptData(uri, 0, "it is not the object that the manifest names")
+            reader.finish(part.checksum)
             replace_durably(self._files, part.name, one[0])
 
         def write_manifest(one: Snapshot) -> None:
             replace_durably(self._files, manifest_name(one.header.database_id), encode([one]))
 
-        self._at_once(download, [part for one in snapshots for part in one.parts if part])
+        self._in_threads(download, [part for one in snapshots for part in one.parts if part])
         if source is self._target:
-            self._note({_hash(found[0])})
+            self._save_known({_hash(found[0])})
         # With the manifest of $admin the data directory counts as complete.
         admin = [one for one in snapshots if one.header.database_id == ADMIN_ID]
-        self._at_once(write_manifest, [one for one in snapshots if one not in admin])
-        self._at_once(write_manifest, admin)
+        self._in_threads(write_manifest, [one for one in snapshots if one not in admin])
+        self._in_threads(write_manifest, admin)
         self._log.info(
             "got the snapshots of {count} databases from {place}",
             count=len(snapshots),
@@ -371,25 +369,25 @@ class BucketCopy:
                 target.put(name, file)
             there.add(name)
 
-        self._at_once(put, sorted(parts - there))
-        self._note({*self._known, _hash(data)})
+        self._in_threads(put, sorted(parts - there))
+        self._save_known({*self._known, _hash(data)})
         # If the answer is lost, the bucket is read again.
         self._there = None
         condition = {"IfNoneMatch": "*"} if self._tag is None else {"IfMatch": self._tag}
         self._tag = target.put(MANIFEST, BytesIO(data), **condition)
         self._there, self._stored = there, _hash(data)
-        self._note({self._stored})
+        self._save_known({self._stored})
         try:
             target.remove(sorted(there - parts))
             self._there = parts
         except StorageUnavailable as error:
             self._log.warn("old snapshots will be removed later: {error}", error=str(error))
 
-    def _note(self, known: set[str]) -> None:
+    def _save_known(self, known: set[str]) -> None:
         self._known = known
         replace_durably(self._files, KNOWN, "".join(f"{one}\n" for one in sorted(known)).encode())
 
-    def _at_once(self, function: Callable[[_T], None], arguments: Iterable[_T]) -> None:
+    def _in_threads(self, function: Callable[[_T], None], arguments: Iterable[_T]) -> None:
         """Call a function in threads. After a failure no other call begins."""
         with ThreadPoolExecutor(self._inflight) as threads:
             for _ in threads.map(function, arguments):
