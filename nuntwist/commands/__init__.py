@@ -25,8 +25,6 @@ Then ``make docs`` writes it into the reference.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 from nuntwist.engine.dispatch import Handler
 from nuntwist.language.commands import TABLE
 
@@ -36,10 +34,8 @@ def handlers(*subjects: object) -> dict[str, Handler]:
 
     :param subjects: one object of each class in this package.
     """
-    return {command.word: _method(command.word, subjects) for command in TABLE}
-
-
-def _method(word: str, subjects: Sequence[object]) -> Handler:
-    name = word.replace("-", "_")
-    method = next(getattr(one, name) for one in subjects if hasattr(one, name))
-    return lambda client, arguments: method(client, *arguments)
+    names = {command.word: command.word.replace("-", "_") for command in TABLE}
+    return {
+        word: next(getattr(one, name) for one in subjects if hasattr(one, name))
+        for word, name in names.items()
+    }

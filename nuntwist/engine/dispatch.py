@@ -11,7 +11,6 @@ a Reply. A handler raises CommandError if it refuses the command; then nothing h
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any
 
 from twisted.internet.defer import Deferred
 
@@ -34,7 +33,7 @@ from nuntwist.sessions.audit import Audit
 from nuntwist.sessions.session import Client
 
 Outcome = Reply | Listing | Deferred[Reply]
-Handler = Callable[[Client, Any], Outcome]
+Handler = Callable[..., Outcome]
 _ADMIN, _DATABASE = int(Needs.ADMIN), int(Needs.DATABASE)
 _ADMIN_OR_DATABASE = int(Needs.ADMIN_OR_DATABASE)
 
@@ -81,7 +80,7 @@ class Dispatcher:
     def _decide(self, client: Client, request: parser.Request) -> Outcome:
         command = request.command
         try:
-            outcome = self.handlers[command.word](client, request.arguments)
+            outcome = self.handlers[command.word](client, *request.arguments)
         except CommandError as error:
             outcome = failure(error.message)
         if command.writes and client.needed < self._journal.index:

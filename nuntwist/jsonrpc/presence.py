@@ -75,9 +75,8 @@ class Presence:
             self._timer.cancel()
             self._timer = None
 
-    def login(self, client: Client, arguments: tuple[Login]) -> Any:
+    def login(self, client: Client, request: Login) -> Any:
         """Select a database with its token, as a user, or with a signed token."""
-        (request,) = arguments
         user = request.user
         if not user and request.token.startswith("ey") and request.token.count(".") == 2:
             user = "jwt"

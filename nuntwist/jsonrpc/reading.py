@@ -45,9 +45,9 @@ class Reading:
 
     # -- get -----------------------------------------------------------------------------------
 
-    def get(self, client: Client, arguments: tuple[Get]) -> Reply:
+    def get(self, client: Client, request: Get) -> Reply:
         """Read a key."""
-        key = key_of(arguments[0].key or "")
+        key = key_of(request.key or "")
         if not _audience(client).sees(key, True):
             raise CommandError(b"permission denied")
         entry = depends_on(client, selected(client).find(key))
@@ -55,9 +55,8 @@ class Reading:
             return OK
         return Reply((b"{%b}" % members_of(entry),))
 
-    def list_keys(self, client: Client, arguments: tuple[Get]) -> Outcome:
+    def list_keys(self, client: Client, request: Get) -> Outcome:
         """Read the keys of a pattern, in order; a large database in slices."""
-        (request,) = arguments
         database, audience = selected(client), _audience(client)
         patterns = Patterns([self._allowed(audience, request.pattern or "")], audience)
         limit, after = min(request.limit, MOST_LISTED), request.after.encode()
@@ -108,9 +107,8 @@ class Reading:
 
     # -- watch ---------------------------------------------------------------------------------
 
-    def watch(self, client: Client, arguments: tuple[Watch]) -> Deferred[Reply]:
+    def watch(self, client: Client, request: Watch) -> Deferred[Reply]:
         """Watch patterns: send what the client lacks, then each change."""
-        (request,) = arguments
         # First, as the changes that lead up to a position are older than what its client has.
         reached = self._reached(index_in(request.since) or 0)
         return reached.addCallback(lambda _: self._watch(client, request))
@@ -179,9 +177,9 @@ class Reading:
                 self._pipeline.subscriptions.unsubscribe(client, database, pattern)
             raise
 
-    def unwatch(self, client: Client, arguments: tuple[Watch]) -> Reply:
+    def unwatch(self, client: Client, request: Watch) -> Reply:
         """End watches."""
-        for pattern in [pattern_of(text) for text in arguments[0].patterns]:
+        for pattern in [pattern_of(text) for text in request.patterns]:
             self._pipeline.subscriptions.unsubscribe(client, selected(client), pattern)
         return OK
 

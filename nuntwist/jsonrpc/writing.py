@@ -70,9 +70,8 @@ class Writing:
 
     # -- once ----------------------------------------------------------------------------------
 
-    def write(self, client: Client, arguments: tuple[Single | Transaction]) -> Reply:
+    def write(self, client: Client, request: Single | Transaction) -> Reply:
         """Do all operations of a request, or none."""
-        (request,) = arguments
         database = _writable(client)
         if not request.once:
             return self._write(client, database, request)
@@ -204,9 +203,8 @@ class Writing:
 
     # -- messages, and ends of sessions --------------------------------------------------------
 
-    def publish(self, client: Client, arguments: tuple[Publish]) -> Reply:
+    def publish(self, client: Client, request: Publish) -> Reply:
         """Log a message, so that each node tells those who watch the key there."""
-        (request,) = arguments
         database, key = _writable(client), key_of(request.key)
         as_set = Operation(request.key, value=request.value)
         self._check_key(client, key, as_set)
@@ -218,9 +216,8 @@ class Writing:
         self._pipeline.open_turn()
         return OK
 
-    def end(self, client: Client, arguments: tuple[End]) -> Reply:
+    def end(self, client: Client, request: End) -> Reply:
         """A session has ended: remove its ephemeral keys."""
-        (request,) = arguments
         if not client.admin:
             raise CommandError(b"permission denied")
         self._expiry.end_owner(_writable(client), request.owner.encode())

@@ -34,7 +34,7 @@ class One:
         self.client.database = mock.Mock(concern=None, permissions={}, number=1)
 
     def _handler(self, word: str) -> Any:
-        def handle(client: Client, arguments: object) -> Any:
+        def handle(client: Client, *arguments: object) -> Any:
             self.ran.append(word)
             if isinstance(self.answer, CommandError):
                 raise self.answer

@@ -116,7 +116,7 @@ def test_a_node_that_has_stopped_waits_for_nobody() -> None:
 
 def test_an_error_over_http_leaves_no_count_behind() -> None:
     node = MemoryNode()
-    node.node.pipeline.dispatcher.handlers["ping"] = lambda client, arguments: 1 / 0
+    node.node.pipeline.dispatcher.handlers["ping"] = lambda client: 1 / 0
     assert b" 500 " in node.request(b"POST", "ping")[0]
     assert node.node.counters.connections == 0
 
