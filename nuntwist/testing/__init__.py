@@ -20,7 +20,7 @@ import random
 from collections.abc import Callable
 from typing import Any
 
-from twisted.internet.defer import Deferred, execute
+from twisted.internet.defer import execute
 from twisted.internet.error import ConnectionDone
 from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
@@ -49,6 +49,11 @@ from nuntwist.testing.clock import Timer
 USER = "nun"
 PASSWORD = "nun-pwd"
 EPOCH_2026 = 1_767_225_600.0
+UPGRADE = (
+    b"GET %b HTTP/1.1\r\nHost: test\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
+    b"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13\r\n\r\n"
+)
+"""The request that opens a WebSocket at a path."""
 
 
 class MemoryTransport(StringTransport):
@@ -62,7 +67,7 @@ class MemoryTransport(StringTransport):
     def __init__(self) -> None:
         super().__init__()
         self.aborted = False
-        self.lose: Callable[[], None] = lambda: None
+        self.lose: Callable[[], object] = lambda: None
 
     def setTcpNoDelay(self, enabled: bool) -> None:
         """Do nothing."""
@@ -99,30 +104,31 @@ class Connection:
     """A client of a :class:`MemoryNode`.
 
     :ivar transport: keeps what the server writes.
+    :ivar closed: whether the connection is closed.
     """
 
     def __init__(self, node: MemoryNode, factory: Any) -> None:
         self.node = node
         self.protocol = factory.buildProtocol(None)
         self.transport = MemoryTransport()
-        self.transport.lose = self._schedule_loss
+        self.transport.lose = lambda: node.clock.callLater(0, self.close)
         self._waiting = b""
-        self._lost = False
+        self.closed = False
         self.protocol.makeConnection(self.transport)
 
     def deliver(self, data: bytes) -> None:
         """Send bytes to the server, as far as it reads."""
         self._waiting += data
         self.node.settle()
-        while self._waiting and self.transport.producerState == "producing" and not self._lost:
+        while self._waiting and self.transport.producerState == "producing" and not self.closed:
             data, self._waiting = self._waiting, b""
             self.protocol.dataReceived(data)
             self.node.settle()
 
     def close(self) -> None:
         """Close the connection from the side of the client."""
-        if not self._lost:
-            self._lost = True
+        if not self.closed:
+            self.closed = True
             self.protocol.connectionLost(Failure(ConnectionDone()))
             self.node.settle()
 
@@ -131,14 +137,6 @@ class Connection:
         data: bytes = self.transport.value()
         self.transport.clear()
         return data
-
-    @property
-    def closed(self) -> bool:
-        """Whether the connection is closed."""
-        return self._lost
-
-    def _schedule_loss(self) -> None:
-        self.node.clock.callLater(0, self.close)
 
 
 class LineConnection(Connection):
@@ -171,15 +169,8 @@ class FrameConnection(Connection):
 
     def __init__(self, node: MemoryNode, path: bytes = b"/") -> None:
         super().__init__(node, node.frames)
-        self._buffer = b""
-        self.deliver(
-            b"GET "
-            + path
-            + b" HTTP/1.1\r\nHost: test\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
-            b"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13\r\n\r\n"
-        )
-        head, _, self._buffer = self.taken().partition(b"\r\n\r\n")
-        self.handshake = head
+        self.deliver(UPGRADE % path)
+        self.handshake, _, self._buffer = self.taken().partition(b"\r\n\r\n")
 
     def send(self, text: str) -> None:
         """Send a text frame."""
@@ -194,12 +185,7 @@ class FrameConnection(Connection):
 
     def received_frames(self) -> list[tuple[int, bytes]]:
         """The frames (opcode, payload) that the client has received since the last call."""
-        self._buffer += self.taken()
-        frames = []
-        while (size := frame_size(self._buffer)) is not None and size <= len(self._buffer):
-            whole, self._buffer = self._buffer[:size], self._buffer[size:]
-            payload = whole[2:] if whole[1] < 126 else whole[4 if whole[1] == 126 else 10 :]
-            frames.append((whole[0] & 15, payload))
+        frames, self._buffer = split_frames(self._buffer + self.taken())
         return frames
 
     def ask(self, text: str) -> list[str]:
@@ -243,6 +229,16 @@ class PageConnection(FrameConnection):
         told, self.told = self.told, []
         changes = [one["params"]["changes"] for one in told if one["method"] == "changes"]
         return [change for some in changes for change in some]
+
+
+def split_frames(data: bytes) -> tuple[list[tuple[int, bytes]], bytes]:
+    """The complete frames (opcode, payload) in the output of a server, and the rest."""
+    frames = []
+    while (size := frame_size(data)) is not None and size <= len(data):
+        head = 2 if data[1] < 126 else 4 if data[1] == 126 else 10
+        frames.append((data[0] & 15, data[head:size]))
+        data = data[size:]
+    return frames, data
 
 
 def client_frame(payload: bytes, opcode: int = 1, mask: bytes = b"\x01\x02\x03\x04") -> bytes:
@@ -305,15 +301,11 @@ class MemoryNode:
         self.oplog.open()
         self.storage.open()
         chance = random.Random(1)
-
-        def at_once(function: Callable[..., Any], *args: Any) -> Deferred[Any]:
-            return execute(function, *args)
-
         self.node = Node(
             info=NodeInfo("127.0.0.1:3014", user.encode(), password.encode(), 1_767_225_600_000),
             oplog=self.oplog,
             storage=self.storage,
-            secrets=ScryptSecrets(at_once, chance.randbytes, log_n=1, sealing=password.encode()),
+            secrets=ScryptSecrets(execute, chance.randbytes, log_n=1, sealing=password.encode()),
             next_epoch=Identity(MemoryFiles(), chance).next_epoch,
             wall=lambda: EPOCH_2026 + self.clock.seconds(),
             call_later=self.clock.callLater,

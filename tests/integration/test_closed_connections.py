@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any
 
 from nuntwist.net.peer import PeerProtocol
-from nuntwist.testing.simulation.clients.pages import UPGRADE
+from nuntwist.testing import UPGRADE
 from tests.integration.certificates import Authority
 from tests.integration.harness import (
     BINARY,
@@ -208,7 +208,7 @@ CASES: dict[str, dict[str, Callable[[Connect], None]]] = {
         "command under way": unanswered(POST + b"Content-Length: 14\r\n\r\nauth one wrong"),
         "key": answered(b"GET /v1/db/data/keys/key?token=tok HTTP/1.1\r\nHost: n\r\n\r\n"),
         "events": unanswered(b"GET /v1/db/data/events?watch=*&token=tok HTTP/1.1\r\n\r\n"),
-        "JSON": unanswered(UPGRADE + b"".join(map(frame, JSON_LINES.splitlines()))),
+        "JSON": unanswered((UPGRADE % b"/v1/ws") + b"".join(map(frame, JSON_LINES.splitlines()))),
         "unfinished head": unanswered(POST),
         "unfinished body": unanswered(POST + b"Content-Length: 200000\r\n\r\n" + b"x" * PART),
         "unfinished chunk": unanswered(POST + b"Transfer-Encoding: chunked\r\n\r\nFFFF\r\nx"),

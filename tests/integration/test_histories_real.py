@@ -14,8 +14,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from nuntwist.testing.linearizability.history import GET, GET_SAFE, Fate, History, merge
-from nuntwist.testing.linearizability.report import Verdict
-from nuntwist.testing.linearizability.search import check
+from nuntwist.testing.linearizability.search import Verdict, check
 from tests.cases import CAMPAIGN
 from tests.integration.harness import LIMIT, Lines, no_trace_of_trouble, wait_until
 from tests.integration.replica_set import Nodes

@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import replace
 
 from nuntwist.cluster.election.states import State
 from nuntwist.config import NodeConfig
 from nuntwist.testing import PASSWORD, USER, HeapClock
 from nuntwist.testing.clock import Process
-from nuntwist.testing.simulation.clients.requests import ask
-from nuntwist.testing.simulation.network import Network, SimulatedEndpoint
+from nuntwist.testing.simulation.clients.client import ask
+from nuntwist.testing.simulation.network import Network
 from nuntwist.testing.simulation.node import SimulatedNode, address_of
-
-CLIENT = 100
 
 
 class QuietSet:
@@ -26,7 +24,7 @@ class QuietSet:
 
     def __init__(self, size: int = 3, seed: int = 1, **settings: object) -> None:
         self.clock = HeapClock()
-        self.network = Network(self.clock, random.Random(f"{seed} network"), lambda line: None)
+        self.network = Network(self.clock, random.Random(f"{seed} network"))
         self.places = list(range(1, size + 1))
         told = tuple(address_of(place) for place in self.places)
         config = replace(NodeConfig(replicate_addresses=told), **settings)  # type: ignore[arg-type]  # any setting
@@ -109,9 +107,4 @@ class QuietSet:
 
     def ask(self, place: int, *commands: str) -> list[str]:
         """What a node answers an admin, but for its log in; time goes on until it has."""
-        process = Process(self.clock)
-        way = SimulatedEndpoint(self.network, CLIENT, process, address_of(place))
-        given: Sequence[str] = (f"auth {USER} {PASSWORD}", *commands)
-        answers = ask(self.clock, way, given)
-        process.end()
-        return answers[1:]
+        return ask(self.network, address_of(place), (f"auth {USER} {PASSWORD}", *commands))[1:]

@@ -111,7 +111,7 @@ def test_a_member_that_comes_back_at_once_is_let_in(errors: list[str]) -> None:
     set_.network.cut |= ways
     node.crash()
     # What has ended is never heard of: as when a machine is switched off and on.
-    for end in list(set_.network._ends):
+    for end in list(set_.network.ends):
         if end.other.place == back:
             end.other.under_way.clear()
     set_.network.cut -= ways

@@ -30,8 +30,7 @@ from nuntwist.testing.linearizability.history import (
     read_answer,
 )
 from nuntwist.testing.linearizability.key_model import NOTHING, State, perform
-from nuntwist.testing.linearizability.report import Verdict
-from nuntwist.testing.linearizability.search import check, check_key
+from nuntwist.testing.linearizability.search import Verdict, check
 
 PASS, FAIL, UNKNOWN = Verdict.LINEARIZABLE, Verdict.NOT_LINEARIZABLE, Verdict.UNKNOWN
 
@@ -190,7 +189,7 @@ def fits(operations: Sequence[Operation]) -> bool:
 
 def _in_time(order: Sequence[Operation]) -> bool:
     return not any(
-        later.fate is Fate.ANSWERED and later.closed is not None and later.closed < earlier.called
+        later.fate is Fate.ANSWERED and later.closed < earlier.called
         for earlier, later in itertools.combinations(order, 2)
     )
 
@@ -237,7 +236,7 @@ def _drawn_call(draw: st.DrawFn, history: History, client: int) -> Operation:
 @given(any_histories())
 def test_it_agrees_with_trying_all_orders(history: History) -> None:
     for operations in history.by_key().values():
-        assert (check_key(operations) is PASS) == fits(operations)
+        assert (check(history).verdict is PASS) == fits(operations)
 
 
 # -- histories of a real execution -----------------------------------------------------------------
@@ -302,7 +301,7 @@ def test_one_impossible_answer_in_a_real_execution_fails(
     spoiled = execution.chance.choice(answered or [execution.history.call(99, GET, b"k")])
     word = "value-version" if spoiled.kind == GET_SAFE else "value"
     spoiled.answer = Answer(word, b"never written", 3)
-    spoiled.fate, spoiled.closed = Fate.ANSWERED, spoiled.closed or 1e9
+    spoiled.fate, spoiled.closed = Fate.ANSWERED, min(spoiled.closed, 1e9)
     report = check(execution.history)
     assert report.verdict is FAIL
     assert [failure.key for failure in report.failures] == [spoiled.key]
@@ -416,7 +415,7 @@ def test_histories_of_one_clock_are_put_together() -> None:
     # At the same moment they overlap.
     write.closed = read.called
     assert check(merge([second, first])).verdict is PASS
-    assert [operation.number for operation in merge([second, first]).operations] == [0, 1]
+    assert merge([second, first]).operations == [write, read]
     assert first.operations[0] is write
 
 

@@ -9,8 +9,7 @@ from typing import Any
 import pytest
 
 from nuntwist.net.limits import PolicySettings
-from nuntwist.testing import Connection, MemoryNode
-from nuntwist.testing.simulation.clients.pages import UPGRADE
+from nuntwist.testing import UPGRADE, Connection, MemoryNode
 
 BEARER = b"Authorization: Bearer tok"
 
@@ -218,7 +217,7 @@ def test_a_conflict_tells_the_current_value(api: Api) -> None:
 def test_a_used_connection_can_become_a_websocket(node: MemoryNode) -> None:
     connection = Connection(node, node.site)
     connection.deliver(b"GET /healthz HTTP/1.1\r\nHost: n\r\n\r\n")
-    connection.deliver(UPGRADE)
+    connection.deliver(UPGRADE % b"/v1/ws")
     assert b"HTTP/1.1 101" in connection.taken()
 
 

@@ -21,15 +21,13 @@ from nuntwist.interfaces import Received
 from nuntwist.testing import HeapClock
 from nuntwist.testing.clock import Process
 from nuntwist.testing.linearizability.history import from_lines
-from nuntwist.testing.linearizability.report import Verdict
-from nuntwist.testing.linearizability.search import check
-from nuntwist.testing.simulation.__main__ import main
+from nuntwist.testing.linearizability.search import Verdict, check
+from nuntwist.testing.simulation.__main__ import PROGRAM, main
 from nuntwist.testing.simulation.acknowledged_writes import AcknowledgedWrites, Violation
 from nuntwist.testing.simulation.adversary import FAULTS
-from nuntwist.testing.simulation.campaign import Runner
 from nuntwist.testing.simulation.invariants import WatchOrder
 from nuntwist.testing.simulation.network import CONNECT_SECONDS, Network, SimulatedEndpoint
-from nuntwist.testing.simulation.plan import MIX, PLANS, PROGRAM, USUAL_FAULTS, Plan, plan_of
+from nuntwist.testing.simulation.plan import MIX, PLANS, USUAL_FAULTS, Plan, plan_of
 from nuntwist.testing.simulation.run import Run, simulate
 from nuntwist.values import SET, Epoch
 
@@ -236,20 +234,6 @@ def test_every_plan_has_its_turn() -> None:
         assert {*plan.faults, *plan.start_faults} <= set(FAULTS)
 
 
-class Counted:
-    """Gives a plan that takes little time, with a name by the seed."""
-
-    def plan_of(self, seed: int) -> tuple[str, Plan]:
-        return f"plan {seed % 2}", replace(SHORT, seconds=0.5)
-
-
-def test_many_processes_find_what_one_finds() -> None:
-    serial = list(Runner(Counted().plan_of, 1).run(range(1, 6)))
-    assert [told.seed for told in serial] == list(range(1, 6))
-    assert {told.plan for told in serial} == {"plan 0", "plan 1"}
-    assert list(Runner(Counted().plan_of, 2).run(range(1, 6))) == serial
-
-
 def faults_of(plan: Plan, seeds: range) -> set[str]:
     """What happens in some seeds: the first words of what the trace tells of faults."""
     lines = [line for seed in seeds for line in simulate(seed, plan, traced=True).trace]
@@ -296,7 +280,7 @@ def test_an_error_that_is_only_logged_is_a_failure(monkeypatch: pytest.MonkeyPat
 
 def test_states_are_compared_in_every_run() -> None:
     outcome = simulate(1, replace(SHORT, faults=()))
-    assert (outcome.failure, outcome.alarms) == (None, 0)
+    assert outcome.failure is None
     assert outcome.compared > 100
 
 
@@ -406,12 +390,15 @@ def test_seeds_are_run_from_the_command_line(capsys: pytest.CaptureFixture[str])
     assert plans == [f"  {plan}: 1 seeds, 0 failed" for plan in sorted((plan_of(5), plan_of(6)))]
 
 
-def test_the_program_runs_seeds() -> None:
-    words = [sys.executable, "-m", "nuntwist.testing.simulation", "--seeds", "2", "--jobs", "1"]
-    words += ["--plan", "usual", "--seconds", "0.1"]
+def test_the_program_finds_with_many_processes_what_one_finds(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    options = ["--seeds", "3", "--seconds", "0.5"]
+    assert main([*options, "--jobs", "1"]) == 0
+    words = [sys.executable, "-m", "nuntwist.testing.simulation", *options, "--jobs", "2"]
     done = subprocess.run(words, capture_output=True, text=True, timeout=120, check=False)
-    assert done.stdout.startswith("  usual: 2 seeds, 0 failed\n2 seeds, 0 failed, ")
     assert (done.returncode, done.stderr) == (0, "")
+    assert done.stdout.split(" operations")[0] == capsys.readouterr().out.split(" operations")[0]
 
 
 def test_a_failing_seed_is_told_with_the_command_that_replays_it(

@@ -11,5 +11,5 @@ from nuntwist.testing.simulation.run import Run
 def test_pages_resume_and_their_pictures_are_compared() -> None:
     run = Run(1, replace(PLANS["pages"], seconds=4.0))
     assert run.run().failure is None
-    assert all(page.checked > 10 for page in run.clients.pages)
-    assert any(page.resumed for page in run.clients.pages)
+    assert all(page.checked > 10 for page in run.pages)
+    assert any(page.resumed for page in run.pages)

@@ -8,6 +8,5 @@ simulated nodes and for real ones (docs/testing.md).
 
 - ``history``: the operations of clients, with answers and order.
 - ``key_model``: how a key must behave.
-- ``search``: the search for an order, with ``unanswered`` for operations without an answer.
-- ``report``: the result, with an explanation if there is no order.
+- ``search``: the search for an order, with an explanation if there is none.
 """

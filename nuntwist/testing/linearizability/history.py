@@ -19,9 +19,10 @@ ordered. If several processes record, each uses the time of one monotonic clock 
 from __future__ import annotations
 
 import json
+import math
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
-from enum import Enum
+from dataclasses import asdict, dataclass
+from enum import StrEnum
 from itertools import count
 from typing import Any, Final, NamedTuple
 
@@ -67,7 +68,7 @@ CONFLICT: Final = Answer("conflict")
 NOT_NUMERIC: Final = Answer("not numeric")
 
 
-class Fate(Enum):
+class Fate(StrEnum):
     """The outcome of an operation."""
 
     OPEN = "not answered"
@@ -80,23 +81,21 @@ class Fate(Enum):
 class Operation:
     """One command of one client.
 
-    :ivar number: its place in the history.
     :ivar kind: one of :data:`KINDS`.
     :ivar value: the value to set.
     :ivar amount: the version of set-safe, or the amount of increment.
     :ivar called: when it was sent, in the order of the history.
-    :ivar closed: when its outcome was known; None before that.
+    :ivar closed: when its outcome was known; infinite before that.
     :ivar answer: the answer, if there was one.
     """
 
-    number: int
     client: int
     kind: str
     key: bytes
     value: bytes
     amount: int
     called: float
-    closed: float | None = None
+    closed: float = math.inf
     fate: Fate = Fate.OPEN
     answer: Answer | None = None
 
@@ -121,8 +120,9 @@ class Operation:
                 said = _EMPTY if value is None else value.decode("utf-8", "replace")
                 if self.answer.word == "value-version":
                     said += f" at version {self.answer.version}"
-        end = "" if self.closed is None else f"{self.closed:g}"
-        return f"client {self.client}, {self.called:g} to {end}: {self.command()} -> {said}"
+        return (
+            f"client {self.client}, {self.called:g} to {self.closed:g}: {self.command()} -> {said}"
+        )
 
 
 class History:
@@ -145,8 +145,7 @@ class History:
         """
         if kind not in KINDS:
             raise ValueError(f"{kind} is no kind of operation")
-        number = len(self.operations)
-        operation = Operation(number, client, kind, key, value, amount, self._order())
+        operation = Operation(client, kind, key, value, amount, self._order())
         self.operations.append(operation)
         return operation
 
@@ -168,7 +167,7 @@ class History:
 
     def close_without(self, operation: Operation, fate: Fate) -> None:
         """Record the outcome of an operation without an answer."""
-        if operation.closed is not None:
+        if operation.fate is not Fate.OPEN:
             raise ValueError(f"answered twice: {operation}")
         operation.fate, operation.closed = fate, self._order()
 
@@ -186,11 +185,10 @@ class History:
             keys.setdefault(operation.key, []).append(operation)
         return keys
 
-    # -- files -------------------------------------------------------------------------------
-
     def to_lines(self) -> str:
         """The history as text: a JSON object for each operation."""
-        return "".join(json.dumps(_fields(operation)) + "\n" for operation in self.operations)
+        lines = (json.dumps(asdict(one), default=bytes.decode) for one in self.operations)
+        return "".join(f"{line}\n" for line in lines)
 
 
 def from_lines(text: str) -> History:
@@ -212,8 +210,6 @@ def merge(histories: Iterable[History]) -> History:
     merged = History()
     found = [operation for history in histories for operation in history.operations]
     merged.operations = sorted(found, key=lambda operation: operation.called)
-    for number, operation in enumerate(merged.operations):
-        operation.number = number
     return merged
 
 
@@ -224,9 +220,14 @@ def read_answer(kind: str, text: str) -> Answer | Fate:
     """
     message, _, closing = text.rpartition("\n")[0].rpartition("\n")
     if closing == "ok ":
-        answer = _answer(message)
-        if answer is not None:
-            return answer
+        if not message:
+            return DONE
+        word, _, value = message.partition(" ")
+        version = "0"
+        if word == "value-version":
+            version, _, value = value.partition(" ")
+        if word in ("value", "value-version"):
+            return Answer(word, None if value == _EMPTY else value.encode(), int(version))
     elif closing.startswith("error "):
         said = closing.removeprefix("error ").strip()
         if said == "Invalid version!":
@@ -240,50 +241,9 @@ def read_answer(kind: str, text: str) -> Answer | Fate:
     raise ValueError(f"{kind} was answered {text!r}")
 
 
-def _answer(message: str) -> Answer | None:
-    if not message:
-        return DONE
-    word, _, rest = message.partition(" ")
-    if word == "value":
-        return Answer("value", None if rest == _EMPTY else rest.encode())
-    if word == "value-version":
-        number, _, rest = rest.partition(" ")
-        return Answer("value-version", None if rest == _EMPTY else rest.encode(), int(number))
-    return None
-
-
-def _fields(operation: Operation) -> dict[str, Any]:
-    fields: dict[str, Any] = {
-        "client": operation.client,
-        "kind": operation.kind,
-        "key": operation.key.decode(),
-        "value": operation.value.decode(),
-        "amount": operation.amount,
-        "called": operation.called,
-        "closed": operation.closed,
-        "fate": operation.fate.value,
-        "number": operation.number,
-    }
-    if operation.answer is not None:
-        word, value, version = operation.answer
-        fields["answer"] = [word, None if value is None else value.decode(), version]
-    return fields
-
-
 def _operation(fields: dict[str, Any]) -> Operation:
-    answer = fields.get("answer")
-    if answer is not None:
-        word, value, version = answer
-        answer = Answer(word, None if value is None else value.encode(), version)
-    return Operation(
-        fields["number"],
-        fields["client"],
-        fields["kind"],
-        fields["key"].encode(),
-        fields["value"].encode(),
-        fields["amount"],
-        fields["called"],
-        fields["closed"],
-        Fate(fields["fate"]),
-        answer,
-    )
+    if fields["answer"] is not None:
+        word, value, version = fields["answer"]
+        fields["answer"] = Answer(word, None if value is None else value.encode(), version)
+    fields.update(key=fields["key"].encode(), value=fields["value"].encode())
+    return Operation(**{**fields, "fate": Fate(fields["fate"])})

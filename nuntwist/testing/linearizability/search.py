@@ -3,55 +3,115 @@ between its call and its answer.
 
 Keys are checked separately, because a history is linearizable if the history of each key is
 (Herlihy and Wing, 1990). For one key this is the search of Wing and Gong (1993), with the cache of
-Lowe (2017)::
+Lowe (2017): an operation may be next if it was called before the first answer that is not explained
+yet, and if its answer fits the state. Where none does, the search backtracks. The same set of
+operations with the same state is tried only once. If the search fails, the furthest answer that it
+has reached is the one that cannot be explained. If it takes too many steps the verdict is
+``unknown``, which is not a pass.
 
-    events    call a | call b | answer b | call c | answer a | ...      a linked list, in order
+An unanswered operation may have happened at any time after its call, or never, so a dozen of them
+would give thousands of possibilities. They are tried last, and most are equivalent:
 
-    From the beginning, find the first call whose answer fits the state. Remove it and its answer
-    from the list, change the state, and begin again. At an answer whose call was not removed,
-    undo the last removal, and continue after it.
-
-The same set of removed operations with the same state is tried only once. Unanswered operations are
-not in the list: they are tried where no call of the list fits
-(:mod:`nuntwist.testing.linearizability.unanswered`), and may remain at the end. If the search
-fails, the furthest answer that it has reached is the one that cannot be explained. If it takes too
-many steps the verdict is ``unknown``, which is not a pass.
+- Operations with the same effect (two increments by 1, two writes whose values were never read) can
+  be exchanged. They form a *class*, and are used in the order of their calls.
+- A write whose value was read, and that no other operation writes, must come directly before such a
+  read, or before an operation that failed because of it. It is tried only there.
+- A write whose value was never read affects only versions and increments.
 """
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from typing import Final
+from dataclasses import dataclass, field, replace
+from enum import Enum
+from typing import Final, NamedTuple
 
-from nuntwist.testing.linearizability.history import GET, Fate, History, Operation
+from nuntwist.testing.linearizability.history import (
+    CONFLICT,
+    GET_SAFE,
+    INCREMENT,
+    NOT_NUMERIC,
+    SET,
+    SET_SAFE,
+    History,
+    Operation,
+)
 from nuntwist.testing.linearizability.key_model import NOTHING, State, perform
-from nuntwist.testing.linearizability.report import Explanation, Report, Verdict
-from nuntwist.testing.linearizability.unanswered import classes
 
 STEPS: Final = 2_000_000
 """The limit of tried operations for one key."""
-_NOBODY: Final = Operation(-1, 0, GET, b"", b"", 0, 0.0)
-"""The operation of the head of the list."""
+_UNSEEN: Final = b"?"
+"""Stands for all values that were never read; it is no number."""
+SHOWN: Final = 8
+"""Operations of each kind that an explanation shows."""
 
 
-class _Event:
-    """A call or an answer in the list.
+class Verdict(Enum):
+    """The result of the search."""
 
-    :ivar place: its place among all events, including those that are not in the list.
-    :ivar bit: of its operation, in the set of removed operations.
-    :ivar answer: the answer to a call; None for an answer.
+    LINEARIZABLE = "linearizable"
+    NOT_LINEARIZABLE = "not linearizable"
+    UNKNOWN = "unknown: the search was given up"
+
+
+@dataclass(frozen=True, slots=True)
+class Explanation:
+    """The reason why the operations of a key are not linearizable.
+
+    :ivar stuck: the operation with the impossible answer.
+    :ivar prefix: an order of operations that explains as many earlier answers as possible.
+    :ivar state: value and version after these.
+    :ivar around: other operations at that time.
     """
 
-    __slots__ = ("after", "answer", "before", "bit", "operation", "place")
+    key: bytes
+    stuck: Operation
+    prefix: tuple[Operation, ...]
+    state: State
+    around: tuple[Operation, ...]
 
-    def __init__(self, operation: Operation, place: int, bit: int) -> None:
-        self.operation = operation
-        self.place = place
-        self.bit = bit
-        self.answer: _Event | None = None
-        self.before: _Event | None = None
-        self.after: _Event | None = None
+    def __str__(self) -> str:
+        value, version = self.state
+        held = "nothing" if value is None else f"{value.decode()!r} at version {version}"
+        before = self.prefix[-SHOWN:]
+        left_out = len(self.prefix) - len(before)
+        lines = [f"key {self.key.decode()}: this cannot have been answered:", f"    {self.stuck}"]
+        lines.append("what explains all that was answered before it:")
+        lines += [f"    ({left_out} before)"] if left_out else []
+        lines += [f"    {operation}" for operation in before]
+        lines.append(f"which leaves {held}")
+        if self.around:
+            lines.append("what was under way, and does not help:")
+            lines += [f"    {operation}" for operation in self.around[:SHOWN]]
+        return "\n".join(lines)
+
+
+@dataclass(slots=True)
+class Report:
+    """The result for a history.
+
+    :ivar failures: an explanation for each key that is not linearizable.
+    :ivar given_up: the keys whose search took too many steps.
+    :ivar steps: the number of tried operations.
+    """
+
+    failures: list[Explanation] = field(default_factory=list)
+    given_up: list[bytes] = field(default_factory=list)
+    steps: int = 0
+
+    @property
+    def verdict(self) -> Verdict:
+        """The result for the whole history."""
+        if self.failures:
+            return Verdict.NOT_LINEARIZABLE
+        return Verdict.UNKNOWN if self.given_up else Verdict.LINEARIZABLE
+
+    def __str__(self) -> str:
+        lines = [self.verdict.value, *map(str, self.failures)]
+        lines += [f"key {key.decode()}: {Verdict.UNKNOWN.value}" for key in self.given_up]
+        return "\n".join(lines)
 
 
 def check(history: History, steps: int = STEPS) -> Report:
@@ -61,8 +121,8 @@ def check(history: History, steps: int = STEPS) -> Report:
     """
     report = Report()
     for key, operations in history.by_key().items():
-        search = _Search(key, operations, steps)
-        verdict = search.run()
+        search = _Search(operations)
+        verdict = search.run(steps)
         report.steps += search.steps
         if verdict is Verdict.UNKNOWN:
             report.given_up.append(key)
@@ -71,179 +131,118 @@ def check(history: History, steps: int = STEPS) -> Report:
     return report
 
 
-def check_key(operations: Sequence[Operation], steps: int = STEPS) -> Verdict:
-    """Check the operations of one key."""
-    return _Search(b"", operations, steps).run()
+class _Order(NamedTuple):
+    """An order of some operations.
+
+    :ivar taken: a bit for each of them.
+    :ivar before: the order without its last operation, and that operation.
+    """
+
+    taken: int
+    state: State
+    before: tuple[_Order, Operation] | None
+
+
+class _Class(NamedTuple):
+    """Unanswered operations with the same effect, each with its bit.
+
+    :ivar must_be_seen: whether it is tried only before operations that see it.
+    """
+
+    effect: Operation
+    must_be_seen: bool
+    members: list[tuple[int, Operation]]
+
+
+def _classes(operations: Sequence[Operation]) -> list[_Class]:
+    read = {one.answer.value for one in operations if one.answer is not None}
+    written = Counter(one.value for one in operations if one.kind in (SET, SET_SAFE))
+    kinds = {one.kind for one in operations}
+    found: dict[str, _Class] = {}
+    # Their bits are above those of the answered operations.
+    for number, operation in enumerate(operations, len(operations)):
+        if operation.answer is not None:
+            continue
+        effect, must_be_seen = operation, False
+        if operation.kind in (SET, SET_SAFE) and INCREMENT not in kinds:
+            if operation.value in read:
+                must_be_seen = written[operation.value] == 1
+            elif kinds & {GET_SAFE, SET_SAFE}:
+                effect = replace(operation, value=_UNSEEN)
+            else:
+                continue
+        same = found.setdefault(effect.command(), _Class(effect, must_be_seen, []))
+        same.members.append((1 << number, operation))
+    return list(found.values())
 
 
 class _Search:
-    """The search for one key; see the module."""
+    """The search for one key, whose operations are in the order of their calls."""
 
-    def __init__(self, key: bytes, operations: Sequence[Operation], limit: int) -> None:
-        self._key = key
-        self._limit = limit
-        self._answers = 0
+    def __init__(self, operations: Sequence[Operation]) -> None:
         self.steps = 0
         self._operations = operations
-        self._head = self._listed(operations)
-        # The removed calls with the state before each: from the list, or from a class.
-        self._stack: list[tuple[_Event | int, State]] = []
-        self._stuck: _Event | None = None
-        self._reached = -1
-        self._prefix: tuple[Operation, ...] = ()
-        self._state: State = NOTHING
+        self._answered = [one for one in operations if one.answer is not None]
+        self._classes = _classes(operations)
+        self._furthest: tuple[Operation, _Order] | None = None
 
-    def _listed(self, operations: Sequence[Operation]) -> _Event:
-        times: list[tuple[float, bool, int]] = []
-        for number, operation in enumerate(operations):
-            # A call and an answer at the same time overlap, so calls are sorted first.
-            times.append((operation.called, False, number))
-            if operation.fate is Fate.ANSWERED and operation.closed is not None:
-                times.append((operation.closed, True, number))
-        times.sort()
-        calls = [0] * len(operations)
-        listed = dict[int, _Event]()
-        head = last = _Event(_NOBODY, -1, 0)
-        for place, (_, is_answer, number) in enumerate(times):
-            operation = operations[number]
-            if not is_answer:
-                calls[number] = place
-                if operation.fate is not Fate.ANSWERED:
-                    continue
-            event = _Event(operation, place, 1 << number)
-            if is_answer:
-                listed[number].answer = event
-                self._answers += 1
-            else:
-                listed[number] = event
-            last.after, event.before = event, last
-            last = event
-        self._unanswered = classes(operations, calls)
-        return head
-
-    def run(self) -> Verdict:
-        """Search for an order."""
-        state, taken, left = NOTHING, 0, self._answers
+    def run(self, limit: int) -> Verdict:
+        everything = (1 << len(self._answered)) - 1
         tried: set[tuple[int, State]] = set()
-        event = self._head.after
-        # The next class of unanswered operations to try, if no call of the list fits.
-        number = 0
-        while left:
-            if self.steps >= self._limit:
+        stack = [iter([_Order(0, NOTHING, None)])]
+        while stack:
+            order = next(stack[-1], None)
+            if order is None:
+                stack.pop()
+            elif order.taken & everything == everything:
+                return Verdict.LINEARIZABLE
+            elif self.steps >= limit:
                 return Verdict.UNKNOWN
-            assert event is not None
-            call: _Event | int | None = None
-            if event.answer is not None:
+            elif order[:2] not in tried:
+                tried.add(order[:2])
+                stack.append(self._longer(order))
+        return Verdict.NOT_LINEARIZABLE
+
+    def _longer(self, order: _Order) -> Iterator[_Order]:
+        """The possible orders with one more operation."""
+        taken, deadline, seen = order.taken, math.inf, []
+        lowest_free = (~taken & (taken + 1)).bit_length() - 1
+        for number in range(lowest_free, len(self._answered)):
+            operation = self._answered[number]
+            # A call and an answer at the same time overlap.
+            if operation.called > deadline:
+                break
+            if taken >> number & 1:
+                continue
+            if operation.closed < deadline:
+                deadline, due = operation.closed, operation
+            seen.append(operation.answer)
+            self.steps += 1
+            state, answer = perform(order.state, operation)
+            if answer == operation.answer:
+                yield _Order(taken | 1 << number, state, (order, operation))
+        values = {answer.value for answer in seen if answer is not None}
+        one_failed = CONFLICT in seen or NOT_NUMERIC in seen
+        for effect, must_be_seen, members in self._classes:
+            free = [(bit, one) for bit, one in members if one.called <= deadline and ~taken & bit]
+            if free and (not must_be_seen or one_failed or effect.value in values):
+                bit, operation = free[0]
                 self.steps += 1
-                next_state, answer = perform(state, event.operation)
-                if answer == event.operation.answer:
-                    call, bit = event, event.bit
-            elif number < len(self._unanswered):
-                unanswered = self._unanswered[number]
-                if unanswered.is_next(event.place, self._candidates(event)):
-                    self.steps += 1
-                    next_state, answer = perform(state, unanswered.effect)
-                    if next_state != state:
-                        call, bit = number, unanswered.bits[unanswered.taken]
-            if call is not None and (found := (taken | bit, next_state)) not in tried:
-                tried.add(found)
-                self._stack.append((call, state))
-                taken, state = found
-                left -= self._take(call)
-                event, number = self._head.after, 0
-            elif event.answer is not None:
-                event = event.after
-            elif number < len(self._unanswered):
-                number += 1
-            else:
-                if event.place > self._reached:
-                    self._remember_furthest(event, state)
-                if not self._stack:
-                    return Verdict.NOT_LINEARIZABLE
-                call, state = self._stack.pop()
-                left += self._put_back(call)
-                if isinstance(call, _Event):
-                    taken ^= call.bit
-                    event, number = call.after, 0
-                else:
-                    unanswered = self._unanswered[call]
-                    taken ^= unanswered.bits[unanswered.taken]
-                    event, number = self._first_answer(), call + 1
-        return Verdict.LINEARIZABLE
-
-    def _candidates(self, until: _Event) -> Iterator[Operation]:
-        """The answered operations that may be next."""
-        event = self._head.after
-        while event is not None and event is not until:
-            yield event.operation
-            event = event.after
-
-    def _first_answer(self) -> _Event | None:
-        event = self._head.after
-        while event is not None and event.answer is not None:
-            event = event.after
-        return event
-
-    def _take(self, call: _Event | int) -> bool:
-        """Remove a call from the list, or use the next operation of a class.
-
-        :return: whether it has an answer.
-        """
-        if isinstance(call, _Event):
-            _take_out(call)
-            return True
-        self._unanswered[call].taken += 1
-        return False
-
-    def _put_back(self, call: _Event | int) -> bool:
-        """Undo :meth:`_take`."""
-        if isinstance(call, _Event):
-            _put_back(call)
-            return True
-        self._unanswered[call].taken -= 1
-        return False
-
-    def _remember_furthest(self, stuck: _Event, state: State) -> None:
-        """Remember the furthest answer that was reached."""
-        self._reached, self._stuck, self._state = stuck.place, stuck, state
-        prefix, taken = [], Counter[int]()
-        for call, _ in self._stack:
-            if isinstance(call, _Event):
-                prefix.append(call.operation)
-            else:
-                prefix.append(self._unanswered[call].operations[taken[call]])
-                taken[call] += 1
-        self._prefix = tuple(prefix)
+                state, _ = perform(order.state, effect)
+                if state != order.state:
+                    yield _Order(taken | bit, state, (order, operation))
+        if self._furthest is None or deadline > self._furthest[0].closed:
+            self._furthest = due, order
 
     def explanation(self) -> Explanation:
-        """The reason why there is no order."""
-        assert self._stuck is not None
-        stuck = self._stuck.operation
-        known = {id(stuck), *map(id, self._prefix)}
-        closed = stuck.closed
-        around = tuple(
-            operation
-            for operation in self._operations
-            if id(operation) not in known and (closed is None or operation.called <= closed)
-        )
-        return Explanation(self._key, stuck, self._prefix, self._state, around)
-
-
-def _take_out(call: _Event) -> None:
-    """Remove a call and its answer from the list."""
-    for event in (call, call.answer):
-        if event is not None:
-            assert event.before is not None
-            event.before.after = event.after
-            if event.after is not None:
-                event.after.before = event.before
-
-
-def _put_back(call: _Event) -> None:
-    """Insert the call that was removed last again."""
-    for event in (call.answer, call):
-        if event is not None:
-            assert event.before is not None
-            event.before.after = event
-            if event.after is not None:
-                event.after.before = event
+        assert self._furthest is not None
+        stuck, order = self._furthest
+        state, prefix = order.state, []
+        while order.before is not None:
+            order, operation = order.before
+            prefix.append(operation)
+        known = {stuck, *prefix}
+        around = [
+            one for one in self._operations if one not in known and one.called <= stuck.closed
+        ]
+        return Explanation(stuck.key, stuck, tuple(reversed(prefix)), state, tuple(around))

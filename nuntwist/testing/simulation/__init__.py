@@ -12,8 +12,7 @@ is missing, and whether the answers are linearizable (:mod:`nuntwist.testing.lin
 Read ``run`` first: the steps of a run. Then:
 
 - the set: ``cluster`` (all nodes), ``node``, ``network``;
-- the faults: ``plan`` (how many, which), ``adversary``, ``membership_changes``;
-- ``clients``: writers, watchers, arbiters, and the commands of an operator;
-- the checks: ``invariants``, ``acknowledged_writes``, ``conflict_checks``;
-- ``campaign``: many seeds on all cores.
+- the faults: ``plan`` (how many, which), ``adversary``;
+- ``clients``: writers, watchers, arbiters, pages, and the commands of an operator;
+- the checks: ``invariants``, ``acknowledged_writes``, ``conflict_checks``, ``states``.
 """

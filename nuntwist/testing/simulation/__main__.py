@@ -7,16 +7,21 @@ the seed and the command that repeats it, step by step.
 from __future__ import annotations
 
 import argparse
+import multiprocessing
 import os
+import shlex
 import sys
 import time
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from pathlib import Path
 
 from nuntwist.testing.simulation.adversary import FAULTS
-from nuntwist.testing.simulation.campaign import Result, Runner, Total, log_nothing
-from nuntwist.testing.simulation.plan import PLANS, PROGRAM, Options
-from nuntwist.testing.simulation.run import Outcome, simulate
+from nuntwist.testing.simulation.plan import PLANS, Plan, plan_of
+from nuntwist.testing.simulation.run import Outcome, prepare_campaign, run_in_campaign, simulate
+
+PROGRAM = "python -m nuntwist.testing.simulation"
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -26,38 +31,64 @@ def main(arguments: Sequence[str]) -> int:
     """
     parser = _parser()
     options = parser.parse_args(arguments)
-    choice = Options(options.plan, options.nodes, options.seconds, options.faults, options.share)
     if unknown := set(filter(None, (options.faults or "").split(","))) - set(FAULTS):
         parser.error(f"these are no faults: {', '.join(sorted(unknown))}")
     if options.seed is not None:
-        return _replay(options.seed, choice, options.trace, options.history)
-    runner, total, began = Runner(choice.plan_of, options.jobs), Total(), time.monotonic()
-    for told in runner.run(range(options.start, options.start + options.seeds)):
-        total.add(told)
-        if told.failure is not None:
-            _tell(told, choice)
-    for line in total.lines():
-        print(line)
-    failed = total.failed.total()
+        return _replay(options.seed, options)
+    seeds = range(options.start, options.start + options.seeds)
+    ran, failed, operations, began = Counter[str](), Counter[str](), 0, time.monotonic()
+    outcomes = _run([(seed, _plan(seed, options)) for seed in seeds], options.jobs)
+    for seed, outcome in zip(seeds, outcomes, strict=True):
+        name = options.plan or plan_of(seed)
+        ran[name] += 1
+        operations += outcome.operations
+        if outcome.failure is not None:
+            failed[name] += 1
+            _tell(seed, name, outcome.failure, options)
+    for name in sorted(ran):
+        print(f"  {name}: {ran[name]} seeds, {failed[name]} failed")
     took = time.monotonic() - began
-    print(f"{options.seeds} seeds, {failed} failed, {total.operations} operations, {took:.1f} s")
-    return int(failed > 0)
+    print(f"{len(seeds)} seeds, {failed.total()} failed, {operations} operations, {took:.1f} s")
+    return int(bool(failed))
 
 
-def _tell(told: Result, choice: Options) -> None:
-    print(f"seed {told.seed} of plan {told.plan} FAILED: {told.failure}")
-    print(f"  again: {choice.command(told.seed)}", flush=True)
+def _run(tasks: list[tuple[int, Plan]], jobs: int) -> Iterator[Outcome]:
+    """The outcomes in the order of the seeds, whatever the number of processes."""
+    jobs = min(jobs, len(tasks))
+    if jobs <= 1:
+        yield from map(run_in_campaign, tasks)
+        return
+    # Spawned, because a fork of a process with threads may hang.
+    with multiprocessing.get_context("spawn").Pool(jobs, prepare_campaign) as pool:
+        yield from pool.imap(run_in_campaign, tasks)
 
 
-def _replay(seed: int, choice: Options, traced: bool, history: str | None) -> int:
-    name, plan = choice.plan_of(seed)
-    outcome: Outcome = simulate(seed, plan, traced)
+def _plan(seed: int, options: argparse.Namespace) -> Plan:
+    plan = PLANS[options.plan or plan_of(seed)]
+    if options.faults is not None:
+        plan = replace(plan, faults=tuple(filter(None, options.faults.split(","))))
+    seconds = (options.seconds or plan.seconds) * (options.share or 1.0)
+    return replace(plan, nodes=options.nodes or plan.nodes, seconds=seconds)
+
+
+def _tell(seed: int, name: str, failure: str, options: argparse.Namespace) -> None:
+    words = ["--seed", str(seed), "--plan", name]
+    for option in ("nodes", "seconds", "share", "faults"):
+        if (value := getattr(options, option)) is not None:
+            words += [f"--{option}", str(value)]
+    print(f"seed {seed} of plan {name} FAILED: {failure}")
+    print(f"  again: {PROGRAM} {shlex.join(words)} --trace", flush=True)
+
+
+def _replay(seed: int, options: argparse.Namespace) -> int:
+    name = options.plan or plan_of(seed)
+    outcome = simulate(seed, _plan(seed, options), options.trace)
     for line in outcome.trace:
         print(line)
-    if history and outcome.history is not None:
-        Path(history).write_text(outcome.history.to_lines())
+    if options.history:
+        Path(options.history).write_text(outcome.history.to_lines())
     if outcome.failure is not None:
-        _tell(Result(seed, name, outcome.operations, outcome.failure), choice)
+        _tell(seed, name, outcome.failure, options)
         return 1
     print(
         f"seed {seed} of plan {name}: {outcome.operations} operations, {outcome.events} events,"
@@ -89,5 +120,5 @@ if __name__ == "__main__":
         os.execv(
             sys.executable, [sys.executable, "-m", "nuntwist.testing.simulation", *sys.argv[1:]]
         )
-    log_nothing()
+    prepare_campaign()
     sys.exit(main(sys.argv[1:]))

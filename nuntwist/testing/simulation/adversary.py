@@ -1,28 +1,31 @@
 """Causes faults at random times, from a seed.
 
-Each fault ends after a while, or with :meth:`Adversary.heal`. Several may exist at the same time.
+Each fault ends after a while, or at the end of all faults. Several may exist at the same time.
 The invariants must hold during all of them; the set needs to be available only after they have
 ended.
+
+An operator makes one change of the members at a time and waits until it is complete, because no set
+survives the loss of a majority. So a member leaves only if three remain, and a member loses its
+disk only in a set of three or more whose last change is committed.
 """
 
 from __future__ import annotations
 
 import errno
 import random
-from collections.abc import Callable, Collection
+from collections.abc import Collection, Iterator
 from contextlib import suppress
-from functools import partial
-from typing import TYPE_CHECKING, Final
-
-from twisted.internet.interfaces import IDelayedCall
+from typing import Final, TypeAlias
 
 from nuntwist.cluster.full_sync.install import MARKER
 from nuntwist.errors import CommandError
-from nuntwist.testing.simulation.membership_changes import Changes
+from nuntwist.testing import PASSWORD, USER
+from nuntwist.testing.simulation.clients.client import Request
+from nuntwist.testing.simulation.cluster import Cluster
+from nuntwist.testing.simulation.node import SimulatedNode
 
-if TYPE_CHECKING:
-    from nuntwist.testing.simulation.cluster import Cluster
-    from nuntwist.testing.simulation.node import SimulatedNode
+Steps: TypeAlias = Iterator[float]
+"""The course of a fault: a generator that yields the seconds to wait before its next step."""
 
 BETWEEN: Final = (0.5, 1.0, 2.0, 4.0)
 """The average time between two faults, in seconds; a run uses one of these."""
@@ -38,28 +41,16 @@ class Adversary:
     def __init__(self, cluster: Cluster, chance: random.Random, faults: Collection[str]) -> None:
         self._cluster = cluster
         self._chance = chance
+        self._network = cluster.network
         self._faults = sorted(faults)
-        self._changes = Changes(cluster, chance, self._later)
-        self._over = False
-        self._between = chance.choice(BETWEEN)
-        self._timers: dict[IDelayedCall, None] = {}
+        self._over = self._is_changing = False
 
-    def start(self) -> None:
-        """Start to cause faults."""
-        if self._faults:
-            self._later(self._chance.expovariate(1.0 / self._between), self._make)
-
-    def stop(self) -> None:
-        """Cause no more faults; existing ones stay until ``heal``."""
-        self._over = True
-        for timer in self._timers:
-            if timer.active():
-                timer.cancel()
-        self._timers.clear()
-
-    def heal(self) -> None:
-        """End all faults, and start all nodes."""
+    def run(self, seconds: float) -> None:
+        """Cause faults for some time; then end them all, and start all nodes."""
         cluster = self._cluster
+        self._follow(self._cause())
+        cluster.clock.advance(seconds)
+        self._over = True
         cluster.trace_line("HEAL")
         cluster.network.heal()
         for node in cluster.living:
@@ -69,17 +60,24 @@ class Adversary:
                 node.process.resume()
             cluster.restart(node)
 
-    def _later(self, seconds: float, call: Callable[[], object]) -> None:
-        if not self._over:
-            self._timers[self._cluster.clock.callLater(seconds, call)] = None
+    def _follow(self, steps: Steps | None) -> None:
+        seconds = None if self._over or steps is None else next(steps, None)
+        if seconds is not None:
+            self._cluster.clock.callLater(seconds, self._follow, steps)
 
-    def _for_a_while(self, longest: float, end: Callable[[], object]) -> None:
-        self._later(self._chance.uniform(0.05, longest), end)
+    def _cause(self) -> Steps:
+        between = self._chance.choice(BETWEEN)
+        while self._faults:
+            yield self._chance.expovariate(1.0 / between)
+            name = self._chance.choice(self._faults)
+            self._follow(getattr(self, "do_" + name.replace("-", "_"))())
 
-    def _make(self) -> None:
-        name = self._chance.choice(self._faults)
-        getattr(self, method_name(name))()
-        self._later(self._chance.expovariate(1.0 / self._between), self._make)
+    def _up_to(self, seconds: float) -> float:
+        return self._chance.uniform(0.05, seconds)
+
+    def _restart(self, node: SimulatedNode, after: float) -> Steps:
+        yield after
+        self._cluster.restart(node)
 
     def _trace(self, what: str) -> None:
         self._cluster.trace_line(f"FAULT {what}")
@@ -91,74 +89,80 @@ class Adversary:
         one, other = self._chance.sample(self._cluster.places, 2)
         return one, other
 
-    def _cut(self, ways: set[tuple[int, int]], what: str) -> None:
+    def _around(self, me: int) -> set[tuple[int, int]]:
+        others = [place for place in self._cluster.places if place != me]
+        return {way for other in others for way in ((other, me), (me, other))}
+
+    def _cut(self, ways: set[tuple[int, int]], what: str) -> Steps:
         self._trace(what)
-        network = self._cluster.network
-        network.cut |= ways
-        self._for_a_while(8.0, lambda: network.restore_ways(ways))
+        self._network.cut |= ways
+        yield self._up_to(8.0)
+        self._network.restore_ways(ways)
 
     # -- network -----------------------------------------------------------------------------
 
-    def do_one_way(self) -> None:
+    def do_one_way(self) -> Steps:
         """Data gets from one node to another only in one direction."""
         way = self._two()
-        self._cut({way}, f"cut {way[0]}>{way[1]}")
+        return self._cut({way}, f"cut {way[0]}>{way[1]}")
 
-    def do_isolate(self) -> None:
+    def do_isolate(self) -> Steps:
         """A node cannot reach any other, nor be reached."""
         me = self._node().place
-        others = [place for place in self._cluster.places if place != me]
-        ways = {(me, other) for other in others} | {(other, me) for other in others}
-        self._cut(ways, f"isolate {me}")
+        return self._cut(self._around(me), f"isolate {me}")
 
-    def do_bridge(self) -> None:
+    def do_bridge(self) -> Steps:
         """Two nodes cannot reach each other, but both reach all others."""
         one, other = self._two()
-        self._cut({(one, other), (other, one)}, f"cut {one}<>{other}")
+        return self._cut({(one, other), (other, one)}, f"cut {one}<>{other}")
 
-    def do_slow(self) -> None:
+    def do_slow(self) -> Steps:
         """One direction is slow."""
-        way, network = self._two(), self._cluster.network
+        way, network = self._two(), self._network
         low = self._chance.uniform(0.0, 0.3)
         self._trace(f"slow {way[0]}>{way[1]} {low:.3f}")
         network.delays[way] = low, 2 * low
-        self._for_a_while(5.0, lambda: network.delays.pop(way, None))
+        yield self._up_to(5.0)
+        network.delays.pop(way, None)
 
     def do_drop(self) -> None:
         """The connections between two nodes are lost."""
         one, other = self._two()
         self._trace(f"drop {one}-{other}")
-        self._cluster.network.drop(one, other)
-        self._cluster.network.drop(other, one)
+        self._network.drop(one, other)
+        self._network.drop(other, one)
 
-    def do_no_links(self) -> None:
+    def do_no_links(self) -> Steps:
         """New connections between two nodes are refused, or soon lost again."""
         one, other = self._two()
         self._trace(f"no links {one}-{other}")
-        network, pair = self._cluster.network, frozenset((one, other))
+        network, pair = self._network, frozenset((one, other))
         network.drop(one, other)
         network.drop(other, one)
         network.unreliable.add(pair)
-        self._for_a_while(3.0, lambda: network.unreliable.discard(pair))
+        yield self._up_to(3.0)
+        network.unreliable.discard(pair)
 
     # -- processes ---------------------------------------------------------------------------
 
-    def do_pause(self) -> None:
+    def do_pause(self) -> Steps:
         """A node is paused."""
         node = self._node()
         if node.running and not node.process.paused:
             self._trace(f"pause {node.place}")
-            node.process.pause()
-            self._for_a_while(3.0, node.process.resume)
+            process = node.process
+            process.pause()
+            yield self._up_to(3.0)
+            process.resume()
 
-    def do_crash(self) -> None:
+    def do_crash(self) -> Steps:
         """A process is killed; with durability ``disk`` sometimes its machine."""
         node = self._node()
         if node.running:
-            power = node.durability == "disk" and self._chance.random() < 0.5
+            power = self._cluster.plan.config.durability == "disk" and self._chance.random() < 0.5
             self._trace(f"{'power' if power else 'crash'} {node.place}")
             node.crash(power_lost=power)
-            self._for_a_while(6.0, lambda: self._cluster.restart(node))
+            yield from self._restart(node, self._up_to(6.0))
 
     def do_stop(self) -> None:
         """A node is stopped in order, as in a rolling restart."""
@@ -171,9 +175,9 @@ class Adversary:
                 if self._over:
                     self._cluster.restart(node)
                 else:
-                    self._for_a_while(4.0, lambda: self._cluster.restart(node))
+                    self._follow(self._restart(node, self._up_to(4.0)))
 
-            node.process.run(lambda: node.terminate(ended))
+            node.process.run(node.terminate, ended)
 
     def do_clock(self) -> None:
         """The wall clock of a node is set."""
@@ -183,24 +187,26 @@ class Adversary:
 
     # -- disks -------------------------------------------------------------------------------
 
-    def do_disk_full(self) -> None:
+    def do_disk_full(self) -> Steps:
         """The disk of a node is full."""
         node = self._node()
         if node.disk.room is None:
             node.disk.room = self._chance.randrange(200)
             self._trace(f"full {node.place}")
-            self._for_a_while(4.0, lambda: setattr(node.disk, "room", None))
+            yield self._up_to(4.0)
+            node.disk.room = None
 
-    def do_disk_fails(self) -> None:
+    def do_disk_fails(self) -> Steps:
         """The disk of a node fails to write or flush, which ends its process."""
         node = self._node()
         if not node.disk.failing:
             operation = self._chance.choice(("sync", "write"))
             self._trace(f"disk of {node.place} fails to {operation}")
             node.disk.failing[operation] = errno.EIO
-            self._for_a_while(3.0, node.disk.failing.clear)
+            yield self._up_to(3.0)
+            node.disk.failing.clear()
 
-    def do_restore(self) -> None:
+    def do_restore(self) -> Steps:
         """A member is restored from an old copy of its files, at the worst time: another member has
         missed everything after the copy, and the rest is down for a while.
 
@@ -211,29 +217,25 @@ class Adversary:
         if not all(map(_has_all, nodes)) or self._cluster.primary() is None:
             return
         node, behind = self._chance.sample(nodes, 2)
-        others = [one.place for one in nodes if one is not behind]
-        ways = {way for one in others for way in ((one, behind.place), (behind.place, one))}
+        ways = self._around(behind.place)
         self._trace(f"copy {node.place}, cut off {behind.place}")
         node.copy_files()
-        self._cluster.network.cut |= ways
-
-        def restore() -> None:
-            for way in ways:
-                # Data that is still on its way must not arrive later.
-                self._cluster.network.drop(*way)
-            self._cluster.network.restore_ways(ways)
-            if not all(map(_has_all, nodes)):
-                return
-            self._trace(f"restore {node.place}")
-            for one in nodes:
-                if one is not behind:
-                    one.crash()
-                    # The others stay down long enough for an election between these two.
-                    seconds = self._chance.uniform(*((0.1, 0.5) if one is node else (3.0, 5.0)))
-                    self._later(seconds, partial(self._cluster.restart, one))
-            node.restore_files()
-
-        self._later(self._chance.uniform(0.2, 2.0), restore)
+        self._network.cut |= ways
+        yield self._chance.uniform(0.2, 2.0)
+        for way in ways:
+            # Data that is still on its way must not arrive later.
+            self._network.drop(*way)
+        self._network.restore_ways(ways)
+        if not all(map(_has_all, nodes)):
+            return
+        self._trace(f"restore {node.place}")
+        for one in nodes:
+            if one is not behind:
+                one.crash()
+                # The others stay down long enough for an election between these two.
+                seconds = self._chance.uniform(*((0.1, 0.5) if one is node else (3.0, 5.0)))
+                self._follow(self._restart(one, seconds))
+        node.restore_files()
 
     def do_snapshot(self) -> None:
         """An operator takes snapshots, and removes the part of the log that they cover."""
@@ -242,7 +244,7 @@ class Adversary:
             self._trace(f"snapshot {node.place}")
             node.process.run(node.snapshot)
 
-    def do_crash_in_sync(self) -> None:
+    def do_crash_in_sync(self) -> Steps:
         """An operator requests a full sync of a secondary, whose process is killed while the new
         state is put in place."""
         node = self._node()
@@ -257,31 +259,76 @@ class Adversary:
                     replica_set.full_sync()
 
             node.process.run(order)
-            self._crash_in_sync(node, node.lives, 200)
-
-    def _crash_in_sync(self, node: SimulatedNode, life: int, attempts: int) -> None:
-        if not node.running or node.lives != life or not attempts:
-            return
-        if MARKER in node.disk.names() and self._chance.random() < 0.3:
-            self._trace(f"crash {node.place}")
-            node.crash()
-            self._for_a_while(1.0, lambda: self._cluster.restart(node))
-        else:
-            self._later(0.001, partial(self._crash_in_sync, node, life, attempts - 1))
+            life = node.lives
+            for _ in range(200):
+                if not node.running or node.lives != life:
+                    return
+                if MARKER in node.disk.names() and self._chance.random() < 0.3:
+                    self._trace(f"crash {node.place}")
+                    node.crash()
+                    self._follow(self._restart(node, self._up_to(1.0)))
+                yield 0.001
 
     # -- members -----------------------------------------------------------------------------
 
-    def do_join(self) -> None:
-        """A new node joins."""
-        self._changes.join()
+    def do_join(self) -> Steps:
+        """A new node is started with the addresses of the others."""
+        cluster = self._cluster
+        if len(cluster.nodes) < cluster.plan.nodes + cluster.plan.spare and not self._is_changing:
+            node = cluster.add([node.address for node in cluster.living])
+            self._trace(f"join {node.place}")
+            yield from self._add(node, 0.0)
 
-    def do_leave(self) -> None:
-        """A member is removed and stopped."""
-        self._changes.leave()
+    def do_replace(self) -> Steps:
+        """A member is lost with its disk, and a new node is started at its address."""
+        if not self._is_settled():
+            return
+        old = self._chance.choice(self._cluster.members())
+        self._trace(f"replace {old.place}")
+        if old.running:
+            old.crash()
+        if not old.stopping:
+            yield from self._add(self._cluster.replace(old), self._chance.uniform(0.0, 3.0))
 
-    def do_replace(self) -> None:
-        """A member is lost with its disk, and replaced."""
-        self._changes.replace()
+    def _add(self, node: SimulatedNode, after: float) -> Steps:
+        self._is_changing = True
+        yield from self._restart(node, after)
+        while node not in self._cluster.members():
+            yield 0.5
+        self._is_changing = False
+
+    def do_leave(self) -> Steps:
+        """A member is removed, and stopped after the answer."""
+        primary, members = self._cluster.primary(), self._cluster.members()
+        if primary is None or not self._is_settled() or len(members) < 4:
+            return
+        node = self._chance.choice(members)
+        self._trace(f"leave {node.place}")
+        node.asked_to_leave = self._is_changing = True
+        commands = f"auth {USER} {PASSWORD}", f"leave {node.address}"
+        request = Request(self._network, primary.address, commands)
+        yield from request.wait()
+        self._is_changing = False
+        # Without an answer it may still be a member.
+        if request.answers[2:] == ["ok \n"]:
+            self._cluster.trace_line(f"left {node.place}")
+            yield 0.5
+            if node.running and not node.stopping:
+                node.crash()
+            node.gone = True
+
+    def _is_settled(self) -> bool:
+        """Whether a primary has all running nodes as members, and a majority has committed that."""
+        primary = self._cluster.primary()
+        if primary is None or self._is_changing:
+            return False
+        changes = primary.member.primary.changes
+        members = self._cluster.members()
+        return (
+            changes is not None
+            and changes.changed_at <= primary.member.primary.committed
+            and len(members) == len(changes.membership.members) >= 3
+        )
 
 
 def _has_all(node: SimulatedNode) -> bool:
@@ -290,11 +337,6 @@ def _has_all(node: SimulatedNode) -> bool:
         return False
     standing = node.member.voter.identity.hard_state
     return standing.formed != 0 and not standing.doubtful
-
-
-def method_name(fault: str) -> str:
-    """The method of a fault: ``one-way`` is ``do_one_way``."""
-    return "do_" + fault.replace("-", "_")
 
 
 FAULTS: Final = tuple(

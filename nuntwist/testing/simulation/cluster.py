@@ -8,7 +8,6 @@ place, with a new id and empty files. A node that is *gone* is never started aga
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
@@ -17,7 +16,7 @@ from nuntwist.testing import HeapClock
 from nuntwist.testing.clock import Process
 from nuntwist.testing.simulation.acknowledged_writes import Violation
 from nuntwist.testing.simulation.invariants import Invariants
-from nuntwist.testing.simulation.network import Network, SimulatedEndpoint
+from nuntwist.testing.simulation.network import Network
 from nuntwist.testing.simulation.node import SimulatedNode, address_of
 from nuntwist.testing.simulation.plan import Plan
 
@@ -25,8 +24,6 @@ BUSY: Final = 1_000
 """More events a second than this, on average, are taken for an endless loop."""
 AGAIN_SECONDS: Final = 0.5
 """The delay before a node that could not start is started again."""
-CLIENTS: Final = 100
-"""The places of clients in the network are above this number."""
 
 
 class Cluster:
@@ -51,7 +48,7 @@ class Cluster:
             self.clock, self.chance("network"), self.trace_line if traced else None
         )
         self.nodes: list[SimulatedNode] = []
-        self.invariants = Invariants(lambda: self.nodes)
+        self.invariants = Invariants(self.nodes)
         self.former: list[SimulatedNode] = []
         told = [address_of(place) for place in range(1, plan.nodes + 1)]
         for _ in range(plan.nodes):
@@ -91,7 +88,6 @@ class Cluster:
         told = [address_of(place) for place in self.places if place != old.place]
         new = self._make(old.place, told, old.generation + 1)
         self.nodes[old.place - 1] = new
-        self.invariants.restarted(new)
         return new
 
     def _make(self, place: int, told: list[str], generation: int = 0) -> SimulatedNode:
@@ -107,14 +103,14 @@ class Cluster:
         node = SimulatedNode(place, config, self.network, chance, process)
         node.generation = generation
         node.on_written = lambda first, data: self.invariants.written(node, first, data)
-
-        def log_failed() -> None:
-            self.trace_line(f"log of {place} failed")
-            node.crash()
-            self.clock.callLater(AGAIN_SECONDS, self.restart, node)
-
-        node.on_log_failed = log_failed
+        node.on_log_failed = lambda: self._failed(node, f"log of {place} failed")
         return node
+
+    def _failed(self, node: SimulatedNode, why: str) -> None:
+        self.trace_line(why)
+        node.crash()
+        # As a service manager would.
+        self.clock.callLater(AGAIN_SECONDS, self.restart, node)
 
     def restart(self, node: SimulatedNode) -> None:
         """Start a node that does not run."""
@@ -124,10 +120,7 @@ class Cluster:
             try:
                 node.start()
             except (StartError, LogFailed) as error:
-                # A service manager would try again.
-                self.trace_line(f"node {node.place} does not start: {error}")
-                node.crash()
-                self.clock.callLater(AGAIN_SECONDS, self.restart, node)
+                self._failed(node, f"node {node.place} does not start: {error}")
 
     def primary(self) -> SimulatedNode | None:
         """The node that serves as primary, if there is exactly one."""
@@ -142,12 +135,6 @@ class Cluster:
             return []
         members = primary.member.peers.members
         return [node for node in self.living if node.node_id in members]
-
-    def endpoint_from(
-        self, number: int, process: Process, address: Callable[[int], str]
-    ) -> Callable[[int], SimulatedEndpoint]:
-        """The endpoints with which a client connects to the places of nodes."""
-        return lambda place: SimulatedEndpoint(self.network, number, process, address(place))
 
     # -- trace -------------------------------------------------------------------------------
 

@@ -10,15 +10,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
 from nuntwist.database.database import CONFLICT_PREFIX, RESOLVED
 from nuntwist.testing.simulation.acknowledged_writes import Violation
+from nuntwist.testing.simulation.node import SimulatedNode
 from nuntwist.values import CREATE_DATABASE, IN_RESOLUTION, KEY, KIND, VALUE, VERSION, Op
 from nuntwist.values import DATABASE as DATABASE_ID
-
-if TYPE_CHECKING:
-    from nuntwist.testing.simulation.node import SimulatedNode
 
 
 @dataclass
@@ -105,12 +102,11 @@ class Decisions:
                 raise Violation(f"{name!r} is in conflict in the end: {key}")
 
 
-def count_decided(node: SimulatedNode, name: str, given: Mapping[bytes, bytes]) -> int:
+def check_decided(node: SimulatedNode, name: str, given: Mapping[bytes, bytes]) -> None:
     """Check the complete log of a node, and that its state matches it.
 
     :param name: of the database.
     :param given: as of :class:`Decisions`.
-    :return: the number of conflicts.
     :raise Violation: a rule is broken.
     """
     database = node.node.catalogue.by_name[name.encode()]
@@ -125,4 +121,3 @@ def count_decided(node: SimulatedNode, name: str, given: Mapping[bytes, bytes]) 
         held = (b"", -1) if entry is None else (entry[VALUE] or b"", entry[VERSION])
         if held != (told.value, told.version):
             raise Violation(f"{key!r} is {held}, and {told} in the log")
-    return decisions.conflicts

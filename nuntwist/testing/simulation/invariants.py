@@ -18,21 +18,19 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from hashlib import blake2b
 from operator import itemgetter
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from nuntwist.cluster.election.states import State
 from nuntwist.database.view import checksum
 from nuntwist.oplog.record import split
 from nuntwist.testing.simulation.acknowledged_writes import AcknowledgedWrites, Violation
+from nuntwist.testing.simulation.node import SimulatedNode
 from nuntwist.testing.simulation.states import States
 from nuntwist.values import INDEX, NO_EPOCH, START, Epoch, Position
-
-if TYPE_CHECKING:
-    from nuntwist.testing.simulation.node import SimulatedNode
 
 _INDEX: Final = itemgetter(0)
 _PIECE: Final = 1 << 20
@@ -56,12 +54,12 @@ class _Seen:
 class Invariants:
     """Checks nodes after each event.
 
-    :param nodes: gives all nodes.
+    :param nodes: all nodes.
     :ivar promises: the answered writes.
     :ivar states: the contents of the database that clients use.
     """
 
-    def __init__(self, nodes: Callable[[], Iterable[SimulatedNode]] = tuple) -> None:
+    def __init__(self, nodes: Sequence[SimulatedNode]) -> None:
         self._nodes = nodes
         self.promises = AcknowledgedWrites()
         self.states = States()
@@ -125,7 +123,7 @@ class Invariants:
         first = self._primaries.setdefault((set_id, number), node.node_id)
         if first != node.node_id:
             raise Violation(f"epoch {number} has two primaries: {first} and {node.node_id}")
-        for other in self._nodes():
+        for other in self._nodes:
             if other is not node and other.running and _serve_both(node, other):
                 raise Violation(f"node {other.place} serves, and node {node.place} is primary")
         self.promises.check_primary(node.place, set_id, number, self.end_of(node))

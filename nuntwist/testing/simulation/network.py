@@ -12,12 +12,13 @@ from __future__ import annotations
 import random
 from collections import deque
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred
 from twisted.internet.error import ConnectionDone, ConnectionLost, ConnectionRefusedError
 from twisted.internet.error import TimeoutError as ConnectTimeout
-from twisted.internet.interfaces import IProtocolFactory, IStreamClientEndpoint
+from twisted.internet.interfaces import IStreamClientEndpoint
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
@@ -106,7 +107,7 @@ class SimulatedTransport(MemoryTransport):
         """The connection is lost for this side."""
         if self.open:
             self.open = False
-            self._network.ended(self)
+            self._network.ends.pop(self)
             if self.protocol is not None:
                 self.protocol.connectionLost(Failure(why))
 
@@ -116,6 +117,7 @@ class Network:
 
     :param chance: gives the delays.
     :param trace: called with each line of the trace; None without a trace.
+    :ivar ends: the open sides of all connections.
     :ivar cut: pairs of places; no data gets from the first to the second.
     :ivar delays: the minimum and maximum delay for some pairs of places, if not the usual one.
     :ivar unreliable: pairs of places between which new connections fail or are soon lost.
@@ -131,7 +133,7 @@ class Network:
         self.usual = USUAL
         self._chance = chance
         self._trace = trace
-        self._ends: dict[SimulatedTransport, None] = {}
+        self.ends: dict[SimulatedTransport, None] = {}
         self._listening: dict[str, tuple[int, Process, Callable[[], Any]]] = {}
 
     # -- connecting --------------------------------------------------------------------------
@@ -149,14 +151,17 @@ class Network:
         """
         for address in [a for a, held in self._listening.items() if held[0] == place]:
             del self._listening[address]
-        for end in [end for end in self._ends if end.place == place]:
+        for end in [end for end in self.ends if end.place == place]:
             end.open = False
-            self.ended(end)
+            del self.ends[end]
             self.send(end, _END)
 
-    def connect(self, place: int, process: Process, address: str, factory: Any) -> Deferred[Any]:
+    def connect(
+        self, place: int, process: Process, address: str, make: Callable[[], Any]
+    ) -> Deferred[Any]:
         """Connect a process to an address.
 
+        :param make: makes the protocol of this side.
         :return: fires with the protocol; fails with the errors of Twisted.
         """
         connected: Deferred[Any] = Deferred()
@@ -177,12 +182,12 @@ class Network:
             if self._listening.get(address) is not listener:
                 process.callLater(0.0, _fail, connected, ConnectionRefusedError())
                 return
-            _, other, make = listener
+            _, other, accept = listener
             ends = SimulatedTransport(self, process, place), SimulatedTransport(self, other, there)
             for end, opposite in (ends, ends[::-1]):
                 end.other = opposite
-                self._ends[end] = None
-            other.run(lambda: ends[1].made(make()))
+                self.ends[end] = None
+            other.run(lambda: ends[1].made(accept()))
             if frozenset((place, there)) in self.unreliable:
                 self.clock.callLater(self._chance.uniform(*BROKEN), self._break, ends[0])
             process.callLater(self._delay(there, place), answered, ends[0])
@@ -194,7 +199,7 @@ class Network:
             if not end.open:
                 _fail(connected, ConnectionLost())
                 return
-            protocol = factory.buildProtocol(None)
+            protocol = make()
             end.made(protocol)
             connected.callback(protocol)
 
@@ -225,35 +230,21 @@ class Network:
         least, most = self.delays.get((sender, receiver), self.usual)
         return least + (most - least) * self._chance.random()
 
-    def ended(self, end: SimulatedTransport) -> None:
-        """One side of a connection is closed."""
-        self._ends.pop(end, None)
-
     # -- faults ------------------------------------------------------------------------------
 
     def heal(self) -> None:
         """End all faults, and deliver data that waits."""
-        self.cut.clear()
         self.delays.clear()
         self.unreliable.clear()
-        self.resend()
+        self.restore_ways(set(self.cut))
 
     def restore_ways(self, ways: set[tuple[int, int]]) -> None:
-        """End the cut of some directions."""
+        """End the cut of some directions. Data that has waited comes after a delay, as with TCP."""
         self.cut -= ways
-        self.resend()
-
-    def resend(self) -> None:
-        """Deliver data that has waited for a cut, after a delay, as TCP does."""
-        for end in list(self._ends):
+        for end in list(self.ends):
             for side in (end, end.other):
                 if side.under_way and side.under_way[0][0] <= self.clock.seconds():
                     self.clock.callLater(self._chance.uniform(0.0, 0.3), self._flow, side)
-
-    @property
-    def open(self) -> list[tuple[int, int]]:
-        """The places of both sides of each connection that still has an open side."""
-        return [(end.place, end.other.place) for end in self._ends]
 
     def _break(self, end: SimulatedTransport) -> None:
         for side in (end, end.other):
@@ -264,25 +255,27 @@ class Network:
 
         :return: how many there were.
         """
-        dropped = [end for end in self._ends if (end.place, end.other.place) == (one, other)]
+        dropped = [end for end in self.ends if (end.place, end.other.place) == (one, other)]
         for end in dropped:
             self._break(end)
         return len(dropped)
 
 
 @implementer(IStreamClientEndpoint)
+@dataclass
 class SimulatedEndpoint:
     """An endpoint that connects a process to an address."""
 
-    def __init__(self, network: Network, place: int, process: Process, address: str) -> None:
-        self._network = network
-        self._place = place
-        self._process = process
-        self._address = address
+    network: Network
+    place: int
+    process: Process
+    address: str
 
-    def connect(self, factory: IProtocolFactory) -> Deferred[Any]:
+    def connect(self, factory: Any) -> Deferred[Any]:
         """See IStreamClientEndpoint."""
-        return self._network.connect(self._place, self._process, self._address, factory)
+        return self.network.connect(
+            self.place, self.process, self.address, lambda: factory.buildProtocol(None)
+        )
 
 
 def _fail(connected: Deferred[Any], why: Exception) -> None:

@@ -80,11 +80,9 @@ class SimulatedNode:
         network: Network,
         chance: random.Random,
         make_process: Callable[[], Process],
-        limits: Limits | None = None,
     ) -> None:
         self.place = place
         self.address = address_of(place)
-        self.durability = config.durability
         self.identity_files = MemoryFiles()
         self.disk = MemoryFiles()
         self.identity_files.made = 1
@@ -103,7 +101,6 @@ class SimulatedNode:
         self._network = network
         self._chance = chance
         self._make_process = make_process
-        self._limits = limits
 
     @property
     def node_id(self) -> int:
@@ -167,16 +164,12 @@ class SimulatedNode:
             pages_address_of(self.place), self.place, process, lambda: pages.buildProtocol(None)
         )
         self.replicas.connect()
-        process.callLater(TICK_SECONDS, self._tick, process)
+        process.callLater(TICK_SECONDS, self._tick)
 
-    def _tick(self, process: Process) -> None:
+    def _tick(self) -> None:
         if self.running:
             self.oplog.tick()
-            process.callLater(TICK_SECONDS, self._tick, process)
-
-    def _log_failed(self, reason: str) -> None:
-        """The log could not be written, which ends the process."""
-        self.on_log_failed()
+            self.process.callLater(TICK_SECONDS, self._tick)
 
     def _make_node(self, identity: Identity) -> None:
         process = self.process
@@ -186,8 +179,8 @@ class SimulatedNode:
             self.node_id,
             self._in_thread,
             self._config.max_oplog_bytes,
-            self.durability,
-            self._log_failed,
+            self._config.durability,
+            lambda reason: self.on_log_failed(),
         )
         names = random.Random(self.place * 1_000_000 + self.lives)
         storage = DiskStorage(self.disk, self._in_thread, chance=names)
@@ -204,7 +197,7 @@ class SimulatedNode:
             wall=self.wall,
             call_later=process.callLater,
             seconds=process.seconds,
-            limits=self._limits or Limits(arbiter_window=2),
+            limits=Limits(arbiter_window=2),
             in_set=True,
         )
         if afresh:

@@ -13,30 +13,29 @@ end the history of the clients must be linearizable, if their writes waited for 
 
 from __future__ import annotations
 
+import gc
 import traceback
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from itertools import count
 from typing import Any
 
-from twisted.logger import ILogObserver, globalLogPublisher
-from zope.interface import implementer
+from twisted.logger import globalLogBeginner, globalLogPublisher
 
 from nuntwist.testing import PASSWORD, USER
-from nuntwist.testing.clock import Process
 from nuntwist.testing.linearizability.history import GET_SAFE, History
-from nuntwist.testing.linearizability.report import Report, Verdict
-from nuntwist.testing.linearizability.search import check
+from nuntwist.testing.linearizability.search import Verdict, check
 from nuntwist.testing.simulation.acknowledged_writes import Violation, values_in_tails
 from nuntwist.testing.simulation.adversary import FAULTS, Adversary
-from nuntwist.testing.simulation.clients.client import DATABASE, TOKEN
-from nuntwist.testing.simulation.clients.conflicts import CONFLICT_DATABASE
-from nuntwist.testing.simulation.clients.group import ClientGroup
-from nuntwist.testing.simulation.clients.pages import GUEST
-from nuntwist.testing.simulation.clients.requests import ask
-from nuntwist.testing.simulation.cluster import CLIENTS, Cluster
-from nuntwist.testing.simulation.conflict_checks import count_decided
-from nuntwist.testing.simulation.network import SimulatedEndpoint
+from nuntwist.testing.simulation.clients.client import DATABASE, OPERATOR, TOKEN, Client, ask
+from nuntwist.testing.simulation.clients.conflicts import CONFLICT_DATABASE, Arbiter, ConflictWriter
+from nuntwist.testing.simulation.clients.pages import GUEST, Page, RoomPage
+from nuntwist.testing.simulation.clients.writers import Watcher, Writer
+from nuntwist.testing.simulation.cluster import Cluster
+from nuntwist.testing.simulation.conflict_checks import check_decided
+from nuntwist.testing.simulation.node import SimulatedNode
 from nuntwist.testing.simulation.plan import Plan
+from nuntwist.values import tune_heap
 
 
 @dataclass
@@ -46,37 +45,17 @@ class Outcome:
     :ivar failure: the error; None if there was none.
     :ivar operations: the number of answered operations.
     :ivar events: the number of steps.
-    :ivar alarms: how often the running processes have found a state that differs.
     :ivar compared: the index up to which the primary has compared the state of all members.
     :ivar lost: answered writes that were removed from the log, and are in files.
-    :ivar conflicts: the number of conflicts, all of which were decided.
     """
 
-    seed: int
     failure: str | None = None
     operations: int = 0
     events: int = 0
     lost: int = 0
-    conflicts: int = 0
-    alarms: int = 0
     compared: int = 0
     trace: list[str] = field(default_factory=list)
-    history: History | None = None
-    report: Report | None = None
-
-
-@implementer(ILogObserver)
-class _Unhandled:
-    """Collects logged exceptions, which no code has handled."""
-
-    def __init__(self) -> None:
-        self.seen: list[str] = []
-
-    def __call__(self, event: Mapping[str, Any]) -> None:
-        """An event is logged."""
-        failure = event.get("log_failure")
-        if failure is not None:
-            self.seen.append(failure.getTraceback())
+    history: History = field(default_factory=History)
 
 
 class Run:
@@ -93,15 +72,15 @@ class Run:
         self.plan = plan
         self.cluster = Cluster(seed, plan, traced)
         self.clock = self.cluster.clock
-        self.history = History()
-        self.clients = ClientGroup(self.cluster, self.history)
-        self.outcome = Outcome(seed, trace=self.cluster.trace, history=self.history)
-        self._unhandled = _Unhandled()
+        self.outcome = Outcome(trace=self.cluster.trace)
+        self.history = self.outcome.history
+        self._unhandled: list[str] = []
 
     def run(self) -> Outcome:
         """Execute all steps."""
         outcome = self.outcome
-        globalLogPublisher.addObserver(self._unhandled)
+        observer: Any = self._logged
+        globalLogPublisher.addObserver(observer)
         try:
             self._all()
         except Violation as violation:
@@ -113,46 +92,35 @@ class Run:
                 f" {where.name}, {where.filename}:{where.lineno}"
             )
         finally:
-            globalLogPublisher.removeObserver(self._unhandled)
+            globalLogPublisher.removeObserver(observer)
         outcome.operations = sum(o.answer is not None for o in self.history.operations)
         outcome.events = self.cluster.events
         return outcome
 
+    def _logged(self, event: Mapping[str, Any]) -> None:
+        if event.get("log_failure") is not None:
+            self._unhandled.append(event["log_failure"].getTraceback())
+
     def _all(self) -> None:
-        plan = self.plan
+        plan, cluster = self.plan, self.cluster
         self._start_nodes()
-        self._until(self._is_formed, "not formed")
-        self._ask_primary(f"auth {USER} {PASSWORD}", f"create-db {DATABASE} {TOKEN}")
-        if plan.conflict_writers:
-            create = f"create-db {CONFLICT_DATABASE} {TOKEN} arbiter"
-            self._ask_primary(f"auth {USER} {PASSWORD}", create)
-        if plan.pages:
-            login = f"auth {USER} {PASSWORD}", f"use-db {DATABASE} {TOKEN}"
-            self._ask_primary(*login, "write-concern majority", *GUEST)
-        self._until(self._has_database, "the database is not everywhere")
-        if plan.pages:
-            self.cluster.invariants.states.database = self._database_id()
-        self.clients.start()
-        self._make_faults(plan.faults, plan.seconds, "adversary")
+        self._create_databases()
+        self._start_clients()
+        Adversary(cluster, cluster.chance("adversary"), plan.faults).run(plan.seconds)
         self.clock.advance(2.0)
-        self.clients.stop()
-        if plan.conflict_writers:
-            self._decide_all()
-        if plan.pages:
-            self._until(self._are_pages_at_rest, "pages are not at rest")
-            self.clients.stop_pages()
+        self._stop_clients()
         self._until(self._are_alike, "not alike")
         self._record_compared()
         self._check_lost_writes()
-        if plan.conflict_writers:
-            node = min(self.cluster.members(), key=lambda one: one.oplog.first)
-            self.outcome.conflicts = count_decided(node, CONFLICT_DATABASE, self.clients.given)
+        if self.arbiters:
+            given = {value: to for one in self.arbiters for value, to in one.given.items()}
+            node = min(cluster.members(), key=lambda one: one.oplog.first)
+            check_decided(node, CONFLICT_DATABASE, given)
         self._read_all()
         self._stop()
-        if self._unhandled.seen:
-            raise Violation(f"an unhandled error: {self._unhandled.seen[0]}")
-        report = self.outcome.report = check(self.history) if plan.keeps_all else None
-        if report is not None and report.verdict is not Verdict.LINEARIZABLE:
+        if self._unhandled:
+            raise Violation(f"an unhandled error: {self._unhandled[0]}")
+        if plan.keeps_all and (report := check(self.history)).verdict is not Verdict.LINEARIZABLE:
             raise Violation(str(report))
 
     # -- start -------------------------------------------------------------------------------
@@ -161,7 +129,7 @@ class Run:
         cluster, plan = self.cluster, self.plan
         chance = cluster.chance("start")
         nodes = list(cluster.nodes)
-        if plan.shuffled:
+        if plan.start_faults:
             chance.shuffle(nodes)
         due = 0.0
         for node in nodes:
@@ -169,79 +137,95 @@ class Run:
             due += chance.uniform(*plan.apart)
         self.clock.advance(due)
         if plan.start_faults:
-            self._make_faults(plan.start_faults, plan.start_seconds, "start adversary")
+            adversary = Adversary(cluster, cluster.chance("start adversary"), plan.start_faults)
+            adversary.run(plan.start_seconds)
+        self._until(self._is_formed, "not formed")
 
-    def _make_faults(self, faults: tuple[str, ...], seconds: float, name: str) -> None:
-        adversary = Adversary(self.cluster, self.cluster.chance(name), faults)
-        adversary.start()
-        self.clock.advance(seconds)
-        adversary.stop()
-        adversary.heal()
+    def _create_databases(self) -> None:
+        admin = f"auth {USER} {PASSWORD}"
+        self._ask_primary(admin, f"create-db {DATABASE} {TOKEN}")
+        if self.plan.arbiters:
+            self._ask_primary(admin, f"create-db {CONFLICT_DATABASE} {TOKEN} arbiter")
+        if self.plan.pages:
+            self._ask_primary(admin, f"use-db {DATABASE} {TOKEN}", "write-concern majority", *GUEST)
+        self._until(self._has_databases, "the database is not everywhere")
+
+    def _start_clients(self) -> None:
+        plan, cluster, numbers = self.plan, self.cluster, count(OPERATOR + 1)
+        node, invariants = cluster.nodes[0], cluster.invariants
+        invariants.promises.set_id = node.set_id
+        if plan.pages:
+            invariants.states.database = node.node.catalogue.by_name[DATABASE.encode()].number
+        self.classic: list[Client] = [
+            *(Writer(cluster, next(numbers), self.history) for _ in range(plan.writers)),
+            *(Watcher(cluster, next(numbers)) for _ in range(plan.watchers)),
+            *(ConflictWriter(cluster, next(numbers)) for _ in range(plan.conflict_writers)),
+        ]
+        self.arbiters = [Arbiter(cluster, next(numbers)) for _ in range(plan.arbiters)]
+        self.pages = [Page(cluster, next(numbers)) for _ in range(plan.pages)]
+        self.pages += [RoomPage(cluster, next(numbers)) for _ in range(plan.crowd)]
 
     # -- conditions --------------------------------------------------------------------------
 
-    def _until(self, holds: Callable[[], str | None], otherwise: str) -> None:
+    def _until(self, obstacle: Callable[[SimulatedNode], str | None], otherwise: str) -> None:
+        """Advance the clock until there is a primary, and ``obstacle(primary)`` names none."""
         end = self.clock.seconds() + self.plan.rest
-        while (why := holds()) is not None:
+        while True:
+            primary = self.cluster.primary()
+            why = "no primary" if primary is None else obstacle(primary)
+            if why is None:
+                return
             if self.clock.seconds() >= end:
                 raise Violation(f"{otherwise}: {why}")
             self.clock.advance(0.1)
 
-    def _is_formed(self) -> str | None:
-        cluster = self.cluster
-        primary = cluster.primary()
-        if primary is None:
-            return "no primary"
-        lacking = [n.place for n in cluster.living if n not in cluster.members()]
+    def _is_formed(self, primary: SimulatedNode) -> str | None:
+        living, members = self.cluster.living, self.cluster.members()
+        lacking = [n.place for n in living if n not in members and not n.asked_to_leave]
         return f"{lacking} are no members" if lacking else None
 
-    def _has_database(self) -> str | None:
-        name = DATABASE.encode()
-        nodes = self.cluster.nodes
-        names = {name, CONFLICT_DATABASE.encode()} if self.plan.conflict_writers else {name}
-        lacking = [n.place for n in nodes if not names <= n.node.catalogue.by_name.keys()]
+    def _has_databases(self, primary: SimulatedNode) -> str | None:
+        name = (CONFLICT_DATABASE if self.plan.arbiters else DATABASE).encode()
+        lacking = [n.place for n in self.cluster.nodes if name not in n.node.catalogue.by_name]
         return f"not on {lacking}" if lacking else None
 
-    def _database_id(self) -> int:
-        return self.cluster.nodes[0].node.catalogue.by_name[DATABASE.encode()].number
-
-    def _are_pages_at_rest(self) -> str | None:
-        primary = self.cluster.primary()
-        if primary is None:
-            return "no primary"
+    def _are_pages_at_rest(self, primary: SimulatedNode) -> str | None:
         last = primary.oplog.last
         content = self.cluster.invariants.states.at(f"{last.epoch.number}-{last.index}")
         if content is None:
             return "the log is not written"
-        for page in self.clients.pages:
+        for page in self.pages:
             why = page.unfinished(content)
             if why is not None:
                 return why
-        for page in self.clients.pages:
+        for page in self.pages:
             page.check_counts(content)
         return None
 
-    def _are_alike(self) -> str | None:
-        cluster = self.cluster
-        members = cluster.members()
-        for node in cluster.living:
-            if node not in members and not node.asked_to_leave:
-                return f"node {node.place} is no member"
-        return cluster.invariants.unlike(members, self.clock.seconds())
+    def _are_alike(self, primary: SimulatedNode) -> str | None:
+        members, now = self.cluster.members(), self.clock.seconds()
+        return self._is_formed(primary) or self.cluster.invariants.unlike(members, now)
+
+    def _are_decided(self, primary: SimulatedNode) -> str | None:
+        conflicts = primary.node.catalogue.by_name[CONFLICT_DATABASE.encode()].conflicts
+        return f"{conflicts}" if conflicts else None
 
     # -- end ---------------------------------------------------------------------------------
 
-    def _decide_all(self) -> None:
-        self.clients.answer_all()
-        self._until(self._are_decided, "not decided")
-        self.clients.stop_arbiters()
-
-    def _are_decided(self) -> str | None:
-        primary = self.cluster.primary()
-        if primary is None:
-            return "no primary"
-        conflicts = primary.node.catalogue.by_name[CONFLICT_DATABASE.encode()].conflicts
-        return f"{conflicts}" if conflicts else None
+    def _stop_clients(self) -> None:
+        """Arbiters stay until all conflicts are decided, pages until they see the last state."""
+        for client in self.classic:
+            client.stop()
+        for page in self.pages:
+            page.is_writing = False
+        for arbiter in self.arbiters:
+            arbiter.always_answers = True
+        if self.arbiters:
+            self._until(self._are_decided, "not decided")
+        if self.pages:
+            self._until(self._are_pages_at_rest, "pages are not at rest")
+        for client in (*self.arbiters, *self.pages):
+            client.stop()
 
     def _check_lost_writes(self) -> None:
         """Check that each answered write that is missing is in a file of removed operations."""
@@ -260,15 +244,9 @@ class Run:
         primary = self.cluster.primary()
         if primary is None:
             raise Violation("there is no primary to ask")
-        process = Process(self.clock)
-        way = SimulatedEndpoint(self.cluster.network, CLIENTS, process, primary.address)
-        answers = ask(self.clock, way, commands)
-        process.end()
-        return answers
+        return ask(self.cluster.network, primary.address, commands)
 
     def _record_compared(self) -> None:
-        nodes = self.cluster.members()
-        self.outcome.alarms = sum(node.node.counters.states_differed for node in nodes)
         primary = self.cluster.primary()
         replica_set = None if primary is None else primary.node.replica_set
         if replica_set is not None:
@@ -290,14 +268,30 @@ class Run:
         for node in nodes:
             node.close()
         self.clock.advance(3.0)
-        processes = [*(node.process for node in nodes), *self.clients.processes]
-        left = [timer for process in processes for timer in process.getDelayedCalls()]
+        left = [timer.function for node in nodes for timer in node.process.timers]
         if left:
             raise Violation(f"{len(left)} delayed calls are left: {left[:3]}")
-        if self.cluster.network.open:
-            raise Violation(f"connections are left: {self.cluster.network.open}")
+        if ends := [(end.place, end.other.place) for end in self.cluster.network.ends]:
+            raise Violation(f"connections are left: {ends}")
 
 
 def simulate(seed: int, plan: Plan, traced: bool = False) -> Outcome:
     """Run one seed."""
     return Run(seed, plan, traced).run()
+
+
+def prepare_campaign() -> None:
+    """Prepare a process for many runs, whose logs are full of errors caused on purpose."""
+    globalLogBeginner.beginLoggingTo([], discardBuffer=True, redirectStandardIO=False)
+    tune_heap()
+
+
+def run_in_campaign(task: tuple[int, Plan]) -> Outcome:
+    """Run one of many seeds with its plan. The outcome has no history."""
+    seed, plan = task
+    outcome = replace(simulate(seed, plan), history=History())
+    if plan.crowd or seed % 10 == 0:
+        # Each new database freezes the heap, and with it the nodes of its run: some megabytes.
+        gc.unfreeze()
+        gc.collect()
+    return outcome

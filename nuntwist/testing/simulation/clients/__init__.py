@@ -1,7 +1,6 @@
 """The clients of a simulated replica set.
 
-- ``client``: a connection that sends one command at a time; the others build on it.
-- ``writers``: clients that write, read and watch. ``conflicts``: clients that cause conflicts, and
-  arbiters.
-- ``group``: all clients of a run. ``requests``: single commands, as an operator sends them.
+- ``client``: the common part of all, and the commands of an operator.
+- ``writers``: clients that write, read and watch. ``pages``: clients of the JSON dialect.
+- ``conflicts``: clients that cause conflicts, and arbiters.
 """

@@ -8,50 +8,89 @@ connects to another node after a while::
       │                                                         └────answered────┤
       └──after a while── give up ◀──timeout, an error at first, connection lost ─┘
 
-Subclasses decide which commands to send, and check the answers
-(``writers`` and ``conflicts`` in this folder).
+Subclasses decide which commands to send, and check the answers.
 """
 
 from __future__ import annotations
 
-import random
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+import re
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
-from twisted.internet.interfaces import IDelayedCall
-from twisted.internet.protocol import Factory, Protocol, connectionDone
+from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
 
 from nuntwist.testing.clock import Process
-from nuntwist.testing.simulation.network import SimulatedEndpoint
+from nuntwist.testing.simulation.acknowledged_writes import Violation
+from nuntwist.testing.simulation.cluster import Cluster
+from nuntwist.testing.simulation.network import Network
+from nuntwist.testing.simulation.node import address_of
 
 PATIENCE: Final = 4.0
 """The timeout for an answer, in seconds."""
 DATABASE: Final = "d"
 TOKEN: Final = "t"
+OPERATOR: Final = 100
+"""The place of the operator in the network; those of clients are above it."""
+
+_ANSWER: Final = re.compile(r"(.*\n)*?(ok |error .*)\n")
 
 
-@dataclass(frozen=True, slots=True)
-class ClientContext:
-    """The environment of a client.
+class Request(Protocol):
+    """Sends the commands of an operator, each after the answer to the one before.
 
-    :ivar number: of the client; also its place in the network.
-    :ivar process: runs its timers.
-    :ivar chance: its random generator.
-    :ivar places: gives the places of nodes.
-    :ivar way: gives the endpoint for a place.
+    :ivar answers: the greeting, and the answers so far.
     """
 
-    number: int
-    process: Process
-    chance: random.Random
-    places: Callable[[], Sequence[int]]
-    way: Callable[[int], SimulatedEndpoint]
+    transport: Any
+
+    def __init__(self, network: Network, address: str, commands: Sequence[str]) -> None:
+        self.answers: list[str] = []
+        self._commands = list(commands)
+        self._rest = ""
+        self._is_over = False
+        connected = network.connect(OPERATOR, network.clock, address, lambda: self)
+        connected.addErrback(self.connectionLost)
+
+    def dataReceived(self, data: bytes) -> None:
+        self._rest += data.decode()
+        while answer := _ANSWER.match(self._rest):
+            self._rest = self._rest[answer.end() :]
+            self.answers.append(answer[0])
+            if self._commands:
+                self.transport.write(self._commands.pop(0).encode() + b"\n")
+            else:
+                self.transport.loseConnection()
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        self._is_over = True
+
+    def wait(self) -> Iterator[float]:
+        """Yield seconds to wait until no more answers will come; give up after ten seconds."""
+        for _ in range(2_000):
+            if self._is_over:
+                return
+            yield 0.005
+        self.transport.loseConnection()
+
+
+def ask(network: Network, address: str, commands: Sequence[str]) -> list[str]:
+    """Send commands, and advance the clock until all are answered.
+
+    :raise Violation: an answer is missing.
+    """
+    request = Request(network, address, commands)
+    for seconds in request.wait():
+        network.clock.advance(seconds)
+    answers = request.answers[1:]
+    if len(answers) < len(commands):
+        raise Violation(f"no answer to {commands[len(answers) :]}")
+    network.clock.advance(0.1)
+    return answers
 
 
 class Connection(Protocol):
-    """One connection of a client."""
+    """One connection of a client. One that the client has given up is not heard any more."""
 
     transport: Any
 
@@ -60,108 +99,102 @@ class Connection(Protocol):
         self._rest = b""
 
     def connectionMade(self) -> None:
-        """Wait for the greeting."""
+        self._client.connection = self
+        self._client.wait(PATIENCE, self._client.give_up)
+        self._client.connected()
 
     def dataReceived(self, data: bytes) -> None:
-        """Split the input into lines."""
-        *lines, self._rest = self._client.data(self, self._rest + data).split(b"\n")
-        for line in lines:
-            self._client.line(self, line.decode())
+        if self._client.connection is self:
+            messages, self._rest = self._client.split(self._rest + data)
+            for message in messages:
+                if self._client.connection is self:
+                    self._client.received(message)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        self._client.lost(self)
+        if self._client.connection is self:
+            self._client.give_up()
 
 
 class Client:
-    """The common part of all clients.
+    """The common part of all clients. Each has a process and a random generator of its own.
 
+    :param number: its place in the network.
     :ivar database: the name of the database that it uses.
     """
 
     database = DATABASE
+    address = staticmethod(address_of)
 
-    def __init__(self, context: ClientContext) -> None:
-        self.number = context.number
-        self.process = context.process
-        self.chance = context.chance
+    def __init__(self, cluster: Cluster, number: int) -> None:
+        self.cluster = cluster
+        self.plan = cluster.plan
+        self.promises = cluster.invariants.promises
+        self.number = number
+        self.process = Process(cluster.clock)
+        self.chance = cluster.chance(f"client {number}")
+        self.connection: Connection | None = None
         self.stopped = False
-        self._context = context
-        self._connection: Connection | None = None
-        self._answered: list[str] = []
-        self._next: list[str] = []
-        self._timer: IDelayedCall | None = None
+        self._timer = self.process.callLater(0.0, self._connect)
 
-    def start(self) -> None:
-        """Connect to a random node."""
-        if self.stopped:
-            return
-        self.place = self.chance.choice(self._context.places())
-        factory = Factory()
-        factory.buildProtocol = lambda addr: self._made()  # type: ignore[method-assign]  # one
-        self._context.way(self.place).connect(factory).addErrback(self._not_connected)
+    def _connect(self) -> None:
+        if not self.stopped:
+            self.place = self.chance.choice(self.cluster.places)
+            connected = self.cluster.network.connect(
+                self.number, self.process, self.address(self.place), lambda: Connection(self)
+            )
+            connected.addErrback(lambda _: self.give_up())
 
-    def _made(self) -> Connection:
-        self._connection = Connection(self)
-        self._answered = []
-        # The first line is the greeting, which answers no command.
-        self._next = ["", f"use-db {self.database} {TOKEN}", *self.first()]
-        self._wait(PATIENCE, self.give_up)
-        return self._connection
-
-    def _not_connected(self, reason: Failure) -> None:
-        self.later(self.start)
-
-    def later(self, call: Callable[[], object]) -> None:
-        """Call a function after a short random time."""
-        self._wait(self.chance.uniform(0.05, 0.5), call)
-
-    def _wait(self, seconds: float, call: Callable[[], object]) -> None:
-        if self._timer is not None and self._timer.active():
+    def wait(self, seconds: float, call: Callable[[], object]) -> None:
+        """Call a function later, in place of the one that was to be called."""
+        if self._timer.active():
             self._timer.cancel()
         self._timer = self.process.callLater(seconds, call)
 
-    def line(self, connection: Connection, line: str) -> None:
-        """Handle a line."""
-        if connection is not self._connection:
+    def connected(self) -> None:
+        """A connection was made."""
+        self._answer = ""
+        # The first line is the greeting, which answers no command.
+        self._next = ["", f"use-db {self.database} {TOKEN}", *self.first()]
+
+    def split(self, data: bytes) -> tuple[list[Any], bytes]:
+        """The complete messages in the input, and the rest."""
+        *lines, rest = data.split(b"\n")
+        return [line.decode() for line in lines], rest
+
+    def received(self, message: Any) -> None:
+        """Handle a message: here, a line."""
+        self._answer += message + "\n"
+        if message != "ok " and not message.startswith("error "):
             return
-        if line.startswith(("changed", "removed ")):
-            self.event(line)
-            return
-        self._answered.append(line)
-        if line != "ok " and not line.startswith("error "):
-            return
-        answer, self._answered = "".join(f"{each}\n" for each in self._answered), []
-        if self._next:
-            self._next.pop(0)
-            if not answer.startswith("ok "):
-                self.give_up()
-            elif self._next:
-                self.say(self._next[0])
-            else:
-                self.ready()
-        else:
+        answer, self._answer = self._answer, ""
+        if not self._next:
             self.answered(answer)
+            return
+        self._next.pop(0)
+        if not answer.startswith("ok "):
+            self.give_up()
+        elif self._next:
+            self.say(self._next[0])
+        else:
+            self.ready()
+
+    def write(self, data: bytes) -> None:
+        """Send bytes, if there is a connection."""
+        if self.connection is not None:
+            self.connection.transport.write(data)
 
     def say(self, command: str) -> None:
-        """Send a command."""
-        if self._connection is not None:
-            self._connection.transport.write(command.encode() + b"\n")
-
-    def lost(self, connection: Connection) -> None:
-        """A connection is lost."""
-        if connection is self._connection:
-            self.give_up()
+        """Send a command, and give up if it is not answered in time."""
+        self.wait(PATIENCE, self.give_up)
+        self.write(command.encode() + b"\n")
 
     def give_up(self) -> None:
         """Close the connection, and connect to another node later."""
-        connection, self._connection = self._connection, None
+        connection, self.connection = self.connection, None
         if connection is not None:
             connection.transport.loseConnection()
         self.unanswered()
-        if not self.stopped:
-            self.later(self.start)
-        elif self._timer is not None and self._timer.active():
-            self._timer.cancel()
+        self.wait(self.chance.uniform(0.05, 0.5), self._connect)
 
     def stop(self) -> None:
         """Close the connection for good."""
@@ -182,10 +215,3 @@ class Client:
 
     def unanswered(self) -> None:
         """There will be no answer to the last command."""
-
-    def data(self, connection: Connection, data: bytes) -> bytes:
-        """Preprocess input; gives the part that consists of lines."""
-        return data
-
-    def event(self, line: str) -> None:
-        """A watched key has changed."""

@@ -16,8 +16,8 @@ import re
 from typing import Final
 
 from nuntwist.testing.linearizability.history import REMOVE, SET, SET_SAFE
-from nuntwist.testing.simulation.acknowledged_writes import AcknowledgedWrites
-from nuntwist.testing.simulation.clients.client import PATIENCE, Client, ClientContext, Connection
+from nuntwist.testing.simulation.clients.client import Client
+from nuntwist.testing.simulation.cluster import Cluster
 
 CONFLICT_DATABASE: Final = "c"
 """The name of the database."""
@@ -31,25 +31,10 @@ _MESSAGE: Final = re.compile(rb"resolve (\d+) \w+ (-?\d+) (\w+) (\S*) (\S+)!")
 
 
 class ConflictWriter(Client):
-    """Writes keys, mostly with conflicts.
-
-    :ivar conflicts: the number of conflicts.
-    """
+    """Writes keys, mostly with conflicts."""
 
     database = CONFLICT_DATABASE
-
-    def __init__(
-        self,
-        context: ClientContext,
-        promises: AcknowledgedWrites,
-        keys: int,
-    ) -> None:
-        super().__init__(context)
-        self._promises = promises
-        self._keys = keys
-        self._value: bytes | None = None
-        self._asked = 0
-        self.conflicts = 0
+    _asked = 0
 
     def first(self) -> list[str]:
         """Let writes wait for a majority."""
@@ -57,16 +42,15 @@ class ConflictWriter(Client):
 
     def ready(self) -> None:
         """Send the next command after a short time."""
-        self._wait(self.chance.expovariate(6.0), self._ask)
+        self.wait(self.chance.expovariate(6.0), self._ask)
 
     def _ask(self) -> None:
         kind = self.chance.choice((SET, SET_SAFE, SET_SAFE, SET_SAFE, REMOVE))
-        key = f"k{self.chance.randrange(self._keys)}"
+        key = f"k{self.chance.randrange(self.plan.keys)}"
         self._asked += 1
         value = f"{self.number}.{self._asked}!"
         self._value = None if kind == REMOVE else value.encode()
         version = self.chance.choice((-5, -5, 0, 3, 100))
-        self._wait(PATIENCE, self.give_up)
         text = {SET: f"set {key} {value}", REMOVE: f"remove {key}"}
         self.say(text.get(kind, f"set-safe {key} {version} {value}"))
 
@@ -75,10 +59,9 @@ class ConflictWriter(Client):
         line = answer.removesuffix("\n")
         if line == "ok ":
             if self._value is not None:
-                self._promises.answered_write(self._value, True)
+                self.promises.answered_write(self._value, True)
         elif line.startswith(_UNRESOLVED):
-            self.conflicts += 1
-            self._promises.answered_write(line.removeprefix(_UNRESOLVED).strip().encode(), True)
+            self.promises.answered_write(line.removeprefix(_UNRESOLVED).strip().encode(), True)
         elif line not in _EXPECTED:
             self.give_up()
             return
@@ -90,50 +73,35 @@ class Arbiter(Client):
 
     :ivar given: for each value that it has answered, the number of the conflict.
     :ivar always_answers: whether it is never silent and never leaves.
-    :ivar decided: the number of its accepted answers.
     """
 
     database = CONFLICT_DATABASE
 
-    def __init__(
-        self,
-        context: ClientContext,
-        promises: AcknowledgedWrites,
-        given: dict[bytes, bytes],
-    ) -> None:
-        super().__init__(context)
-        self._promises = promises
-        self.given = given
+    def __init__(self, cluster: Cluster, number: int) -> None:
+        super().__init__(cluster, number)
+        self.given: dict[bytes, bytes] = {}
         self.always_answers = False
-        self.decided = 0
-        self._asked = 0
-        self._open: dict[bytes, tuple[str, str]] = {}
-        self._answering: tuple[bytes, bytes] | None = None
 
     def first(self) -> list[str]:
         """Become an arbiter."""
-        self._open = {}
+        self._open: dict[bytes, tuple[str, str]] = {}
         return ["arbiter", "write-concern majority"]
 
-    def data(self, connection: Connection, data: bytes) -> bytes:
+    def split(self, data: bytes) -> tuple[list[str], bytes]:
         """Take the messages to arbiters out of the input."""
-
-        def take(found: re.Match[bytes]) -> bytes:
-            number, version, key = found.group(1, 2, 3)
+        for number, version, key, *_ in _MESSAGE.findall(data):
             self._open[number] = version.decode(), key.decode()
-            return b""
-
-        return _MESSAGE.sub(take, data)
+        return super().split(_MESSAGE.sub(b"", data))
 
     def ready(self) -> None:
         """Decide a conflict, soon or after a while."""
         chance = self.chance
         if self.always_answers or chance.random() > 0.05:
-            self._wait(chance.uniform(0.02, 0.3), self._decide)
+            self.wait(chance.uniform(0.02, 0.3), self._decide)
         else:
             # Be silent for a while, or leave.
             end = chance.choice((self._decide, self.give_up))
-            self._wait(chance.uniform(1.0, 6.0), end)
+            self.wait(chance.uniform(1.0, 6.0), end)
 
     def _decide(self) -> None:
         if not self._open:
@@ -146,20 +114,16 @@ class Arbiter(Client):
         version, key = self._open[number]
         if chance.random() < 0.3:
             version = chance.choice(("-1", "0", "50"))
-        self._asked += 1
-        value = f"{self.number}.{self._asked}!"
+        value = f"{self.number}.{len(self.given) + 1}!"
         self.given[value.encode()] = number
         self._answering = number, value.encode()
-        self._wait(PATIENCE, self.give_up)
         self.say(f"resolve {number.decode()} {CONFLICT_DATABASE} {key} {version} {value}")
 
     def answered(self, answer: str) -> None:
         """Record the decision."""
-        assert self._answering is not None
         number, value = self._answering
         if answer == "ok \n":
-            self.decided += 1
-            self._promises.answered_write(value, True)
+            self.promises.answered_write(value, True)
         elif not answer.startswith("error no such conflict"):
             self.give_up()
             return

@@ -19,26 +19,14 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from msgspec import json
-from twisted.internet.protocol import connectionDone
-from twisted.python.failure import Failure
 
-from nuntwist.net.websocket import frame_size
-from nuntwist.testing import client_frame
+from nuntwist.testing import UPGRADE, client_frame, split_frames
 from nuntwist.testing.simulation.acknowledged_writes import Violation
-from nuntwist.testing.simulation.clients.client import (
-    DATABASE,
-    PATIENCE,
-    TOKEN,
-    Client,
-    ClientContext,
-    Connection,
-)
-from nuntwist.testing.simulation.states import Picture, States
+from nuntwist.testing.simulation.clients.client import DATABASE, TOKEN, Client
+from nuntwist.testing.simulation.cluster import Cluster
+from nuntwist.testing.simulation.node import pages_address_of
+from nuntwist.testing.simulation.states import Picture
 
-UPGRADE: Final = (
-    b"GET /v1/ws HTTP/1.1\r\nHost: node\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
-    b"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13\r\n\r\n"
-)
 PATTERNS: Final = (["*"], ["pair/*", "count/*"], ["big/*", "online/*", "card/1"], ["*", "card/*"])
 """What a page watches, one of these."""
 GUEST: Final = ("create-user guest t", "set-permissions guest wix *|r pair/*,count/*,card/*")
@@ -50,51 +38,15 @@ BIG: Final = 9_000
 """Bytes of a big value: with a dozen of them a state takes more than one message."""
 
 
-class Socket(Connection):
-    """The WebSocket of a page."""
-
-    def __init__(self, page: Page) -> None:
-        super().__init__(page)
-        self._page = page
-        self._is_open = False
-
-    def connectionMade(self) -> None:
-        self.transport.write(UPGRADE)
-
-    def dataReceived(self, data: bytes) -> None:
-        data = self._rest + data
-        if not self._is_open:
-            _, end, data = data.partition(b"\r\n\r\n")
-            self._is_open = bool(end)
-            if self._is_open:
-                self._page.connected(self)
-        while (size := frame_size(data)) is not None and size <= len(data):
-            whole, data = data[:size], data[size:]
-            payload = whole[2 if whole[1] < 126 else 4 if whole[1] == 126 else 10 :]
-            if whole[0] & 15 == TEXT:
-                self._page.received(self, json.decode(payload))
-            elif whole[0] & 15 == PING:
-                self.send(payload, PONG)
-            elif whole[0] & 15 == CLOSE:
-                self.transport.loseConnection()
-        self._rest = data
-
-    def connectionLost(self, reason: Failure = connectionDone) -> None:
-        self._page.lost(self)
-
-    def send(self, payload: bytes, opcode: int = TEXT) -> None:
-        """Send a frame."""
-        self.transport.write(client_frame(payload, opcode))
-
-
 class Session:
     """The part of a page that lasts over its connections.
 
     :ivar name: also in the names of its own keys.
-    :ivar writes: those without an answer, by number: method, parameters, and when it was sent.
+    :ivar writes: those without an answer, by number: method and parameters.
     :ivar last: the number of the last write.
     :ivar increments: how often it has begun to increment its own counter.
     :ivar sums: the answers to these.
+    :ivar presence: its ephemeral key.
     """
 
     def __init__(self, name: str) -> None:
@@ -102,35 +54,25 @@ class Session:
         self.writes: dict[int, tuple[str, dict[str, Any]]] = {}
         self.last = self.increments = 0
         self.sums: set[int] = set()
-
-    @property
-    def counter(self) -> str:
-        """The key that only this session increments."""
-        return f"count/{self.name}"
-
-    @property
-    def presence(self) -> str:
-        """Its ephemeral key."""
-        return f"online/{self.name}"
+        self.counter = f"count/{name}"
+        self.presence = f"online/{name}"
 
 
 class Page(Client):
     """One page, and those that take its place.
 
-    :param states: the contents of the database.
-    :param keeps_all: whether no answered write may be lost.
     :ivar checked: how many pictures were compared.
     :ivar resumed: how often it went on from its position.
     :ivar gone: the sessions of closed pages.
     """
 
+    address = staticmethod(pages_address_of)
     shows_presence = True
     writes_a_second = 10.0
 
-    def __init__(self, context: ClientContext, states: States, keeps_all: bool) -> None:
-        super().__init__(context)
-        self._states = states
-        self._keeps_all = keeps_all
+    def __init__(self, cluster: Cluster, number: int) -> None:
+        super().__init__(cluster, number)
+        self._states = cluster.invariants.states
         self._patterns = self.chance.choice(PATTERNS)
         self._user = "" if self.number % 3 else "guest"
         self._shown = tuple(self._patterns)
@@ -139,7 +81,7 @@ class Page(Client):
         self._pairs = [f"pair/{number}" for number in range(3)]
         self.checked = self.resumed = 0
         self.gone: list[Session] = []
-        self._is_writing = True
+        self.is_writing = True
         self._again: list[int] = []
         self._begin()
 
@@ -153,22 +95,20 @@ class Page(Client):
 
     # -- the connection ------------------------------------------------------------------------
 
-    def _made(self) -> Connection:
-        self._connection = Socket(self)
-        self._is_online = False
-        self._wait(PATIENCE, self.give_up)
-        return self._connection
+    def connected(self) -> None:
+        self._is_open = False
+        self.write(UPGRADE % b"/v1/ws")
 
-    def connected(self, socket: Socket) -> None:
-        """The WebSocket is open: log in."""
-        names = {"client": f"page {self.number}", "session": self.session.name}
-        self._ask("login", "login", database=DATABASE, token=TOKEN, user=self._user, **names)
+    def split(self, data: bytes) -> tuple[list[Any], bytes]:
+        if not self._is_open:
+            self._is_open, data = True, data.partition(b"\r\n\r\n")[2]
+            names = {"client": f"page {self.number}", "session": self.session.name}
+            self._ask("login", "login", database=DATABASE, token=TOKEN, user=self._user, **names)
+        return split_frames(data)
 
     def _ask(self, number: int | str, method: str, **params: Any) -> None:
-        connection = self._connection
-        if isinstance(connection, Socket):
-            message = {"jsonrpc": "2.0", "id": number, "method": method, "params": params}
-            connection.send(json.encode(message))
+        message = {"jsonrpc": "2.0", "id": number, "method": method, "params": params}
+        self.write(client_frame(json.encode(message)))
 
     def unanswered(self) -> None:
         """The connection is lost: what has arrived since the last position does not count."""
@@ -176,10 +116,16 @@ class Page(Client):
         self._again.clear()
         self._is_online = False
 
-    def received(self, socket: Socket, message: dict[str, Any]) -> None:
-        """Handle a message."""
-        if socket is not self._connection:
-            return
+    def received(self, message: tuple[int, bytes]) -> None:
+        opcode, payload = message
+        if opcode == TEXT:
+            self._take(json.decode(payload))
+        elif opcode == PING:
+            self.write(client_frame(payload, PONG))
+        elif opcode == CLOSE:
+            self.give_up()
+
+    def _take(self, message: dict[str, Any]) -> None:
         if message.get("method") == "changes":
             self._arriving += message["params"]["changes"]
             if self._is_online and "position" in message["params"]:
@@ -249,14 +195,14 @@ class Page(Client):
 
     def ready(self) -> None:
         """Do something after a short time."""
-        self._wait(self.chance.expovariate(self.writes_a_second), self._act)
+        self.wait(self.chance.expovariate(self.writes_a_second), self._act)
 
     def _act(self) -> None:
         chance, session = self.chance, self.session
         for number in self._again:
             self._send(number)
         self._again.clear()
-        if not self._is_writing:
+        if not self.is_writing:
             if session.writes and chance.random() < 0.05:
                 self.give_up()
             else:
@@ -280,8 +226,8 @@ class Page(Client):
 
     def _read_slowly(self) -> None:
         """Let the node find its output buffer full for a while."""
-        assert self._connection is not None
-        end = self._connection.transport.other
+        assert self.connection is not None
+        end = self.connection.transport.other
 
         def call(name: str) -> None:
             if end.open:
@@ -292,8 +238,8 @@ class Page(Client):
 
     def _close(self) -> None:
         """Close the page, in order or not; another one takes its place."""
-        if isinstance(self._connection, Socket) and self.chance.random() < 0.5:
-            self._connection.send((1001).to_bytes(2, "big"), CLOSE)
+        if self.chance.random() < 0.5:
+            self.write(client_frame((1001).to_bytes(2), CLOSE))
         self.gone.append(self.session)
         self._begin()
         self.give_up()
@@ -360,7 +306,7 @@ class Page(Client):
             self._fail(f"got an error for {method}: {error}")
         if method == "increment":
             value = result["value"]
-            if self._keeps_all and value in self.session.sums:
+            if self.plan.keeps_all and value in self.session.sums:
                 self._fail(f"got {value} twice for {self.session.counter}")
             if value > self.session.increments:
                 self._fail(f"has incremented {self.session.counter} too often: {value}")
@@ -368,15 +314,11 @@ class Page(Client):
 
     def _forgotten(self) -> None:
         """The table of sessions does not have this one, so the page has to begin anew."""
-        if self._keeps_all:
+        if self.plan.keeps_all:
             self._fail("is not known any more")
         self._close()
 
     # -- the end -------------------------------------------------------------------------------
-
-    def finish(self) -> None:
-        """Write nothing new."""
-        self._is_writing = False
 
     def unfinished(self, content: Picture) -> str | None:
         """Why the page is not at rest; None if it is.
@@ -398,8 +340,8 @@ class Page(Client):
         """Check that each increment ran once."""
         for session in (*self.gone, self.session):
             _, value = content.get(session.counter, ("", 0))
-            least = max(session.sums, default=0) if self._keeps_all else 0
-            if session is self.session and self._keeps_all:
+            least = max(session.sums, default=0) if self.plan.keeps_all else 0
+            if session is self.session and self.plan.keeps_all:
                 least = session.increments
             if not least <= value <= session.increments:
                 self._fail(f"{session.counter} is {value}, after {session.increments} increments")
@@ -412,8 +354,8 @@ class RoomPage(Page):
     writes_a_second = 3.0
     _kinds = (Page._transact,)
 
-    def __init__(self, context: ClientContext, states: States, keeps_all: bool) -> None:
-        super().__init__(context, states, keeps_all)
+    def __init__(self, cluster: Cluster, number: int) -> None:
+        super().__init__(cluster, number)
         self._pairs = [f"pair/{self.number % 100}/"]
         self._patterns = [self._pairs[0] + "*"]
         self._shown = tuple(self._patterns)
