@@ -7,8 +7,9 @@ one is run without it, too, and passes: so these seeds are those that tell most.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import cache
 from typing import Any, Final
 
 import pytest
@@ -52,17 +53,8 @@ Patch = pytest.MonkeyPatch
 Write = Callable[[bytes], None]
 
 
-SEEDS = 15
-"""Within so many each is found; as a rule it is one of the first two."""
-
-
-def found(plan: Plan, seeds: Iterable[int]) -> tuple[int, str]:
-    """The first of some seeds that fails, and what it says."""
-    for seed in seeds:
-        failure = simulate(seed, plan).failure
-        if failure is not None:
-            return seed, failure
-    pytest.fail("no seed has found it")
+SEEDS = range(1, 41)
+"""Each plan provokes its fault, so as a rule the first or the second seed finds it."""
 
 
 # -- elections -------------------------------------------------------------------------------------
@@ -395,70 +387,71 @@ def leave_a_timer(patch: Patch) -> None:
     patch.setattr(Run, "_read_all", read_all)
 
 
-def plan(*faults: str, base: str = "usual", **more: Any) -> Plan:
-    """A plan with few kinds of faults, so that few seeds are needed."""
-    return replace(PLANS[base], faults=faults, **more)
+def plan(*faults: str, base: str = "usual", seconds: float = 3.0, **more: Any) -> Plan:
+    """A short plan with few kinds of faults, the first of which comes at once."""
+    return replace(PLANS[base], faults=faults, in_turn=True, seconds=seconds, rest=15.0, **more)
 
 
-ISOLATE = plan("isolate")
-DISPUTES = plan("isolate", "crash", base="arbiters", rest=15.0)
+QUIET = plan(seconds=0.5)
+PAGES = plan(base="pages", seconds=1.0)
+DEPOSE = plan("depose", seconds=2.5)
+AHEAD = plan("crash-ahead", seconds=6.0)
+RESTORE = plan("restore", seconds=5.0)
+DISPUTES = plan("depose", base="arbiters", seconds=2.5)
+BOTH_SERVE = "node . serves, and node . is primary"
 LACKS = "primary of epoch .* lacks the write"
 WRONG_PICTURE = "page .* (sees other values|was sent .* after)"
 PARTED = "not alike: logs end at"
 
-CASES: Final[list[tuple[Callable[[Patch], None], str, Plan, int]]] = [
-    (rank_without_the_log, LACKS, plan("isolate", "crash"), 6),
-    (epoch_not_kept, "has two primaries", plan("crash", "isolate"), 4),
-    (never_step_down, PARTED, ISOLATE, 5),
-    (serve_after_the_lease, "node . serves, and node . is primary", ISOLATE, 5),
-    (elect_by_half, f"{LACKS}|is primary", ISOLATE, 1),
-    (serve_too_long, "node . serves, and node . is primary", plan("one-way", "isolate"), 1),
-    (acknowledge_before_append, f"{LACKS}|{PARTED}", plan("crash", "pause"), 1),
-    (commit_alone, f"{LACKS}|not linearizable", plan("isolate", "crash"), 6),
-    (
-        blind_common_point,
-        "endless loop|not on what is before",
-        replace(ISOLATE, seconds=8.0, rest=2.0),
-        5,
-    ),
-    (cut_below, PARTED, ISOLATE, 5),
-    (forget_the_tail, "was answered, and is lost", plan("isolate", base="primary"), 5),
-    (apply_before_commit, "which is not committed", ISOLATE, 1),
-    (apply_all_at_the_start, "which is not committed", plan("crash", "isolate"), 4),
-    (trust_half_a_full_sync, "states (that )?differ", plan("crash-in-sync"), 1),
-    (forward_twice, "not linearizable", plan("drop"), 1),
-    (reveal_before_commit, "was sent .* after", plan("isolate", watchers=10, keys=12), 13),
-    (read_without_asking, "not linearizable", ISOLATE, 1),
-    (events_out_of_order, "was sent .* after", plan(), 1),
-    (reply_to_another, "not linearizable", plan(seconds=4.0), 1),
-    (forget_what_waits_for_room, "not decided", DISPUTES, 1),
-    (count_what_is_decided, "not decided", DISPUTES, 1),
-    (
-        decide_what_is_decided,
-        "not decided|is what it was|place of a later one",
-        DISPUTES,
-        1,
-    ),
-    (forget_the_version_before, "takes the place of a later one", DISPUTES, 1),
-    (trust_restored_files, f"{LACKS}|has two primaries", PLANS["restored"], 1),
-    (revive_the_lease, LACKS, PLANS["restored"], 168),
-    (ignore_the_position, "sees other values", plan(base="pages", seconds=3.0), 1),
-    (compare_no_epochs, WRONG_PICTURE, plan("isolate", base="pages-primary"), 1),
-    (send_a_page_twice, WRONG_PICTURE, plan(base="pages", seconds=1.0), 1),
-    (show_all_keys, "sees other values", plan(base="pages", seconds=1.0), 1),
-    (leave_a_timer, "delayed calls are left", plan(seconds=0.5), 1),
+CASES: Final[list[tuple[Callable[[Patch], None], str, Plan]]] = [
+    (rank_without_the_log, LACKS, AHEAD),
+    (epoch_not_kept, "has two primaries", plan("crash-in-election", seconds=4.0)),
+    (never_step_down, PARTED, DEPOSE),
+    (serve_after_the_lease, BOTH_SERVE, DEPOSE),
+    (elect_by_half, f"{LACKS}|is primary", DEPOSE),
+    (serve_too_long, BOTH_SERVE, DEPOSE),
+    (acknowledge_before_append, f"{LACKS}|{PARTED}", DEPOSE),
+    (commit_alone, f"{LACKS}|not linearizable", DEPOSE),
+    (blind_common_point, "endless loop|not on what is before", replace(DEPOSE, rest=3.0, start_seconds=0.0)),
+    (cut_below, PARTED, DEPOSE),
+    (forget_the_tail, "was answered, and is lost", plan("depose", base="primary")),
+    (apply_before_commit, "which is not committed", QUIET),
+    (apply_all_at_the_start, "which is not committed", AHEAD),
+    (trust_half_a_full_sync, "states (that )?differ", plan("crash-in-sync")),
+    (forward_twice, "not linearizable", QUIET),
+    (reveal_before_commit, "was sent .* after", plan("depose", writers=8, watchers=8, keys=12)),
+    (read_without_asking, "not linearizable", plan(writers=12, keys=1, seconds=0.5)),
+    (events_out_of_order, "was sent .* after", QUIET),
+    (reply_to_another, "not linearizable", QUIET),
+    (forget_what_waits_for_room, "not decided", DISPUTES),
+    (count_what_is_decided, "not decided", DISPUTES),
+    (decide_what_is_decided, "not decided|is what it was|place of a later one", DISPUTES),
+    (forget_the_version_before, "takes the place of a later one", DISPUTES),
+    (trust_restored_files, f"{LACKS}|has two primaries", RESTORE),
+    (revive_the_lease, LACKS, plan("restore-voter")),
+    (ignore_the_position, "sees other values", PAGES),
+    (compare_no_epochs, WRONG_PICTURE, plan("depose", base="pages-primary")),
+    (send_a_page_twice, WRONG_PICTURE, PAGES),
+    (show_all_keys, "sees other values", PAGES),
+    (leave_a_timer, "delayed calls are left", QUIET),
 ]
-"""The fault, what the simulation says, the plan, and a seed from which on it is soon found."""
+"""The fault, what the simulation says, and a plan that provokes it."""
+
+without_the_fault = cache(simulate)
 
 
 @pytest.mark.parametrize(
-    ("fault", "failure", "made", "first"), CASES, ids=[case[0].__name__ for case in CASES]
+    ("fault", "failure", "made"), CASES, ids=[one[0].__name__ for one in CASES]
 )
 def test_a_fault_in_the_code_is_found(
-    fault: Callable[[Patch], None], failure: str, made: Plan, first: int
+    fault: Callable[[Patch], None], failure: str, made: Plan
 ) -> None:
-    with Patch.context() as patch:
-        fault(patch)
-        seed, said = found(made, range(first, first + SEEDS))
-    assert re.search(failure, said)
-    assert simulate(seed, made).failure is None
+    said = []
+    for seed in SEEDS:
+        with Patch.context() as patch:
+            fault(patch)
+            said.append(simulate(seed, made).failure or "")
+        if re.search(failure, said[-1]):
+            assert without_the_fault(seed, made).failure is None
+            return
+    pytest.fail(f"no seed has found it: {set(said)}")

@@ -17,6 +17,7 @@ from collections.abc import Collection, Iterator
 from contextlib import suppress
 from typing import Final, TypeAlias
 
+from nuntwist.cluster.election.states import State
 from nuntwist.cluster.full_sync.install import MARKER
 from nuntwist.errors import CommandError
 from nuntwist.testing import PASSWORD, USER
@@ -66,11 +67,14 @@ class Adversary:
             self._cluster.clock.callLater(seconds, self._follow, steps)
 
     def _cause(self) -> Steps:
-        between = self._chance.choice(BETWEEN)
+        between, in_turn = self._chance.choice(BETWEEN), self._cluster.plan.in_turn
         while self._faults:
-            yield self._chance.expovariate(1.0 / between)
-            name = self._chance.choice(self._faults)
-            self._follow(getattr(self, "do_" + name.replace("-", "_"))())
+            yield 0.5 if in_turn else self._chance.expovariate(1.0 / between)
+            steps = getattr(self, "do_" + self._chance.choice(self._faults).replace("-", "_"))()
+            if in_turn:
+                yield from steps or ()
+            else:
+                self._follow(steps)
 
     def _up_to(self, seconds: float) -> float:
         return self._chance.uniform(0.05, seconds)
@@ -97,6 +101,12 @@ class Adversary:
         self._trace(what)
         self._network.cut |= ways
         yield self._up_to(8.0)
+        self._network.restore_ways(ways)
+
+    def _rejoin(self, ways: set[tuple[int, int]]) -> None:
+        """End a cut, so that data that is still on its way does not arrive later."""
+        for way in ways:
+            self._network.drop(*way)
         self._network.restore_ways(ways)
 
     # -- network -----------------------------------------------------------------------------
@@ -185,6 +195,44 @@ class Adversary:
         node.wall_offset = self._chance.uniform(-60.0, 60.0)
         self._trace(f"clock {node.place} {node.wall_offset:.1f}")
 
+    # -- failovers ---------------------------------------------------------------------------
+
+    def _until_replaced(self, primary: SimulatedNode) -> Steps:
+        others = [node for node in self._cluster.living if node is not primary]
+        while not any(_has_won(node) for node in others):
+            yield 0.0005
+
+    def do_depose(self) -> Steps:
+        """The primary is cut off, and returns soon after it has been replaced."""
+        if primary := self._cluster.primary():
+            self._trace(f"isolate {primary.place}")
+            self._network.cut |= (ways := self._around(primary.place))
+            yield from self._until_replaced(primary)
+            yield self._up_to(0.5)
+            self._network.restore_ways(ways)
+
+    def do_crash_ahead(self) -> Steps:
+        """The primary is killed when one secondary, or each, has missed its last writes."""
+        if primary := self._cluster.primary():
+            behind = self._chance.choice((primary, self._node(), self._node()))
+            self._network.cut |= (ways := self._around(behind.place))
+            yield self._up_to(0.5)
+            self._trace(f"crash {primary.place} after a cut of {sorted(ways)}")
+            primary.crash()
+            self._rejoin(ways)
+            yield from self._restart(primary, self._up_to(3.0))
+
+    def do_crash_in_election(self) -> Steps:
+        """All nodes are killed at the moment when one has won an election; it returns last."""
+        if primary := self._cluster.primary():
+            self._trace(f"crash {primary.place}, and all after the election")
+            primary.crash()
+            yield from self._until_replaced(primary)
+            for node in self._cluster.living:
+                has_won = _has_won(node)
+                node.crash()
+                self._follow(self._restart(node, self._up_to(0.3) + 2.5 * has_won))
+
     # -- disks -------------------------------------------------------------------------------
 
     def do_disk_full(self) -> Steps:
@@ -217,15 +265,29 @@ class Adversary:
         if not all(map(_has_all, nodes)) or self._cluster.primary() is None:
             return
         node, behind = self._chance.sample(nodes, 2)
-        ways = self._around(behind.place)
         self._trace(f"copy {node.place}, cut off {behind.place}")
         node.copy_files()
-        self._network.cut |= ways
+        self._network.cut |= self._around(behind.place)
         yield self._chance.uniform(0.2, 2.0)
-        for way in ways:
-            # Data that is still on its way must not arrive later.
-            self._network.drop(*way)
-        self._network.restore_ways(ways)
+        self._restore(node, behind, (0.1, 0.5))
+
+    def do_restore_voter(self) -> Steps:
+        """A member votes for a new primary, and is restored before the old one has stepped down."""
+        nodes, old = self._cluster.living, self._cluster.primary()
+        if not all(map(_has_all, nodes)) or old is None:
+            return
+        self._trace(f"copy all, cut off {old.place}")
+        self._network.cut |= self._around(old.place)
+        for node in nodes:
+            node.copy_files()
+            self._network.drop(node.place, old.place)
+        yield from self._until_replaced(old)
+        others = [node for node in nodes if node is not old]
+        self._restore(min(others, key=_has_won), old, (0.0, 0.05))
+
+    def _restore(self, node: SimulatedNode, behind: SimulatedNode, down: tuple[float, float]) -> None:
+        nodes = self._cluster.living
+        self._rejoin(self._around(behind.place))
         if not all(map(_has_all, nodes)):
             return
         self._trace(f"restore {node.place}")
@@ -233,7 +295,7 @@ class Adversary:
             if one is not behind:
                 one.crash()
                 # The others stay down long enough for an election between these two.
-                seconds = self._chance.uniform(*((0.1, 0.5) if one is node else (3.0, 5.0)))
+                seconds = self._chance.uniform(*(down if one is node else (3.0, 5.0)))
                 self._follow(self._restart(one, seconds))
         node.restore_files()
 
@@ -329,6 +391,10 @@ class Adversary:
             and changes.changed_at <= primary.member.primary.committed
             and len(members) == len(changes.membership.members) >= 3
         )
+
+
+def _has_won(node: SimulatedNode) -> bool:
+    return node.running and node.machine.state is State.PRIMARY
 
 
 def _has_all(node: SimulatedNode) -> bool:

@@ -34,6 +34,8 @@ class Plan:
     :ivar start_faults: faults that may happen while the set forms, for ``start_seconds``. With
         any, the nodes start in random order.
     :ivar seconds: how long faults happen while clients are connected.
+    :ivar in_turn: whether each fault soon follows the end of the one before; otherwise they come at
+        random times, and may overlap.
     :ivar rest: after that, how long it may take until all nodes are equal, in seconds.
     :ivar config: of all nodes, without their addresses.
     :ivar conflict_writers: clients that cause conflicts in a database of their own, which
@@ -55,6 +57,7 @@ class Plan:
     start_faults: tuple[str, ...] = ()
     start_seconds: float = 5.0
     seconds: float = 10.0
+    in_turn: bool = False
     rest: float = 30.0
     config: NodeConfig = field(default_factory=lambda: NodeConfig(write_concern="majority"))
     faults: tuple[str, ...] = USUAL_FAULTS
@@ -86,6 +89,8 @@ PLANS: Final[Mapping[str, Plan]] = {
     "disk": _DISK,
     "primary-disk": _lazy(_DISK),
     "five": Plan(nodes=5, seconds=8.0),
+    # The primary is lost again and again, at the worst times.
+    "failovers": Plan(faults=("depose", "crash-ahead", "crash-in-election"), in_turn=True),
     # Mostly full disks.
     "full": Plan(faults=("disk-full", "disk-fails", "drop", "isolate", "stop")),
     # The first start in random order, while connections fail.
@@ -99,7 +104,7 @@ PLANS: Final[Mapping[str, Plan]] = {
     ),
     "members": Plan(spare=2, faults=(*USUAL_FAULTS, *CHANGES, *CHANGES)),
     # Members are restored from old copies of their files.
-    "restored": Plan(faults=("restore", "restore", "crash", "drop", "slow")),
+    "restored": Plan(faults=("restore", "restore", "restore-voter", "crash", "drop", "slow")),
     # Clients of the JSON dialect; logs drop their beginning, or are cut.
     "pages": _PAGES,
     "pages-primary": _lazy(_PAGES),
@@ -119,7 +124,7 @@ MIX: Final[Sequence[str]] = (
     *("usual", "disk", "members", "primary", "starts"),
     *("full", "usual", "copies", "disk", "primary-disk"),
     *("members", "starts", "usual", "five", "starts-five", "arbiters", "restored"),
-    *("pages", "pages-primary"),
+    *("pages", "pages-primary", "failovers"),
 )
 """The plans that seeds use in turn."""
 

@@ -102,6 +102,8 @@ class Connection(Protocol):
         self._client.connection = self
         self._client.wait(PATIENCE, self._client.give_up)
         self._client.connected()
+        if self._client.stopped:
+            self._client.give_up()
 
     def dataReceived(self, data: bytes) -> None:
         if self._client.connection is self:
