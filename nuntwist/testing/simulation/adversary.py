@@ -285,7 +285,9 @@ class Adversary:
         others = [node for node in nodes if node is not old]
         self._restore(min(others, key=_has_won), old, (0.0, 0.05))
 
-    def _restore(self, node: SimulatedNode, behind: SimulatedNode, down: tuple[float, float]) -> None:
+    def _restore(
+        self, node: SimulatedNode, behind: SimulatedNode, down: tuple[float, float]
+    ) -> None:
         nodes = self._cluster.living
         self._rejoin(self._around(behind.place))
         if not all(map(_has_all, nodes)):
