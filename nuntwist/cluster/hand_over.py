@@ -1,8 +1,8 @@
 """A primary that stops, steps down or cannot write lets another member become primary.
 
 It waits until the most complete member has all entries, so that no acknowledged write is only in
-its own log, and asks that one to stand for election. If no other member can be primary, it stays
-primary.
+its own log, and asks that one to stand for election. If no other member can be primary and write,
+it stays primary.
 """
 
 from __future__ import annotations
@@ -49,15 +49,16 @@ class HandOver:
         if primary.successor() is None:
             return
         # Its log is complete, and it may be the senior node: it would win again.
-        voter.stopping |= for_good
+        voter.reluctant |= for_good
         peers.set_in_sync_with(None)
         self._replica.pause()
         number, until = peers.number, peers.clock.seconds() + HAND_OVER_SECONDS
         while peers.failed is None and peers.clock.seconds() < until:
-            if peers.primary not in (None, peers.me):
+            is_elected_again = primary.leads and peers.number != number and not for_good
+            if is_elected_again or peers.primary not in (None, peers.me):
                 return
             found = primary.successor()
-            if found is not None and not found[1] and peers.number == number:
+            if found is not None and not found[1]:
                 voter.election.step_down(found[0])
             yield deferLater(peers.clock, CHECK_SECONDS)
         if primary.leads:
@@ -75,7 +76,7 @@ class HandOver:
     def check_log(self) -> None:
         """Hand over if the log of this primary refuses writes: the disk is full or has failed."""
         voter, peers = self._voter, self._voter.peers
-        if voter.oplog.refusal is None or not self._primary.leads:
+        if voter.can_write or not self._primary.leads:
             self._refused_since = None
             return
         now, found = peers.clock.seconds(), self._primary.successor()

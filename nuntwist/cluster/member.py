@@ -94,7 +94,7 @@ class Member:
         self.hand_over = HandOver(voter, replica, primary)
         pipeline.on_durable = self._durable
         # For clients.
-        self.forwarding = ForwardingService(peers, pipeline, catalogue, lambda: secondary.trouble)
+        self.forwarding = ForwardingService(peers, pipeline, catalogue, secondary.refusal)
         self._arbiters = ArbitersOfSet(peers, arbitration)
         self._read_index = ReadIndex(voter)
         pipeline.concerns.read_index = self._read_index.read_index
@@ -169,7 +169,6 @@ class Member:
             self.discovery.update,
             # Looked up now, because a new set has a new election.
             lambda: self.voter.on_update(),
-            self.hand_over.check_log,
             # Before a stream begins: the primary must know whether this log is complete.
             self.discovery.send_hello,
             self.secondary.update,
@@ -179,6 +178,7 @@ class Member:
 
     def _tick(self) -> None:
         self.update()
+        self.hand_over.check_log()
         self.state_check.tick()
         self._waiting.tick()
 

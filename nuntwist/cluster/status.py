@@ -217,6 +217,12 @@ class ClusterStatus:
         node = changes.membership.at(address)
         if node is None:
             raise CommandError(b"no member has that address: " + address.encode())
+        if node == self.voter.peers.me and len(changes.membership.members) > 1:
+            # If the others missed that entry, they might need the vote of a node that has none.
+            raise CommandError(
+                b"the primary cannot remove itself: send it set-secoundary, then repeat this"
+                b" command on the next primary"
+            )
         left = changes.leave(node)
         self.primary.change_members()
         return left

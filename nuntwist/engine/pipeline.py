@@ -85,7 +85,7 @@ class Pipeline:
     :ivar deadline: when the time of the current turn is over; infinite between turns.
     :ivar connections: connects and disconnects sessions.
     :ivar concerns: write concerns of sessions that differ from that of the node.
-    :ivar forwarder: sends writes to the primary of the set; None on a node alone.
+    :ivar forwarder: sends writes to the primary of the set.
     :ivar on_durable: called when more is durable here.
     :ivar on_secure_key: called with a database and an operation on a key that begins with ``$$``.
     """
@@ -111,7 +111,7 @@ class Pipeline:
         self.delivery = Delivery(limits, counters, self.enqueue)
         self.streams = Streams(call_later, self.delivery, self.journal)
         self.dispatcher = Dispatcher(limits.line, self.journal, self._refusal)
-        self.forwarder: WriteForwarder | None = None
+        self.forwarder = WriteForwarder()
         self.subscriptions = Subscriptions(limits, counters, self.delivery)
         self.concerns = WriteConcerns(self.journal, self.commit, call_later)
         self.blocking = BlockingCommands(
@@ -191,7 +191,7 @@ class Pipeline:
 
     def _postpone(self, client: Client) -> None:
         """Leave the backlog of a session to the forwarder, or to a later turn."""
-        if client.forwards is not None and self.forwarder is not None:
+        if client.forwards is not None:
             self.forwarder.pull(client)
             return
         client.connection.pause_reading()
@@ -227,7 +227,7 @@ class Pipeline:
             self.counters.note_command(INVALID)
             self.answer(client, request)
             return True
-        if self.forwarder is not None and self.forwarder.takes(client, request):
+        if self.forwarder.takes(client, request):
             self.forwarder.take_over(client)
             return False
         self.counters.note_command(request.command.word)
@@ -278,7 +278,7 @@ class Pipeline:
     def _refusal(self, command: Command) -> bytes:
         """The error for a write while writes are refused."""
         reason = self.journal.refusal or b""
-        return reason if self.forwarder is None else self.forwarder.refusal(command, reason)
+        return self.forwarder.refusal(command, reason)
 
     def tell(self, client: Client, message: bytes, index: int = 0) -> None:
         """Add a message that answers no command to a session's output.
@@ -348,8 +348,7 @@ class Pipeline:
     def _end_turn(self) -> None:
         self.deadline = _NO_TURN
         self.commit()
-        if self.forwarder is not None:
-            self.forwarder.start()
+        self.forwarder.start()
         self.delivery.pump()
         if self._logged_in or self._new or self.delivery.busy:
             self.open_turn()
@@ -392,8 +391,7 @@ class Pipeline:
         self.delivery.release(self.journal.visible)
         if self.delivery.busy:
             self.open_turn()
-        if self.forwarder is not None:
-            self.forwarder.on_visible()
+        self.forwarder.on_visible()
 
     # -- a change of the primary -------------------------------------------------------------
 

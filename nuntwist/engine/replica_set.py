@@ -80,11 +80,13 @@ class SetView:
     replicas: Sequence[ReplicaView]
 
 
-class WriteForwarder(Protocol):
-    """Forwards the writes of clients to the primary."""
+class WriteForwarder:
+    """Forwards the writes of clients to the primary. By itself it forwards none, as in a set of
+    one."""
 
     def takes(self, client: Client, request: Request) -> bool:
         """Whether a command must be forwarded; then call :meth:`take_over`."""
+        return False
 
     def take_over(self, client: Client) -> None:
         """The next command in the backlog of a session must be forwarded."""
@@ -95,6 +97,7 @@ class WriteForwarder(Protocol):
 
     def refusal(self, command: Command, reason: bytes) -> bytes:
         """The error for a write that is refused here and not forwarded."""
+        return reason
 
     def start(self) -> None:
         """Send queued commands; called at the end of each reactor turn."""

@@ -270,17 +270,17 @@ class FileOplog:
 
     def _replace_all(self, position: Position) -> None:
         """Replace all segments with an empty one after a position. The old ones are removed first,
-        because one of them may have the same name.
+        because one of them may have the same name, and the disk may be full.
         """
         old, segment = self._segments, Segment(self._files, position.index + 1)
         self._segments = [segment]
         self.base = self.committed = position.index
         self._epochs, self._epoch = [], NO_EPOCH
         self._add_epoch(position.epoch, position.index)
-        write_base(self._files, position)
         for one in old:
             self._close_segment(one)
             self._files.remove(one.name)
+        write_base(self._files, position)
         segment.activate()
         self._update_end()
 

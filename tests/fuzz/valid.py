@@ -85,7 +85,7 @@ def _messages() -> list[bytes]:
             Forward(4, 7, 2, 1, ((ClientIdentity(1, b"ann", False), b"set k v"),)),
             Forward(4, 7, 2, 1, ((ClientIdentity(1, b"ann", False, b"w *", 1.5), b"set k v"),)),
             Outcome(4, 7, 2, 12, (OK, Reply((b"x",), b"no"))),
-            Hello(4, 7, True, True, True, True, False, True, -3, POSITION),
+            Hello(4, 7, True, True, True, True, False, True, True, -3, POSITION),
             MemberList(4, Membership(7, {1: "a:3014"}).encode()),
         )
     ]

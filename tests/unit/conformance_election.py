@@ -42,7 +42,7 @@ class Node:
         self.members = set(room.ids)
         self.learners: set[int] = set()
         self.doubtful: set[int] = set()
-        self.reluctant = False
+        self.reluctant, self.can_write = False, True
         self.handlers: dict[type, Any] = {}
         self.on_update: Any = None
         self.on_log_received: Any = None

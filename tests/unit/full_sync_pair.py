@@ -181,7 +181,8 @@ class FullSyncPair:
         self.outgoing.lacks = lambda: self.sender.offer(2)
         self.receiver.follow(NUMBER)
         self.incoming = LogReceiver(self.following, NUMBER, self._to_primary)
-        self.incoming.begin()
+        if not self.receiver.takes:
+            self.incoming.begin()
 
     def disconnect(self) -> None:
         """It is gone, with all that was on its way."""

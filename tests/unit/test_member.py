@@ -6,7 +6,6 @@ import errno
 
 import pytest
 
-from nuntwist.cluster.election.bully import LEAST_SENIOR
 from nuntwist.cluster.election.kinds import FIXED
 from nuntwist.cluster.election.states import State
 from nuntwist.cluster.full_sync.receiver import AGAIN
@@ -241,10 +240,13 @@ def test_a_member_leaves_and_the_others_elect_without_it(three: MemorySet) -> No
     assert three.members[3].voter.election.machine.state is State.STARTING
 
 
-def test_a_primary_that_leaves_hands_over(three: MemorySet) -> None:
-    three.members[1].status.leave("node-1:3014")
+def test_a_primary_hands_over_before_it_is_removed(three: MemorySet) -> None:
+    admin = three.nodes[1].admin()
+    assert "send it set-secoundary" in admin.ask("leave node-1:3014")
+    admin.send("set-secoundary")
+    three.run(1.0)
+    three.nodes[three.primary()].admin("leave node-1:3014")
     three.run(2.0)
-    assert three.primary() in (2, 3)
     assert members_of(three, three.primary()) == [2, 3]
     assert three.nodes[1].node.info.role == "StartingUp"
 
@@ -415,11 +417,9 @@ def test_a_primary_whose_disk_is_full_hands_over(three: MemorySet) -> None:
     three.members[successor].voter.election.step_down()
     three.run(3.0)
     assert three.primary() != 1
-    assert three.members[1].voter.election.machine.rank.seniority == LEAST_SENIOR
     three.disks[1].room = None
     three.run(3.0)
     assert state(three.nodes[1]) == state(three.nodes[successor])
-    assert three.members[1].voter.election.machine.rank.seniority == -three.members[1].voter.started
 
 
 @pytest.mark.parametrize("named", [False, True])

@@ -59,7 +59,7 @@ def hello(
     formed: bool = False, data: bool = False, since: int = 5, set_id: int = 7, can: bool = True
 ) -> Hello:
     """What a node of a set says."""
-    return Hello(1, set_id, formed, True, data, True, True, can, since, START)
+    return Hello(1, set_id, formed, True, data, True, True, can, True, since, START)
 
 
 @pytest.mark.parametrize(

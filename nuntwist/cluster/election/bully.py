@@ -94,7 +94,8 @@ class Bully:
     :ivar doubtful: the members whose log may be incomplete. Their votes count only if all members
         vote.
     :ivar may_be_primary: whether a node, by its id, may be primary.
-    :ivar reluctant: whether this node has the lowest seniority, because it stops or cannot write.
+    :ivar reluctant: whether this node has the lowest seniority, because it stops.
+    :ivar can_write: whether its log takes new entries; if not, it votes but does not stand.
     """
 
     def __init__(
@@ -122,6 +123,7 @@ class Bully:
         self.primary: int | None = None
         self.promised = promised
         self.reluctant = False
+        self.can_write = True
         self._promised_to = promised_to
         self._position = position
         self._seniority = -started
@@ -158,7 +160,7 @@ class Bully:
         """Until when this node may serve, if it is primary."""
         if self._survives:
             return float("inf")
-        return self._lease.until(self._others(), self.majority - (self.me in self.members))
+        return self._lease.until(self._others(), self.majority - 1)
 
     def serves(self, now: float) -> bool:
         """Whether this node is primary, and no other node can be."""
@@ -167,7 +169,7 @@ class Bully:
     def confirmed(self) -> float:
         """When the latest message was sent that a majority has answered: until then there was no
         other primary."""
-        needed = self.majority - (self.me in self.members)
+        needed = self.majority - 1
         return self._lease.until(self._others(), needed) - self._timing.lease
 
     def send_heartbeat(self, now: float) -> None:
@@ -190,8 +192,8 @@ class Bully:
             self._fire(Event.CUT_OFF, now)
         elif self.state is State.PRIMARY:
             self._send_heartbeats(now)
-        elif not self._may_win() and self.state is not State.FOLLOWING:
-            self.due = float("inf")
+        elif not self._may_win() and self.state is State.STARTING:
+            self.due = now + self._timing.round
         elif self._survives and self.state in _ALONE and not self._tally.refused:
             self._fire(_ALONE[self.state], now)
         else:
@@ -199,7 +201,7 @@ class Bully:
             self._fire(Event.DUE, now)
 
     def _may_win(self) -> bool:
-        return self.me in self.members and self.may_be_primary(self.me)
+        return self.me in self.members and self.can_write and self.may_be_primary(self.me)
 
     def appended(self, position: Position) -> None:
         """The log of this node ends at another position."""
@@ -210,8 +212,6 @@ class Bully:
         self.members = frozenset(members)
         if self.members == {self.me}:
             self.due = now
-        elif self.due == float("inf"):
-            self.due = now + self._timing.round
 
     def link(self, node: int, up: bool, now: float) -> None:
         """A connection to a member was established or closed."""
@@ -300,7 +300,7 @@ class Bully:
         return now < self._loyal_until and not free
 
     def _outranks(self, rank: Rank, by_log_alone: bool) -> bool:
-        if not self.may_be_primary(self.me):
+        if not self._may_win():
             # A node with a shorter log must not win, even if no other may be primary.
             return False if self._survives else self._position > rank.position
         if by_log_alone:

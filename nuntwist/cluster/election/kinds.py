@@ -117,7 +117,7 @@ class BullyElection:
         """Give the machine what has changed in the set."""
         voter, machine, now = self._voter, self.machine, self._peers.clock.seconds()
         machine.appended(voter.last)
-        machine.reluctant = voter.reluctant
+        machine.reluctant, machine.can_write = voter.reluctant, voter.can_write
         machine.learners = set(voter.peers.learners)
         if voter.doubtful != machine.doubtful:
             machine.set_doubtful(voter.doubtful, now)

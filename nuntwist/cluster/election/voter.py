@@ -31,7 +31,7 @@ class Voter:
     :ivar updated: lets the node act on a change. The election calls it when it has set ``number``
         and ``primary``.
     :ivar on_failed: called when the hard state cannot be written. The node leaves its set then.
-    :ivar stopping: whether the node hands over for good.
+    :ivar reluctant: whether another node should be primary, because this one stops.
     :ivar election: that of the current set.
     :ivar transitions: the last changes of the election, for ``debug elections``.
 
@@ -51,7 +51,7 @@ class Voter:
     started: int
     updated: Callable[[], None]
     on_failed: Callable[[OSError], None]
-    stopping: bool = False
+    reluctant: bool = False
     election: IElection = field(init=False)
 
     def __post_init__(self) -> None:
@@ -73,9 +73,9 @@ class Voter:
         return self.identity.epoch
 
     @property
-    def reluctant(self) -> bool:
-        """Whether another node should be primary, because this one stops or cannot write."""
-        return self.stopping or self.oplog.refusal is not None
+    def can_write(self) -> bool:
+        """Whether the log takes new entries. If not, this node could not begin an epoch."""
+        return self.oplog.refusal is None
 
     @property
     def doubtful(self) -> Set[int]:

@@ -26,7 +26,8 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
+from itertools import islice
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from twisted.internet.interfaces import IDelayedCall
 
@@ -38,13 +39,13 @@ from nuntwist.cluster.forwarding.requests import (
     identity_of,
     kind_of,
 )
+from nuntwist.engine.blocking import NOT_MET
+from nuntwist.engine.pipeline import Pipeline
+from nuntwist.engine.replica_set import WriteForwarder
 from nuntwist.language.commands import Command
 from nuntwist.language.parser import Request
 from nuntwist.language.replies import Reply, failure
 from nuntwist.sessions.session import Client, ForwardedCommands
-
-if TYPE_CHECKING:
-    from nuntwist.engine.pipeline import Pipeline
 
 NO_PRIMARY: Final = b"no primary"
 NOT_PRIMARY: Final = b"not primary"
@@ -105,7 +106,7 @@ class _Open:
         self.timer = None
 
 
-class Forwarder:
+class Forwarder(WriteForwarder):
     """Forwards the writes of a node's clients.
 
     :param pipeline: of the node; its ``forwarder`` is set.
@@ -380,7 +381,7 @@ class Forwarder:
 
     def _expire(self, number: int, outcome: Outcome, milliseconds: int) -> None:
         """The changes were not applied here in time, or a write concern was not met."""
-        unmet = failure(b"outcome unknown: write concern not met in %d ms" % milliseconds)
+        unmet = failure(NOT_MET % milliseconds)
         replies = [unmet if reply.error is None else reply for reply in outcome.replies]
         self._done(number, self._requests[number], replies)
 
@@ -438,7 +439,7 @@ class Forwarder:
         if self._timer is not None or self._send is not None:
             return
         first = [request.entries[-1] for request in self._requests.values()]
-        first += list(self._queue)[:1]
+        first += islice(self._queue, 1)
         if first:
             delay = max(0.0, min(map(self._due, first)) - self._seconds())
             self._timer = self._call_later(delay, self._give_up)

@@ -26,7 +26,7 @@ class ForwardingService:
     """Forwarding on one node.
 
     :param pipeline: its forwarder is set.
-    :param trouble: gives the reason why the log here refuses the records of the primary.
+    :param trouble: gives the reason why the log here takes nothing new.
     """
 
     def __init__(
@@ -67,7 +67,7 @@ class ForwardingService:
         peers, trouble = self._peers, self._trouble()
         if peers.failed is not None:
             return NO_PART
-        if peers.primary is not None and trouble is not None:
+        if trouble is not None:
             return b"storage unavailable: " + trouble.encode()
         return None
 

@@ -105,8 +105,9 @@ class SyncSender:
 
     def offer(self, node: int) -> None:
         """The log here cannot continue that of a secondary: let it request a full sync."""
-        number, transfer = self._epoch(), self._transfers.get(node)
-        if number is not None and (transfer is None or transfer.complete):
+        number = self._epoch()
+        if number is not None:
+            self.end(node)
             self._send(node, SyncNeeded(number))
 
     def requested(self, node: int, message: SyncRequest) -> None:

@@ -103,6 +103,7 @@ class Discovery:
             self._primary.leads,
             peers.is_member,
             self._voter.election.eligible,
+            self._voter.can_write,
             self._since,
         )
 
@@ -226,11 +227,7 @@ class Discovery:
     def _committed(self) -> None:
         """The last change of the members is committed."""
         peers = self._peers
-        if self._primary.leads and not peers.is_member:
-            # This primary has removed itself from the set.
-            successor, _ = self._primary.successor() or (0, 0)
-            self._voter.election.step_down(successor)
-        elif peers.is_member and len(peers.members) > 1:
+        if peers.is_member and len(peers.members) > 1:
             self._changed_at = 0
             if self._voter.identity.hard_state.formed != peers.set_id:
                 self._voter.save(formed=peers.set_id)

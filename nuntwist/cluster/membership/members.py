@@ -58,6 +58,7 @@ class Hello(Message):
     :ivar serves: whether it is primary.
     :ivar member: whether it is a member of that set, as far as it knows.
     :ivar eligible: whether it may be primary.
+    :ivar can_write: whether its log takes new entries.
     :ivar since: when the first node of the set was started, in milliseconds since 1970.
     :ivar position: where its log ends.
     """
@@ -69,6 +70,7 @@ class Hello(Message):
     serves: bool
     member: bool
     eligible: bool
+    can_write: bool
     since: int
     position: Position
 

@@ -153,6 +153,7 @@ class Primary:
             if stream.is_streaming
             and node in peers.members
             and peers.hellos[node].eligible
+            and peers.hellos[node].can_write
             and not peers.progress[node].incomplete
         ]
         return min(able, key=lambda one: (one[1], -one[0]), default=None)

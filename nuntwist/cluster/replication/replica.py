@@ -248,7 +248,7 @@ class Replica:
         self._journal.update()
 
     def reset(self) -> None:
-        """The node joins another set: what was committed in the old one does not count there."""
+        """Forget the commit index, because the node joins another set."""
         self.committed = self._journal.committed = 0
 
     def cut(self, index: int) -> None:

@@ -52,7 +52,7 @@ class Secondary:
         self.integrity = integrity = LogIntegrity(voter.identity, replica, voter.save)
         integrity.check_log()
         integrity.is_kept = lambda: installer.is_kept
-        installer.before_install, installer.on_kept = integrity.begin, integrity.kept
+        installer.before_install, installer.on_kept = integrity.begin, self._saved
         self.full_sync = SyncReceiver(
             replica.pipeline, installer.install, self._send, self._installed, peers.clock.callLater
         )
@@ -83,8 +83,13 @@ class Secondary:
         if peers.clock.seconds() >= self._follow_at and peers.primary in peers.connected:
             self._follow_at = _NEVER
             self.full_sync.follow(peers.number)
-            self.stream = LogReceiver(self._replica, peers.number, self._send)
-            self.stream.begin()
+            if not self.full_sync.takes:
+                self.stream = LogReceiver(self._replica, peers.number, self._send)
+                self.stream.begin()
+
+    def refusal(self) -> str | None:
+        """Why the log here takes nothing new; None if it does."""
+        return self._voter.oplog.refusal if self._peers.primary is None else self.trouble
 
     def order_full_sync(self) -> None:
         """Request a full sync for an operator. Until it is installed, this node may not count."""
@@ -103,6 +108,10 @@ class Secondary:
     def _installed(self) -> None:
         self.integrity.mark_truncated()
         self._pause(0.0)
+        self._voter.updated()
+
+    def _saved(self) -> None:
+        self.integrity.kept()
         self._voter.updated()
 
     def _send(self, message: object) -> None:
@@ -143,6 +152,9 @@ class Secondary:
     def _truncate(self, message: Truncate) -> None:
         if self.stream is None:
             return
+        if self._peers.options.quorum == "none" and message.index < self._replica.committed:
+            # Both sides of a partition have committed without a majority, and this side loses.
+            self._replica.reset()
         try:
             self.stream.cut(message)
         except NeedsFullSync as error:
@@ -151,7 +163,8 @@ class Secondary:
             self.trouble = str(error)
             self._pause(_NEVER)
             _log.critical(
-                "this node has stopped following its primary, and keeps its data: {why}",
+                "this node has stopped following its primary, and keeps its data. To discard that, "
+                "stop it, move its data directory away and start it again: {why}",
                 why=self.trouble,
             )
         self.integrity.mark_truncated()
