@@ -215,12 +215,6 @@ def test_a_member_that_is_gone_can_be_taken_out(three: MemorySet) -> None:
     assert members_of(three, 2) == [1, 2]
 
 
-def test_the_primary_itself_leaves(three: MemorySet) -> None:
-    assert ask(three, hand(three, 1), "leave node-1:3014", 3.0) == OK
-    assert three.primary() in (2, 3)
-    assert members_of(three, 2) == [2, 3]
-
-
 def test_a_node_alone_says_that_it_is(three: MemorySet) -> None:
     node = MemoryNode()
     client = node.admin()

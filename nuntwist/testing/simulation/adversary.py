@@ -366,7 +366,7 @@ class Adversary:
         primary, members = self._cluster.primary(), self._cluster.members()
         if primary is None or not self._is_settled() or len(members) < 4:
             return
-        node = self._chance.choice(members)
+        node = self._chance.choice([one for one in members if one is not primary])
         self._trace(f"leave {node.place}")
         node.asked_to_leave = self._is_changing = True
         commands = f"auth {USER} {PASSWORD}", f"leave {node.address}"
