@@ -23,7 +23,7 @@ from nuntwist.cluster.membership.members import CHECK_SECONDS, SetOptions
 from nuntwist.cluster.replication.replica import Replica
 from nuntwist.cluster.transport.handshake import Peer, peer_key
 from nuntwist.config import NodeConfig
-from nuntwist.errors import StartError
+from nuntwist.database.database import MEMBERS_KEY
 from nuntwist.files import Files
 from nuntwist.language.parser import TIMEOUT_MS, Concern
 from nuntwist.net.peer_connections import PeerConnections, peer_endpoint
@@ -126,7 +126,7 @@ class Replicas(Alone):
         world: World,
     ) -> None:
         super().__init__(node)
-        _record_start(config, identity, world)
+        identity.note_start(world.boot, config.durability == "disk")
         address, timing = node.info.address, Timing(config.election_timeout_ms / 1000.0)
         options = SetOptions(
             address,
@@ -189,20 +189,10 @@ def make_replicas(
     config: NodeConfig, node: Node, identity: Identity, files: Files, reactor: Any
 ) -> Alone:
     """Choose the kind of log for a recovered node."""
-    if not config.replicate_addresses and (replica := replica_of(node)).members is None:
-        replica.be_alone()
+    if not node.pipeline.journal.in_set and node.catalogue.admin.value(MEMBERS_KEY) is None:
         return Alone(node)
     node.pipeline.journal.in_set = True
     return Replicas(config, node, identity, files, reactor, real_world(config, reactor))
-
-
-def _record_start(config: NodeConfig, identity: Identity, world: World) -> None:
-    try:
-        identity.note_start(world.boot, config.durability == "disk")
-    except OSError as error:
-        raise StartError(
-            f"The data directory {config.dbs_dir} cannot be written: {error.strerror}."
-        ) from None
 
 
 def _boot_id() -> str:

@@ -20,7 +20,7 @@ import random
 import resource
 import signal
 import time
-from collections.abc import Callable, Generator
+from collections.abc import Generator
 from typing import Any, NoReturn
 
 from twisted.application.service import IService, Service
@@ -41,7 +41,7 @@ from nuntwist.counters import NodeInfo
 from nuntwist.database.limits import OUTPUT_LIMIT, Limits, Quota
 from nuntwist.engine.arbitration import DecidedConflicts
 from nuntwist.errors import CommandError, CorruptData, StartError, counted, damaged_file
-from nuntwist.files import DiskFiles
+from nuntwist.files import DiskFiles, InThread
 from nuntwist.logs import AuditFile
 from nuntwist.net.fast import fast_loop
 from nuntwist.net.limits import ConnectionPolicy, PolicySettings
@@ -63,9 +63,8 @@ from nuntwist.snapshots.schedule import Schedule
 from nuntwist.snapshots.storage.kinds import StorageSetup, make_storage
 from nuntwist.values import NO_EPOCH, tune_heap
 
-HASHING_THREADS = 2
-WRITING_THREADS = 2
-FLUSHING_THREADS = 2
+THREADS = 2
+"""Threads for each kind of work: hashing, writing snapshots, flushing the log."""
 TICK_SECONDS = 1.0
 """How often the log is told that time has passed."""
 OPEN_FILES = 200
@@ -93,13 +92,11 @@ class NodeService(Service):
 
     _log = Logger()
     node: Node
+    _closing: contextlib.ExitStack
 
     def __init__(self, config: NodeConfig, reactor: Any) -> None:
         self.config = config
         self._reactor = reactor
-        self._hashing = ThreadPool(0, HASHING_THREADS, name="hashing")
-        self._writing = ThreadPool(0, WRITING_THREADS, name="writing")
-        self._flushing = ThreadPool(0, FLUSHING_THREADS, name="flushing")
         self._fast_loop = fast_loop(reactor)
         self._started = False
         self._stopping = False
@@ -115,24 +112,15 @@ class NodeService(Service):
         self._reactor.seconds = time.monotonic
         for warning in self.config.warnings:
             self._log.warn("{warning}", warning=warning)
-        self._undo: list[Callable[[], object]] = []
-        try:
+        with contextlib.ExitStack() as self._closing:
             self._build()
             self._recover()
-            self._raise_epoch()
             self._begin_audit()
-            self._replicas = make_replicas(
-                self.config, self.node, self._identity, self._files, self._reactor
-            )
-            self._replicas.start()
-            self._undo.append(self._replicas.stop)
+            self._join_set()
             self._listen()
             self._replicas.connect()
-        except BaseException:
-            for undo in reversed(self._undo):
-                undo()
-            self._stop_threads()
-            raise
+            # The start has succeeded, so everything stays open until the stop.
+            self._closing = self._closing.pop_all()
         super().privilegedStartService()
 
     def _allowed_connections(self) -> int:
@@ -167,23 +155,22 @@ class NodeService(Service):
         config, reactor = self.config, self._reactor
         files = self._files = DiskFiles(config.dbs_dir)
         files.lock()
-        self._undo.append(files.unlock)
+        self._closing.callback(files.unlock)
         identity = Identity(files, random.SystemRandom())
-        self._afresh = remove_log(files, identity)
-        self._files = files
+        self._starts_empty = remove_log(files, identity)
         self._oplog = self._make_log(files, identity)
         self._storage = make_storage(
             StorageSetup(
                 config,
                 files,
-                self._in_thread(self._writing),
+                self._threads("writing"),
                 is_new=identity.epoch == NO_EPOCH,
             )
         )
         for part in (self._oplog, self._storage):
             try:
                 part.open()
-                self._undo.append(part.close)
+                self._closing.callback(part.close)
             except CorruptData as error:
                 raise damaged_file(error, config.dbs_dir) from None
         self._identity = identity
@@ -197,10 +184,10 @@ class NodeService(Service):
             oplog=self._oplog,
             storage=self._storage,
             secrets=ScryptSecrets(
-                self._in_thread(self._hashing),
+                self._threads("hashing"),
                 os.urandom,
                 sealing=config.peer_secret,
-                threads=HASHING_THREADS,
+                threads=THREADS,
             ),
             next_epoch=identity.next_epoch,
             wall=time.time,
@@ -216,7 +203,7 @@ class NodeService(Service):
         return FileOplog(
             files,
             identity.node_id,
-            self._in_thread(self._flushing),
+            self._threads("flushing"),
             self.config.max_oplog_bytes,
             self.config.durability,
             self._end_process,
@@ -236,7 +223,10 @@ class NodeService(Service):
         atexit._run_exitfuncs()
         os._exit(1)
 
-    def _in_thread(self, pool: ThreadPool) -> Any:
+    def _threads(self, name: str) -> InThread:
+        pool = ThreadPool(0, THREADS, name)
+        self._closing.callback(pool.stop)
+
         def run(function: Any, *args: Any) -> Deferred[Any]:
             if not pool.started:
                 pool.start()
@@ -246,7 +236,7 @@ class NodeService(Service):
 
     def _recover(self) -> None:
         began = time.monotonic()
-        if self._afresh:
+        if self._starts_empty:
             start_empty(self._storage, self.node.snapshots, self._files)
             return
         has_run = self._identity.epoch != NO_EPOCH
@@ -279,15 +269,20 @@ class NodeService(Service):
             replayed=counted(replayed, "operation"),
         )
 
-    def _raise_epoch(self) -> None:
-        """Remember the highest epoch in the log and the snapshots, so that a new one is higher."""
+    def _join_set(self) -> None:
+        # A new epoch must be higher than all in the log and in the snapshots.
         known = [header.epoch for header in self._storage.held.values()]
         try:
             self._identity.raise_epoch(max([self._oplog.last.epoch, *known]))
+            self._replicas = make_replicas(
+                self.config, self.node, self._identity, self._files, self._reactor
+            )
         except OSError as error:
             raise StartError(
                 f"The data directory {self.config.dbs_dir} cannot be written: {error.strerror}."
             ) from None
+        self._replicas.start()
+        self._closing.callback(self._replicas.stop)
 
     def _begin_audit(self) -> None:
         if not self.config.audit_file:
@@ -299,7 +294,7 @@ class NodeService(Service):
                 f"The audit cannot be written to {self.config.audit_file}: {error.strerror}."
             ) from None
         file.writer.start()
-        self._undo.append(file.close)
+        self._closing.callback(file.close)
         self.node.pipeline.dispatcher.audit = Audit(self.node.catalogue)
 
     def _listen(self) -> None:
@@ -311,7 +306,7 @@ class NodeService(Service):
             self.node.counters, self._reactor.callLater, time.monotonic, settings
         )
         listeners = self._listeners = Listeners(self._reactor, policy, certificates, config.peer_ca)
-        self._undo.append(listeners.close)
+        self._closing.callback(listeners.close)
         peers = self._replicas.accept_peer
         self._lines = TcpFactory(pipeline, policy, peers, bool(config.peer_ca))
         self._frames = WebSocketFactory(pipeline, policy, self._reactor, config.allowed_origins)
@@ -424,21 +419,11 @@ class NodeService(Service):
         self.node.archives.close()
         self.node.stop()
         yield self._schedule.stop()
-        try:
-            # A failure is logged there; the log has all data.
-            with contextlib.suppress(CommandError):
-                yield self.node.snapshots.take_changed()
-        finally:
-            for undo in reversed(self._undo):
-                undo()
-            self._stop_threads()
+        # A failure is logged there; the log has all data.
+        with self._closing, contextlib.suppress(CommandError):
+            yield self.node.snapshots.take_changed()
         self._replicas.record_stopped()
         self._log.info("stopped")
-
-    def _stop_threads(self) -> None:
-        for pool in (self._hashing, self._writing, self._flushing):
-            if pool.started:
-                pool.stop()
 
     @inlineCallbacks
     def _clients_gone(self) -> Generator[Deferred[Any], Any, None]:

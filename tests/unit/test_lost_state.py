@@ -2,7 +2,14 @@
 
 from __future__ import annotations
 
+import random
+
+from nuntwist.cluster.election.hard_state import Identity
 from nuntwist.cluster.full_sync.install import MARKER
+from nuntwist.config import NodeConfig
+from nuntwist.files import MemoryFiles
+from nuntwist.server.replicas import make_replicas
+from nuntwist.testing import MemoryNode
 from tests.unit.quiet_set import QuietSet
 
 
@@ -23,3 +30,12 @@ def test_it_creates_no_set_of_its_own_while_the_others_are_away() -> None:
     nodes.until(nodes.is_formed)
     nodes.run(1.0)
     assert nodes.ask(2, "use-db d t", "get k")[-1] == "value kept\nok \n"
+
+
+def test_it_does_not_serve_alone_when_it_is_started_without_addresses() -> None:
+    empty = MemoryNode(in_set=True)
+    identity = Identity(MemoryFiles(), random.Random(1))
+    identity.note(formed=7)
+    make_replicas(NodeConfig(), empty.node, identity, MemoryFiles(), empty.clock).start()
+    empty.clock.advance(5.0)
+    assert empty.node.replica_set.not_serving() == "no primary is known"

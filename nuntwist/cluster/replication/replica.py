@@ -241,12 +241,6 @@ class Replica:
             self._journal.index = op[INDEX]
             self.state.apply(op)
 
-    def be_alone(self) -> None:
-        """The node is in no set any more: it alone decides what its log contains."""
-        self._apply(self.last.index)
-        self._journal.in_set = False
-        self._journal.update()
-
     def reset(self) -> None:
         """Forget the commit index, because the node joins another set."""
         self.committed = self._journal.committed = 0
