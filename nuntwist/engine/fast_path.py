@@ -64,6 +64,14 @@ def run(pipeline: Core, client: Client, lines: list[bytes], at: int, stop: int) 
         return at
     if (client.user is not None or database.permissions) and not client.unrestricted():
         return at
+    if len(lines) == 1 and lines[0][:4] == b"get " and client.direct and not client.dirty:
+        # Of a client that waits for each answer. The loops would cost more than the read.
+        key, journal = lines[0][4:], pipeline.journal
+        op = database.shards[hash(key) & MASK].get(key)
+        if op and (value := op[VALUE]) and journal.index == journal.visible and client.encoding is LINES:
+            client.write(b"value " + value + b"\nok \n")
+            pipeline.counters.gets += 1
+            return 1
     while at < stop and (line := lines[at]) and line[0] in b"gs":
         if line[0] == _G:
             count = _gets(pipeline, client, database, lines[at:stop], stop == len(lines))

@@ -205,7 +205,9 @@ class Pipeline:
         """
         client.room = self.limits.output_high_water
         while True:
-            stop = min(len(lines), at + self.limits.slice_commands)
+            stop = at + self.limits.slice_commands
+            if stop > len(lines):
+                stop = len(lines)
             if plain:
                 at = fast_path.run(self, client, lines, at, stop)
             elif client.page is not None:

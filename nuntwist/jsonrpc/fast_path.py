@@ -52,7 +52,7 @@ def run(pipeline: Pipeline, client: Client, lines: list[bytes], at: int, stop: i
     database, journal, encoding = client.database, pipeline.journal, client.encoding
     if database is None or database.number == ADMIN_ID or database.usage or database.scans:
         return at
-    if journal.refusal or client.has_concern or b'"set"' not in lines[at]:
+    if journal.refusal or client.has_concern:
         return at
     assert isinstance(encoding, JsonEncoding)
     results = _sets(pipeline, client, database, lines[at:stop])
@@ -80,7 +80,8 @@ def _sets(
     is_restricted = client.user is not None or database.permissions
     session = client.page.name if client.page else b""
     results, kept, has_added = [], None, False
-    stamps.catch_up()
+    if not journal.ops:
+        stamps.catch_up()
     for line in lines:
         try:
             message = _decode(line)

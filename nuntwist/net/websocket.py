@@ -63,7 +63,7 @@ def read_small_frames(data: bytes, limit: int = LONGEST_TAKEN) -> tuple[list[byt
     :param limit: bytes of a message; Autobahn refuses longer ones.
     :return: their unmasked payloads, and how many bytes of ``data`` they took.
     """
-    at, end = 0, min(len(data), AT_ONCE)
+    at, end = 0, len(data) if len(data) < AT_ONCE else AT_ONCE
     masks, places = [], []
     while at + HEAD <= end and data[at] == _FINAL_TEXT:
         size = data[at + 1] - _MASKED
@@ -82,6 +82,8 @@ def read_small_frames(data: bytes, limit: int = LONGEST_TAKEN) -> tuple[list[byt
         places.append((start, stop))
         at = stop
     plain = (int.from_bytes(data[:at]) ^ int.from_bytes(b"".join(masks))).to_bytes(at)
+    if len(places) == 1:
+        return [plain[places[0][0] :]], at
     return [plain[start:stop] for start, stop in places], at
 
 

@@ -71,6 +71,9 @@ class Segment:
         self._firsts = array("Q")
         self._offsets = array("Q")
         self.next_indexed = 0
+        # The same of the record read last. Most readers go on from there, hundreds of small records
+        # behind the last entry of the index.
+        self._bookmark = (0, 0)
 
     def scan(self, is_last: bool) -> Iterator[Record]:
         """Check and give every record. The attributes count one when the next is asked for.
@@ -126,10 +129,13 @@ class Segment:
 
     def _records_after(self, index: int) -> Iterator[Record]:
         place = bisect_right(self._firsts, index + 1)
+        start = self._offsets[place - 1] if place else len(SEGMENT_HEAD)
+        first, offset = self._bookmark
         with self._files.open_read(self.name) as file:
-            file.seek(self._offsets[place - 1] if place else len(SEGMENT_HEAD))
+            file.seek(max(start, offset) if first <= index + 1 else start)
             for record in records(file, self.name, self.size):
                 if record[0].last > index:
+                    self._bookmark = record[0].first, record[2]
                     yield record
 
     def read(self, after: int) -> Iterator[Sequence[Op]]:
@@ -182,7 +188,7 @@ class Segment:
 
         :param offset: where the first of them begins.
         """
-        self.size, self.last = offset, index
+        self.size, self.last, self._bookmark = offset, index, (0, 0)
         place = bisect_right(self._firsts, index)
         del self._firsts[place:], self._offsets[place:]
         self.next_indexed = self._offsets[-1] + INDEX_EVERY if place else 0
