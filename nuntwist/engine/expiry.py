@@ -106,17 +106,14 @@ class Expiry:
         self._timer = None
         if self._heap and not (self._is_running or self._has_stopped):
             left = self._heap[0][0] / 1000.0 - self._wall()
-            self._set_timer(min(max(left, 0.0), LONGEST_WAIT))
-
-    def _set_timer(self, seconds: float) -> None:
-        self._timer = self._call_later(seconds, self._start)
+            self._timer = self._call_later(min(max(left, 0.0), LONGEST_WAIT), self._start)
 
     def _start(self) -> None:
         if self._pipeline.journal.not_primary is not None:
             # Another node does it; ``lead`` begins anew.
             self._heap.clear()
         elif self._pipeline.journal.refusal is not None:
-            self._set_timer(RETRY_SECONDS)
+            self._timer = self._call_later(RETRY_SECONDS, self._start)
         else:
             self._is_running = True
             self._pipeline.streams.work(self._steps(self._due())).addBoth(self._done)

@@ -68,7 +68,12 @@ def run(pipeline: Core, client: Client, lines: list[bytes], at: int, stop: int) 
         # Of a client that waits for each answer. The loops would cost more than the read.
         key, journal = lines[0][4:], pipeline.journal
         op = database.shards[hash(key) & MASK].get(key)
-        if op and (value := op[VALUE]) and journal.index == journal.visible and client.encoding is LINES:
+        if (
+            op
+            and (value := op[VALUE])
+            and journal.index == journal.visible
+            and client.encoding is LINES
+        ):
             client.write(b"value " + value + b"\nok \n")
             pipeline.counters.gets += 1
             return 1

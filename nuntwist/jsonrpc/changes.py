@@ -196,21 +196,20 @@ class Changes:
     # -- behind ------------------------------------------------------------------------------
 
     def send(
-        self, client: Client, keys: Keys, ready: Deferred[None], are_few: bool
+        self, client: Client, keys: Keys, ready: Deferred[None] | None, are_few: bool
     ) -> Deferred[bool]:
         """Send a session the current values of keys of its database, as it reads.
 
         :param keys: removed ones among them are sent as removed.
-        :param ready: fires when they may be asked for; changes are collected from now on.
+        :param ready: fires when they may be asked for; None for now. Changes are collected at once.
         :param are_few: whether they are likely to be; then they do not queue behind large states.
         :return: fires with True when the session knows everything up to the current position; with
             False if it has lost its database or its rights.
         """
         one, is_new = self._state_of(client)
         done: Deferred[bool] = Deferred()
-        one.source, one.done = keys, done
-        one.ready = None if ready.called else ready
-        if is_new and not (are_few and ready.called and client.direct and self._page(client, one)):
+        one.source, one.ready, one.done = keys, ready, done
+        if is_new and not (are_few and not ready and client.direct and self._page(client, one)):
             self._start(client, one)
         return done
 
@@ -230,7 +229,7 @@ class Changes:
         one, is_new = self._state_of(client)
         if is_new:
             self._start(client, one)
-        memory = self._pipeline.subscriptions
+        memory = self._subscriptions
         size = sum(_EACH + len(key) for key in keys if key not in one.keys)
         one.keys.update(keys)
         one.size += size
@@ -286,28 +285,30 @@ class Changes:
             one.keys = dict.fromkeys(chain(*steps), False) | one.keys
             if len(steps) < 2:
                 one.source = None
-        entries, size = dict[bytes, bytes](), 0
+        entries: list[bytes] = []
+        size = freed = 0
         for key in one.keys:
             entry = one.entry(key)
             size += len(entry) + 1
             if entries and size > PAGE:
                 break
-            entries[key] = entry
-        for key in entries:
+            entries.append(entry)
+        for key in list(islice(one.keys, len(entries))):
             del one.keys[key]
-        self._release(client, one, min(one.size, sum(_EACH + len(key) for key in entries)))
+            freed += _EACH + len(key)
+        self._release(client, one, min(one.size, freed))
         is_last = not one.keys and one.source is None
         # The position of a watch is in its answer, which also says whether it is a reset.
         has_position = is_last and one.done is None
         if entries or has_position:
-            self._write((client,), self._message(one.audience, entries.values(), has_position))
+            self._write((client,), self._message(one.audience, entries, has_position))
         if is_last:
             self._end(client, one, True)
         return is_last
 
     def _release(self, client: Client, one: _Behind, size: int) -> None:
         one.size -= size
-        self._pipeline.subscriptions.charge(client, -size)
+        self._subscriptions.charge(client, -size)
 
     def _end(self, client: Client, one: _Behind, is_complete: bool) -> None:
         if self._behind.get(client) is one:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred
 
 from nuntwist.commands.common import depends_on, selected
 from nuntwist.engine.dispatch import Outcome
@@ -109,15 +109,12 @@ class Reading:
 
     def watch(self, client: Client, request: Watch) -> Deferred[Reply]:
         """Watch patterns: send what the client lacks, then each change."""
-        # First, as the changes that lead up to a position are older than what its client has.
-        reached = self._reached(index_in(request.since) or 0)
-        return reached.addCallback(lambda _: self._watch(client, request))
-
-    def _reached(self, index: int) -> Deferred[Any]:
-        """Wait a while for an entry that a client knows from a node which is ahead."""
-        reached: Deferred[Any] = self._journal.when_visible(index)
-        if reached.called:
-            return reached
+        index = index_in(request.since) or 0
+        if index <= self._journal.visible:
+            return self._watch(client, request)
+        # The client comes from a node that is ahead, and the changes that lead up to its position
+        # are older than what it has. So wait a while for them.
+        reached = self._journal.when_visible(index)
         timer = self._call_later(BEHIND_SECONDS, reached.callback, None)
         later: Deferred[None] = Deferred()
 
@@ -128,7 +125,7 @@ class Reading:
             self._call_later(0.0, later.callback, None)
 
         reached.addBoth(go_on)
-        return later
+        return later.addCallback(lambda _: self._watch(client, request))
 
     def _watch(self, client: Client, request: Watch) -> Deferred[Reply]:
         database, audience, journal = selected(client), _audience(client), self._journal
@@ -154,9 +151,11 @@ class Reading:
             position = position_of(journal, audience, journal.index)
             return Reply((b'{"position":"%b","reset":%b}' % (position, _boolean(is_reset)),))
 
-        written = succeed(None) if since is None else journal.when(lambda: journal.durable >= until)
-        # A full sync closes the session.
-        written.addErrback(lambda reason: reason.trap(StorageUnavailable))
+        written = None
+        if since is not None and journal.durable < until:
+            written = journal.when(lambda: journal.durable >= until)
+            # A full sync closes the session.
+            written.addErrback(lambda reason: reason.trap(StorageUnavailable))
         are_few = since is not None or not patterns.prefixes or database.key_count() < STEP_KEYS
         return self._changes.send(client, lacking(), written, are_few).addCallback(answer)
 

@@ -32,7 +32,7 @@ _CHECKED = struct.Struct("<IIBBHIQQQQQ")
 """The head after its own checksum: body checksum, body length, format, flags, reserved, count,
 first index, epoch number, epoch node, origin, commit index."""
 _WORD = struct.Struct("<I")
-_OP = struct.Struct("<BBHIIQQq")
+_OP = struct.Struct("<BxxxIIQQq")
 """Kind, flags, reserved, key length, value length, database, stamp, version."""
 _OP_READ = struct.Struct("<IIIQQq")
 """The same, with kind, flags and reserved as one number, so that one comparison checks all
@@ -97,13 +97,12 @@ def encode(epoch: Epoch, origin: int, ops: Sequence[Op], committed: int = 0) -> 
     :param committed: the commit index.
     """
     parts: list[bytes] = []
-    add = parts.append
     for value, version, _, stamp, kind, database, key in ops:
         if value is None:
             value = b""
-        add(_pack_op(kind, 0, 0, len(key), len(value), database, stamp, version))
-        add(key)
-        add(value)
+        parts.append(_pack_op(kind, len(key), len(value), database, stamp, version))
+        parts.append(key)
+        parts.append(value)
     body = b"".join(parts)
     number, node = epoch
     checked = _pack_head(

@@ -47,6 +47,13 @@ class TestFileOplog(RecordsConformance):
         assert all_of(log) == run(1, 3)
         assert log.count == 3
 
+    def test_a_reader_goes_on_where_it_stopped(self) -> None:
+        log = self.filled(run(1, 2), run(3, 2), run(5, 2))
+        assert all_of(log) == run(1, 6)
+        log.append(EPOCH, run(7, 1))
+        self.files.contents[NAME][len(SEGMENT_HEAD)] ^= 1
+        assert all_of(log, 6) == run(7, 1)
+
     def test_reading_on_begins_near(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(segment, "INDEX_EVERY", 500)
         log = self.filled(*[run(first, 4) for first in range(1, 400, 4)])
