@@ -83,7 +83,7 @@ class FastTransport(CountedTransport, tcp.Server):
     """
 
     expected = SMALL_READ
-    _queued = False
+    _queued = _is_paused = False
     _sender: Client | None = None
 
     def __init__(self, *args: Any) -> None:
@@ -128,11 +128,26 @@ class FastTransport(CountedTransport, tcp.Server):
         # Nothing of it is sent any more.
         self.dataBuffer, self._tempDataBuffer, self._tempDataLen = b"", [], 0
 
+    def pauseProducing(self) -> None:
+        """Read no more. The reactor is told only if input comes: most clients wait for their
+        answers, and two system calls for each wait would take a tenth of a busy node's time."""
+        self._is_paused = True
+
+    def resumeProducing(self) -> None:
+        self._is_paused = False
+        super().resumeProducing()
+
+    def doRead(self) -> Any:
+        return self.stopReading() if self._is_paused else super().doRead()
+
     def read_ready(self) -> BaseException | None:
         """Read what is there and give it to the protocol; called by :class:`FastLoop`.
 
         :return: why the connection is over; None where it is not.
         """
+        if self._is_paused:
+            self.stopReading()
+            return None
         try:
             data = self._recv(self.expected)
         except BlockingIOError:

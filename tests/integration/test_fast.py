@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import select
 import socket
 import threading
 from collections.abc import Generator
@@ -231,3 +232,20 @@ def test_a_node_runs_without_the_fast_parts(start: Start) -> None:
         assert node.post("use-db d tok; get k7") == "empty;value 7\n"
     assert node.stop() == 0
     no_trace_of_trouble(node.log)
+
+
+@pytest.mark.parametrize("read", ["doRead", "read_ready"])
+@pytest_twisted.inlineCallbacks
+def test_a_paused_transport_reads_nothing(read: str) -> Generator[Deferred[Any], Any, None]:
+    pair = Pair()
+    yield pair.open()
+    transport = pair.transport
+    transport.pauseProducing()
+    pair.socket.sendall(b"x")
+    select.select([transport], [], [], 30)
+    getattr(transport, read)()
+    assert (pair.protocol.received, transport in transport.reactor.getReaders()) == (b"", False)
+    transport.resumeProducing()
+    getattr(transport, read)()
+    assert (pair.protocol.received, transport in transport.reactor.getReaders()) == (b"x", True)
+    yield pair.close()
