@@ -30,8 +30,8 @@ LARGEST_BLOCK: Final = 1 << 27
 BLOCK_ENTRIES, BLOCK_BYTES = 1_000, 256 << 10
 """The limits of a block that is written; one large value may exceed them."""
 
-_SHARED_STAMPS: Final = 1 << 17
-"""How many stamps a reader remembers: a table of 5 MB."""
+_SHARED_STAMPS: Final = 1 << 16
+"""How many stamps a reader remembers: a table of under 3 MB."""
 
 HEAD_BLOCK, DATABASE_BLOCK, ENTRY_BLOCK, END_BLOCK = 1, 2, 3, 4
 
@@ -261,10 +261,9 @@ class Reader:
         return Head(str(made), index, str(release), databases)
 
     def _entries(self, body: bytes) -> list[Op]:
-        if len(self._stamps) > _SHARED_STAMPS:
-            self._stamps.clear()
         ops: list[Op] = []
-        read, shared = BytesIO(body).read, self._stamps.setdefault
+        read, stamps = BytesIO(body).read, self._stamps
+        shared = stamps.setdefault if len(stamps) < _SHARED_STAMPS else stamps.get
         unpack, size, database = _ENTRY.unpack, _ENTRY.size, self.database
         while len(head := read(size)) == size:
             key_size, value_size, version, index, stamp = unpack(head)
