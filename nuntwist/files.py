@@ -108,14 +108,14 @@ class DiskHandle(io.FileIO):
 class DiskFiles:
     """The files of a directory. All methods raise OSError.
 
-    :param as_it_is: whether to use the directory only for reading, so that it is not created.
+    :param create: whether to create the directory if it is missing.
     :raise StartError: it cannot be used.
     """
 
-    def __init__(self, directory: str, *, as_it_is: bool = False) -> None:
+    def __init__(self, directory: str, *, create: bool = True) -> None:
         self._directory = os.path.abspath(directory)
         self._lock = -1
-        if not as_it_is and not os.path.isdir(self._directory):
+        if create and not os.path.isdir(self._directory):
             try:
                 os.makedirs(self._directory, mode=0o700, exist_ok=True)
                 _sync_directory(os.path.dirname(self._directory))

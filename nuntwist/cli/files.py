@@ -43,17 +43,17 @@ def writing(name: str, force: bool) -> Iterator[Write]:
         yield write
     elif name.startswith(S3):
         with _object(name) as (client, place), tempfile.TemporaryFile() as file:
-            if not force and _is_there(client, place):
+            if not force and _exists(client, place):
                 raise CliError(f"{name} is there already: --force replaces it.")
             yield file.write
             file.seek(0)
             client.upload_fileobj(file, *place)
     else:
         with file_errors(name):
-            yield from _beside(os.path.realpath(name), name, force)
+            yield from _replace_file(os.path.realpath(name), name, force)
 
 
-def _beside(path: str, name: str, force: bool) -> Iterator[Write]:
+def _replace_file(path: str, name: str, force: bool) -> Iterator[Write]:
     _check_free(path, name, force)
     directory, last = os.path.split(path)
     descriptor, temporary = tempfile.mkstemp(".part", f"{last}.", directory)
@@ -67,7 +67,7 @@ def _beside(path: str, name: str, force: bool) -> Iterator[Write]:
     except BaseException:
         os.unlink(temporary)
         raise
-    DiskFiles(directory, as_it_is=True).sync_names()
+    DiskFiles(directory, create=False).sync_names()
 
 
 def _check_free(path: str, name: str, force: bool) -> None:
@@ -140,7 +140,7 @@ def _object(name: str) -> Iterator[tuple[Any, tuple[str, str]]]:
         raise CliError(f"{name} cannot be read or written: {s3.reason_of(error)}.") from None
 
 
-def _is_there(client: Any, place: tuple[str, str]) -> bool:
+def _exists(client: Any, place: tuple[str, str]) -> bool:
     from botocore.exceptions import ClientError
 
     try:

@@ -119,7 +119,7 @@ def import_data(
         else:
             databases = [_named(names[0], strategy, _lines(file or "", opened))]
         _restore(node, mode, databases, token)
-    return 0 if copy is None else copy.tell()
+    return 0 if copy is None else copy.report()
 
 
 def _named(name: str, strategy: str | None, entries: Iterable[Op]) -> Database:
@@ -229,7 +229,7 @@ class _Copy:
         is_admin = self.name.encode() == ADMIN_NAME
         return _named(self.name, strategy, sources.of_admin(entries) if is_admin else entries)
 
-    def tell(self) -> int:
+    def report(self) -> int:
         """Report what did not come; gives the exit status."""
         if self.missing:
             complain(

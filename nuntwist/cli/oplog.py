@@ -96,7 +96,7 @@ def _files(name: str | None = None, repairing: bool = False) -> Iterator[DiskFil
     if not os.path.isdir(directory):
         raise CliError(f"There is no directory {directory}; give another with --dbs-dir.")
     try:
-        files = DiskFiles(directory, as_it_is=True)
+        files = DiskFiles(directory, create=False)
         if name is None and not segments_in(files):
             if not _snapshot_files(files):
                 raise CliError(f"There is no operation log in {directory}.")
@@ -228,7 +228,7 @@ def _latest(path: str) -> Iterable[Op]:
     """The last entry of each key."""
     directory, name = os.path.split(path)
     latest: dict[tuple[int, bytes], Op] = {}
-    for found in operations(DiskFiles(directory or ".", as_it_is=True), name=name or "."):
+    for found in operations(DiskFiles(directory or ".", create=False), name=name or "."):
         if isinstance(found, Logged) and found.op[KIND] == SET and found.op[KEY][:1] != b"$":
             latest[found.op[DATABASE], found.op[KEY]] = found.op
         elif isinstance(found, Logged) and found.op[KIND] == REMOVE:

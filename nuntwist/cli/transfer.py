@@ -116,7 +116,7 @@ def backup(node: RemoteNode, names: list[str], force: bool, file: str) -> None:
     with writing(file, force) as write:
         contents = _fetch(node, names, lambda data, _: write(data))
     databases = counted(len(contents.counts), "database")
-    _tell(file, f"{databases}, {contents.entries}", contents.size, began)
+    _print_summary(file, f"{databases}, {contents.entries}", contents.size, began)
 
 
 @click.command()
@@ -156,11 +156,11 @@ def export(node: RemoteNode, names: list[str], secure: bool, force: bool, file: 
             write(text)
 
         _fetch(node, names, take)
-    _tell(file, counted(keys, "key"), size, began)
+    _print_summary(file, counted(keys, "key"), size, began)
 
 
-def _tell(file: str, what: str, size: int, began: float) -> None:
-    """Print a sum, on standard error where standard output is the file."""
+def _print_summary(file: str, what: str, size: int, began: float) -> None:
+    """Print it on standard error where standard output is the file."""
     (complain if file == STANDARD else say)(f"{what}, {counted(size, 'byte')} {_since(began)}")
 
 

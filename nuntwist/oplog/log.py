@@ -94,8 +94,8 @@ class FileOplog:
         self._origin = origin
         self._limit = limit
         self._segment_bytes = limit // SEGMENTS
-        self._flushed_first = durability == "disk"
-        self._waits = durability != "os"
+        self._flush_each_batch = durability == "disk"
+        self._waits_for_flush = durability != "os"
         self._every_second = durability == "interval"
         self._fatal = fatal
         self.progressed: Callable[[], None] = lambda: None
@@ -124,7 +124,7 @@ class FileOplog:
         self._waiting: list[tuple[bytes, int, int]] = []
         self._waiting_bytes = 0
         self._flushing = self._in_call = False
-        self._covers = 0
+        self._flushing_up_to = 0
         self._syncs: list[Deferred[None]] = []
         self._closing: list[Segment] = []
 
@@ -138,7 +138,7 @@ class FileOplog:
     @property
     def durable(self) -> int:
         """The last index that is as durable as configured."""
-        return self._flushed if self._flushed_first else self._written
+        return self._flushed if self._flush_each_batch else self._written
 
     @property
     def first(self) -> int:
@@ -246,7 +246,7 @@ class FileOplog:
     def _update_end(self) -> None:
         """Compute end and size of the log from its segments; all of it is on the disk."""
         self._last = self._written = self._flushed = self._segments[-1].last
-        self._covers = min(self._covers, self._last)
+        self._flushing_up_to = min(self._flushing_up_to, self._last)
         del self._epochs[self._epochs_up_to(self._last) :]
         self._epoch = self._epochs[-1][0] if self._epochs else NO_EPOCH
         filled = [one for one in self._segments if one.last >= one.first]
@@ -325,14 +325,14 @@ class FileOplog:
         :param last: the last operation.
         """
         self._last, self.last_stamp = last[INDEX], last[STAMP]
-        if self._flushing and self._waits:
+        if self._flushing and self._waits_for_flush:
             self._waiting.append((data, first, self._last))
             self._waiting_bytes += len(data)
             if self._waiting_bytes > WAITING_LIMIT:
                 self._update_refusal()
             return
         self._write(data, first, self._last)
-        if self._flushed_first:
+        if self._flush_each_batch:
             self._flush()
 
     def _write(self, data: bytes, first: int, last: int) -> None:
@@ -448,7 +448,7 @@ class FileOplog:
         """Flush what is written. While a flush runs nothing happens: its end begins the next."""
         if self._flushing:
             return
-        self._flushing, self._covers = True, self._written
+        self._flushing, self._flushing_up_to = True, self._written
         syncs, self._syncs = self._syncs, []
         # Without threads the flush ends within this call, and its caller looks at ``durable`` next.
         before, self._in_call = self._in_call, True
@@ -459,7 +459,7 @@ class FileOplog:
         self._in_call = before
 
     def _flush_done(self, _: object, syncs: list[Deferred[None]]) -> None:
-        self._flushed = self._covers
+        self._flushed = self._flushing_up_to
         for segment in self._closing:
             segment.close()
         self._closing.clear()
@@ -474,7 +474,7 @@ class FileOplog:
             self._finish_segment()
         self._write_waiting()
         self._flushing = False
-        if self._syncs or (self._flushed_first and self._flushed < self._written):
+        if self._syncs or (self._flush_each_batch and self._flushed < self._written):
             self._flush()
         for done in syncs:
             done.callback(None)
@@ -644,7 +644,7 @@ class FileOplog:
             self._replace_all(position)
         except OSError as error:
             self._fail(error)
-        self._covers = position.index
+        self._flushing_up_to = position.index
 
     def close(self) -> None:
         """Flush the log to the disk and close its files."""

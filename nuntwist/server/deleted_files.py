@@ -12,6 +12,7 @@ that its files exist:
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred
@@ -40,6 +41,7 @@ SHOWN: Final = 3
 """How many missing files an error names."""
 
 
+@dataclass(eq=False)
 class DeletedFiles:
     """Checks the data directory of a running node.
 
@@ -50,25 +52,17 @@ class DeletedFiles:
     :param commit: writes the current batch to the log.
     """
 
+    oplog: FileOplog
+    storage: IStorage
+    identity: Identity
+    files: Files
+    directory: str
+    schedule: Schedule
+    commit: Callable[[], None]
+
     _log = Logger()
 
-    def __init__(
-        self,
-        oplog: FileOplog,
-        storage: IStorage,
-        identity: Identity,
-        files: Files,
-        directory: str,
-        schedule: Schedule,
-        commit: Callable[[], None],
-    ) -> None:
-        self._oplog = oplog
-        self._storage = storage
-        self._identity = identity
-        self._files = files
-        self._directory = directory
-        self._schedule = schedule
-        self._commit = commit
+    def __post_init__(self) -> None:
         self._checks = 0
         self._checking = LoopingCall(self._check)
 
@@ -86,19 +80,19 @@ class DeletedFiles:
             self._checking.stop()
 
     def _check(self) -> Deferred[None] | None:
-        if self._oplog.failed is not None or not self._check_directory():
+        if self.oplog.failed is not None or not self._check_directory():
             return None
-        needed = self._oplog.file_names | {FILE_NAME}
-        if isinstance(self._storage, DiskStorage) and ADMIN_ID in self._storage.held:
+        needed = self.oplog.file_names | {FILE_NAME}
+        if isinstance(self.storage, DiskStorage) and ADMIN_ID in self.storage.held:
             needed |= {manifest_name(ADMIN_ID)}
         missing = list(filter(self._is_gone, sorted(needed)))
-        if not self._files.is_locked():
+        if not self.files.is_locked():
             missing.append(LOCK_NAME)
         self._checks += 1
         if missing:
             self._save_again(missing)
-        elif isinstance(self._storage, DiskStorage) and self._checks % SNAPSHOTS_EVERY == 0:
-            return self._storage.deleted_files().addCallback(self._check_snapshots)
+        elif isinstance(self.storage, DiskStorage) and self._checks % SNAPSHOTS_EVERY == 0:
+            return self.storage.deleted_files().addCallback(self._check_snapshots)
         return None
 
     def _check_snapshots(self, missing: list[str]) -> None:
@@ -106,10 +100,10 @@ class DeletedFiles:
             self._save_again(missing)
 
     def _check_directory(self) -> bool:
-        if self._files.is_there():
+        if self.files.is_there():
             return True
-        why = f"the data directory {self._directory} was deleted or replaced"
-        self._oplog.refuse(why)
+        why = f"the data directory {self.directory} was deleted or replaced"
+        self.oplog.refuse(why)
         self._log.critical(
             "{why}, so writes are refused; reads and watches go on. Only this process still has the"
             " data: save it with `nun-db backup FILE` before you stop the node",
@@ -119,7 +113,7 @@ class DeletedFiles:
 
     def _is_gone(self, name: str) -> bool:
         try:
-            self._files.size(name)
+            self.files.size(name)
         except FileNotFoundError:
             return True
         except OSError:
@@ -132,24 +126,24 @@ class DeletedFiles:
             "{files} of {directory} deleted while the node runs ({names}{more}): all databases are"
             " saved again now. Find out what deletes the files, for example a clean-up job",
             files=counted(len(missing), "file"),
-            directory=self._directory,
+            directory=self.directory,
             names=", ".join(missing[:SHOWN]),
             more=more,
         )
         try:
             # The lock file may be gone too, and another node may use the directory by now.
-            self._files.unlock()
-            self._files.lock()
-            self._identity.write()
-            if self._oplog.file_names.intersection(missing):
-                self._commit()
-                self._oplog.begin_segment()
+            self.files.unlock()
+            self.files.lock()
+            self.identity.write()
+            if self.oplog.file_names.intersection(missing):
+                self.commit()
+                self.oplog.begin_segment()
         except (StartError, StorageUnavailable, OSError) as error:
-            self._oplog.refuse(str(error))
+            self.oplog.refuse(str(error))
             self._log.critical(
                 "the data cannot be saved again, so writes are refused; save it with"
                 " `nun-db backup FILE` before you stop the node: {error}",
                 error=str(error),
             )
             return
-        self._schedule.write_all()
+        self.schedule.write_all()

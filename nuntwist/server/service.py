@@ -258,7 +258,8 @@ class NodeService(Service):
         if not databases and not self._oplog.last.index:
             self._log.info("there are no databases in {where} yet", where=self.config.dbs_dir)
             return
-        keys = sum(1 for database in databases for _ in database.visible_keys(False))
+        # Without looking at the entries, which takes long: a start leaves no tombstones.
+        keys = sum(key[:2] != b"$$" for one in databases for shard in one.shards for key in shard)
         self._log.info(
             "recovered {databases} with {keys} from {where} in {seconds:.2f} s, {replayed} of the"
             " log replayed",

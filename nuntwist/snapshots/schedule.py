@@ -62,17 +62,13 @@ class Schedule:
         self._round.addCallback(lambda _: done.callback(None))
         return done
 
-    def run_now(self) -> None:
-        """Make the next round due now."""
-        self._next = self._not_before = self._clock.seconds()
-
     def write_all(self) -> None:
         """Make a round due that writes all databases completely, after the one that runs."""
         self._snapshots.run_exclusively(self._forget)
 
     def _forget(self) -> Deferred[None]:
         self._snapshots.forget()
-        self.run_now()
+        self._next = self._not_before = self._clock.seconds()
         return succeed(None)
 
     def _check(self) -> None:

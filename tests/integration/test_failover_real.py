@@ -154,7 +154,7 @@ def no_majority_lost(nodes: Nodes, done: set[bytes]) -> None:
 
 def accounted_for(nodes: Nodes, writers: list[Writer]) -> None:
     """Assert that what was lost is in the divergent files."""
-    disks = [DiskFiles(str(process.data), as_it_is=True) for process in nodes.processes]
+    disks = [DiskFiles(str(process.data), create=False) for process in nodes.processes]
     kept = values_in_tails(disks)
     primary = nodes.processes[nodes.primary()]
     lost = set[bytes]()

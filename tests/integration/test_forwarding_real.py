@@ -92,7 +92,7 @@ def wait_for_more(writers: list[Writer]) -> None:
 
 def cut_off(nodes: Nodes, key: str) -> int:
     """How many operations on a key are in divergent files, as nobody else has them."""
-    disks = [DiskFiles(str(process.data), as_it_is=True) for process in nodes.processes]
+    disks = [DiskFiles(str(process.data), create=False) for process in nodes.processes]
     return sum(
         isinstance(found, Logged) and found.op[KEY] == key.encode()
         for files in disks
