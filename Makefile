@@ -29,6 +29,7 @@ run: $(VENV)/.run-installed
 
 # Every check runs even if one before it fails; any failure fails the whole. The unit tests share
 # the cores. The integration tests mostly wait for real processes: they are run two files at a time.
+# Coverage is that of the unit tests, since it does not reach into those processes.
 # With ARGS a part of the tests is run: then coverage says nothing, and one half may have no such
 # test (status 5). Modules are compiled once, whatever the environment says.
 unexport PYTHONDONTWRITEBYTECODE
@@ -44,8 +45,8 @@ test: $(VENV)/.test-installed
 	check ruff check .; \
 	check ruff format --check .; \
 	check mypy; \
-	check python -m pytest $(UNIT) $(COVERED) --cov-report= --cov-fail-under=0 $(ARGS); \
-	check python -m pytest $(INTEGRATION) $(COVERED) --cov-append $(ARGS); \
+	check python -m pytest $(UNIT) $(COVERED) $(ARGS); \
+	check python -m pytest $(INTEGRATION) $(ARGS); \
 	exit $$status
 
 campaign: $(VENV)/.test-installed

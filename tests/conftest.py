@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import importlib
 import os
+import pkgutil
 import socket
 from collections.abc import Generator
 from pathlib import Path
@@ -43,24 +44,40 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker(pytest.mark.many_cases)
 
 
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_call(item: pytest.Item) -> Generator[None]:
-    """Measure no coverage where many cases are tried.
+@contextlib.contextmanager
+def _unmeasured() -> Generator[None]:
+    """Pause the measuring of coverage, which makes all code up to three times as slow.
 
-    It would only say that one of them came by, and makes such a test three times as slow.
     (The mark no_cover of pytest-cov is for this, but each process of pytest-xdist measures twice,
     and what began first goes on then.)
     """
     stopped = []
-    if item.get_closest_marker("many_cases") is not None:
-        while (measuring := coverage.Coverage.current()) is not None:
-            measuring.stop()
-            stopped.append(measuring)
+    while (measuring := coverage.Coverage.current()) is not None:
+        measuring.stop()
+        stopped.append(measuring)
     try:
-        return (yield)
+        yield
     finally:
         for measured in reversed(stopped):
             measured.start()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None]:
+    """Measure the loading of the package, but not that of the tests."""
+    if coverage.Coverage.current() is not None:
+        for module in pkgutil.walk_packages([str(_HERE.parent / "nuntwist")], "nuntwist."):
+            if not module.name.endswith("__main__"):
+                importlib.import_module(module.name)
+    with _unmeasured():
+        return (yield)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None]:
+    """Measure no coverage where many cases are tried: it would only say that one came by."""
+    with _unmeasured() if item.get_closest_marker("many_cases") else contextlib.nullcontext():
+        return (yield)
 
 
 @pytest.fixture(autouse=True)

@@ -103,9 +103,9 @@ def worst(name: str, largest: int = 0) -> tuple[float, float, bytes]:
         # The best of some: what is measured beside others is never too short.
         before = max(seconds(target, small), SLACK_SECONDS / 100)
         for _ in range(MEASURED):
-            taken = min(taken, seconds(target, whole))
             if taken < max(SLACK_SECONDS, MOST_TIMES * before):
                 break
+            taken = min(taken, seconds(target, whole))
         if taken > SLACK_SECONDS:
             found = max(found, (taken / before, taken, whole[:32]))
     return found

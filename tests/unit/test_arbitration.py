@@ -164,6 +164,7 @@ def test_the_next_conflict_follows_the_answer_that_makes_room() -> None:
     assert keys_of(first.ask("arbiter")) == ["a", "b"]
 
 
+@pytest.mark.many_cases
 def test_thousands_of_open_conflicts_do_not_close_an_arbiter() -> None:
     """All at once would be more than may wait for a connection."""
     many = 2_000
@@ -197,6 +198,7 @@ def test_one_conflict_may_be_longer_than_the_window() -> None:
     assert (answer, keys_of([message, following])) == ("ok \n", ["a", "b"])
 
 
+@pytest.mark.many_cases
 def test_conflicts_that_an_arbiter_may_not_decide_are_passed_over_in_turns(case: Case) -> None:
     case.admin("set-permissions ana a z")
     case.arbiter()

@@ -174,6 +174,7 @@ def test_archives_of_any_entries(databases: list[list[Op]], size: int) -> None:
     assert list(found.values()) == databases
 
 
+@pytest.mark.many_cases
 def test_many_databases_take_the_time_of_each() -> None:
     """With a look at all names for each of them this would take a minute."""
     members = [(DatabaseHead(b"%d" % number, b"none"), ()) for number in range(20_000)]

@@ -28,6 +28,7 @@ def decide(arbiter: Any) -> None:
         arbiter.send(f"resolve {number} {database} {key} {version} decided")
 
 
+@pytest.mark.many_cases
 def test_decided_ones_are_removed_after_a_time() -> None:
     node = MemoryNode()
     removing(node.node, node.clock)

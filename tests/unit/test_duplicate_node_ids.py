@@ -73,6 +73,7 @@ def test_a_copy_of_a_lone_node_is_refused(errors: list[str], at_once: bool) -> N
 
 
 @pytest.mark.parametrize("they_meet", [True, False])
+@pytest.mark.many_cases
 def test_a_copy_of_a_member_beside_it_is_refused(errors: list[str], they_meet: bool) -> None:
     """Where the two do not reach each other, the others refuse it."""
     set_ = QuietSet(4)

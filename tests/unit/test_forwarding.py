@@ -337,6 +337,7 @@ def test_http_and_websocket_clients_are_served_alike(three: MemorySet) -> None:
     assert frames.received() == ["ok \n", "ok \n", "value 1\n", "ok \n"]
 
 
+@pytest.mark.many_cases
 def test_long_messages_and_bodies_are_forwarded_whole(three: MemorySet) -> None:
     """They are taken in parts."""
     commands, count = b"use-db d t" + b";increment n" * 3_000 + b";get n", 3_000

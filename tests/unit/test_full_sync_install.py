@@ -156,6 +156,7 @@ def test_another_database_of_the_same_id_and_name_is_another_one() -> None:
     assert client(pair).ask("get k") == "value 1\nok \n"
 
 
+@pytest.mark.many_cases
 def test_a_long_listing_is_of_what_was_there_when_it_began() -> None:
     pair = shared(keys=3_000)
     pair.admin.send("remove own1")

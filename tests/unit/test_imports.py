@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.many_cases
+
 ROOT = Path(__file__).parents[2]
 PACKAGE = ROOT / "nuntwist"
 

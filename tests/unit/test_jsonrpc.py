@@ -388,6 +388,7 @@ def test_sessions_and_lifetimes_use_no_quota() -> None:
     assert kind(page.call("set", key="d", value=1)) == "too_large"
 
 
+@pytest.mark.many_cases
 def test_a_session_keeps_nothing_of_past_requests(node: MemoryNode) -> None:
     page = node.page("board")
     for _ in range(3 * expiry.SPARE):

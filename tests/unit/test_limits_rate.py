@@ -28,6 +28,7 @@ def encoded(kind: str, commands: list[bytes]) -> bytes:
 
 
 @pytest.mark.parametrize("kind", ["tcp", "ws"])
+@pytest.mark.many_cases
 def test_who_keeps_to_the_rate_never_waits(node: MemoryNode, kind: str) -> None:
     client = connected(node, kind)
     for _ in range(100):

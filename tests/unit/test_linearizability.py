@@ -354,6 +354,7 @@ def test_many_unknown_writes_do_not_stop_a_good_history() -> None:
 # -- what is recorded ------------------------------------------------------------------------------
 
 
+@pytest.mark.many_cases
 def test_the_model_is_the_server() -> None:
     """What a real node answers, one command after the other, is what the model says."""
     node = MemoryNode()

@@ -281,6 +281,7 @@ def test_no_more_is_under_way_than_the_window() -> None:
         (0.3, 80_000_000, 1 << 20, 1 << 20),
     ],
 )
+@pytest.mark.many_cases
 def test_the_window_is_as_large_as_is_acknowledged_soon(
     delay: float, takes: float, least: int, most: int
 ) -> None:

@@ -145,6 +145,7 @@ def test_a_primary_that_is_cut_off_stops_serving_before_another_serves(three: Me
     assert three.nodes[1].oplog.last == three.nodes[2].oplog.last
 
 
+@pytest.mark.many_cases
 def test_who_comes_late_is_given_what_it_lacks(three: MemorySet) -> None:
     three.isolate(3)
     three.run(3.0)
@@ -159,6 +160,7 @@ def test_who_comes_late_is_given_what_it_lacks(three: MemorySet) -> None:
     assert three.nodes[3].oplog.last == three.nodes[1].oplog.last
 
 
+@pytest.mark.many_cases
 def test_a_quiet_set_stays_as_it_is(three: MemorySet) -> None:
     before = [three.members[me].voter.election.number for me in three.ids]
     three.run(60.0)

@@ -173,6 +173,7 @@ def test_a_set_is_ready_while_it_has_a_primary() -> None:
     assert not_ready(set_.nodes[survivor]) == "no primary is known"
 
 
+@pytest.mark.many_cases
 def test_a_node_is_not_ready_before_it_has_a_full_sync(monkeypatch: pytest.MonkeyPatch) -> None:
     small_pieces(monkeypatch)
     set_ = QuietSet(max_oplog_bytes=200 << 10)

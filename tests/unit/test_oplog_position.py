@@ -48,6 +48,7 @@ def files() -> CountingFiles:
     return files
 
 
+@pytest.mark.many_cases
 def test_little_is_read_before_the_first_operation(files: CountingFiles) -> None:
     log = FileOplog(files, 1)
     log.open()

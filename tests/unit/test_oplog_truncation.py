@@ -99,6 +99,7 @@ def interrupted(files: FaultyFiles, index: int, power_lost: bool) -> None:
 
 @ENDS
 @PLACES
+@pytest.mark.many_cases
 def test_a_cut_that_ends_in_any_step_is_completed_by_another(index: int, power_lost: bool) -> None:
     for stop_at in range(100):
         files = FaultyFiles()
@@ -117,6 +118,7 @@ def test_a_cut_that_ends_in_any_step_is_completed_by_another(index: int, power_l
 @ENDS
 @PLACES
 @pytest.mark.parametrize("operation", ["open", "write", "sync", "rename", "remove", "truncate"])
+@pytest.mark.many_cases
 def test_a_disk_that_fails_in_any_step_of_a_cut(
     operation: str, index: int, power_lost: bool
 ) -> None:
@@ -195,6 +197,7 @@ def test_a_file_that_holds_a_part_of_what_goes_is_not_taken_for_it() -> None:
         assert all_of(log) == run(1, ALL)
 
 
+@pytest.mark.many_cases
 def test_after_a_cut_reading_begins_near_as_before() -> None:
     files = FaultyFiles()
     log = FileOplog(files, 1)

@@ -339,6 +339,7 @@ def test_a_node_that_was_right_before_is_let_in_whatever_others_send(port: Port)
     assert port.connect().shake() is None
 
 
+@pytest.mark.many_cases
 def test_guesses_are_few_however_long_one_goes_on(port: Port) -> None:
     hour = 3600
     looked_at = 0

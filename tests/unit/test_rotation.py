@@ -62,6 +62,7 @@ def test_the_log_stays_within_its_limit_and_nothing_is_lost() -> None:
     assert again.oplog.last.index > node.oplog.last.index
 
 
+@pytest.mark.many_cases
 def test_a_kill_at_any_moment_of_that_loses_nothing() -> None:
     files = MemoryFiles()
     node, chance = start(files), random.Random(7)

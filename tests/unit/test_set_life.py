@@ -49,6 +49,7 @@ def unchanged(set_: QuietSet) -> tuple[list[int], list[int], list[list[str]]]:
 
 @pytest.mark.parametrize("delay", [(0.4, 0.4), (0.3, 0.5)])
 @pytest.mark.parametrize("seed", seeds(1))
+@pytest.mark.many_cases
 def test_slow_links_make_no_elections_where_the_time_outs_are_set_for_them(
     seed: int, delay: tuple[float, float]
 ) -> None:
@@ -81,6 +82,7 @@ def stamps(node: SimulatedNode) -> list[int]:
 
 
 @pytest.mark.parametrize("step", [60.0, -60.0])
+@pytest.mark.many_cases
 def test_a_clock_that_is_set_elects_nobody_and_stamps_rise(step: float) -> None:
     set_ = QuietSet()
     primary = set_.form()
@@ -102,6 +104,7 @@ def test_a_clock_that_is_set_elects_nobody_and_stamps_rise(step: float) -> None:
         assert found == sorted(set(found))
 
 
+@pytest.mark.many_cases
 def test_a_primary_whose_clock_is_ahead_is_followed_and_counted(events: list[LogEvent]) -> None:
     """What it has logged cannot be left out by anybody; the one after it goes on from there."""
     set_ = QuietSet()
@@ -148,6 +151,7 @@ def test_a_first_node_serves_after_one_round_whoever_is_missing() -> None:
 
 
 @pytest.mark.parametrize("seed", range(1, 6))
+@pytest.mark.many_cases
 def test_nodes_started_a_second_apart_lose_nothing_of_the_first(seed: int) -> None:
     set_ = QuietSet(seed=seed)
     set_.start(1)
@@ -305,6 +309,7 @@ def lines(events: list[LogEvent], *levels: str) -> list[str]:
     return [formatEvent(event) for event in events if event["log_level"].name in levels]
 
 
+@pytest.mark.many_cases
 def test_a_majority_that_is_lost_is_told_once_and_that_it_is_back(events: list[LogEvent]) -> None:
     set_ = QuietSet()
     set_.form()
@@ -408,6 +413,7 @@ def test_an_election_of_who_sees_no_majority_changes_nothing() -> None:
 
 
 @pytest.mark.parametrize("where", ["primary", "secondary", "receiver"])
+@pytest.mark.many_cases
 def test_an_election_is_held_during_a_copy_of_all(
     where: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -45,6 +45,7 @@ def test_it_is_given_all_again_and_counts_then(three: MemorySet, log: str) -> No
 
 
 @pytest.mark.parametrize("log", ["empty", "shortened"])
+@pytest.mark.many_cases
 def test_it_elects_nobody_who_lacks_what_it_has_lost(three: MemorySet, log: str) -> None:
     """Node 2 has missed a write that 1 and 3 have; 3 loses it, and 1 is gone."""
     older = three.disks[3].copy() if log == "shortened" else MemoryFiles()

@@ -241,7 +241,7 @@ def faults_of(plan: Plan, seeds: range) -> set[str]:
 
 
 def test_members_join_leave_and_are_replaced() -> None:
-    plan = replace(PLANS["members"], faults=("join", "leave", "replace"))
+    plan = replace(PLANS["members"], faults=("join", "leave", "replace"), in_turn=True)
     seen: set[str] = set()
     for seed in range(1, 21):
         seen |= faults_of(plan, range(seed, seed + 1))

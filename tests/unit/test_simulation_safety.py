@@ -94,6 +94,7 @@ def without_rewriting_the_segment(patch: Patch) -> None:
         (a_write_after_a_failed_flush_survives_a_loss_of_power, without_rewriting_the_segment),
     ],
 )
+@pytest.mark.many_cases
 def test_a_rule_is_needed(
     holds: Callable[[], bool], remove_rule: Callable[[Patch], None], monkeypatch: Patch
 ) -> None:

@@ -78,6 +78,7 @@ def test_a_cold_start_that_was_killed_starts_again(monkeypatch: pytest.MonkeyPat
     assert b"f" in again.node.catalogue.by_name
 
 
+@pytest.mark.many_cases
 def test_a_database_named_twice_is_written_once() -> None:
     files = MemoryFiles()
     threads = Threads()

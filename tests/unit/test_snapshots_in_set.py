@@ -51,6 +51,7 @@ def test_a_snapshot_waits_for_the_majority(three: MemorySet) -> None:
     assert not [call for call in three.clock.getDelayedCalls() if 30 < call.getTime() < 3_000]
 
 
+@pytest.mark.many_cases
 def test_what_is_never_committed_is_in_no_snapshot(three: MemorySet) -> None:
     admin = three.nodes[1].admin("use-db d t")
     three.isolate(1)

@@ -70,6 +70,7 @@ def alarms(nodes: MemorySet) -> list[int]:
 # -- nothing is wrong ------------------------------------------------------------------------------
 
 
+@pytest.mark.many_cases
 def test_there_is_a_check_only_if_anything_has_changed() -> None:
     nodes, _ = made()
     first = check(nodes)
@@ -78,6 +79,7 @@ def test_there_is_a_check_only_if_anything_has_changed() -> None:
     assert check(nodes) == first + 2
 
 
+@pytest.mark.many_cases
 def test_whatever_is_done_all_states_are_equal() -> None:
     nodes, client = made()
     chance = random.Random(7)
@@ -118,6 +120,7 @@ def test_the_checksum_is_that_of_one_moment_though_writes_go_on() -> None:
 
 
 @pytest.mark.parametrize("durability", ["os", "disk"])
+@pytest.mark.many_cases
 def test_the_state_is_that_of_the_set_after_a_failover(durability: str) -> None:
     nodes, client = made(durability=durability)
     check(nodes)
@@ -186,6 +189,7 @@ def test_a_full_sync_is_for_a_secondary_that_has_a_primary() -> None:
 
 
 @pytest.mark.parametrize("dropped", [False, True])
+@pytest.mark.many_cases
 def test_no_value_goes_back_with_a_full_sync(dropped: bool) -> None:
     nodes, client = made()
     node, threads = nodes.nodes[2], nodes.threads[2]

@@ -230,6 +230,7 @@ def test_a_failed_upload_leaves_the_old_copy(place: Place, requests: Requests, w
 
 
 @pytest.mark.parametrize("restarted", [False, True])
+@pytest.mark.many_cases
 def test_a_request_whose_answer_is_lost(place: Place, requests: Requests, restarted: bool) -> None:
     files = MemoryFiles()
     storage = place.opened(files)
@@ -245,6 +246,7 @@ def test_a_request_whose_answer_is_lost(place: Place, requests: Requests, restar
         assert len(place.names()) == 4
 
 
+@pytest.mark.many_cases
 def test_a_process_that_ends_in_any_step_leaves_the_old_or_the_new(place: Place) -> None:
     found = set()
     files = MemoryFiles()

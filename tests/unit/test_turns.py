@@ -113,6 +113,7 @@ PONG = client_frame(b"", 10)
         (requests, post(b"use-db d t; keys zzz") * 100, 100),
     ],
 )
+@pytest.mark.many_cases
 def test_commands_that_take_long(
     busy: Busy, connect: Callable[[Busy], Connection], data: bytes, count: int
 ) -> None:
@@ -186,6 +187,7 @@ def test_empty_frames(busy: Busy) -> None:
 
 
 @pytest.mark.parametrize("command", [b";", b"a;"])
+@pytest.mark.many_cases
 def test_long_texts_of_tiny_commands(busy: Busy, command: bytes) -> None:
     """Each of 8 KiB takes two milliseconds to be cut into commands."""
     text = command * (100_000 // len(command)) + b"ping"
@@ -232,6 +234,7 @@ def test_no_request_is_taken_while_answers_are_not_read(busy: Busy) -> None:
 
 
 @pytest.mark.parametrize("closes", [False, True])
+@pytest.mark.many_cases
 def test_the_end_of_many_watches(busy: Busy, closes: bool) -> None:
     client, other = lines(busy), lines(busy)
     count = 3 * subscriptions.AT_ONCE
