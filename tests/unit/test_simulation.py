@@ -234,20 +234,12 @@ def test_every_plan_has_its_turn() -> None:
         assert {*plan.faults, *plan.start_faults} <= set(FAULTS)
 
 
-def faults_of(plan: Plan, seeds: range) -> set[str]:
-    """What happens in some seeds: the first words of what the trace tells of faults."""
-    lines = [line for seed in seeds for line in simulate(seed, plan, traced=True).trace]
-    return {line.split(" ")[2] for line in lines if " FAULT " in line}
-
-
-def test_members_join_leave_and_are_replaced() -> None:
-    plan = replace(PLANS["members"], faults=("join", "leave", "replace"), in_turn=True)
-    seen: set[str] = set()
-    for seed in range(1, 21):
-        seen |= faults_of(plan, range(seed, seed + 1))
-        if seen == {"join", "leave", "replace"}:
-            return
-    pytest.fail(f"no seed has all: {seen}")
+@pytest.mark.parametrize(("fault", "members"), [("join", 5), ("leave", 3), ("replace", 4)])
+def test_members_join_leave_and_are_replaced(fault: str, members: int) -> None:
+    run = Run(1, Plan(nodes=4, spare=1, faults=(fault,), in_turn=True, seconds=2.0))
+    assert run.run().failure is None
+    assert len(run.cluster.living) == members
+    assert bool(run.cluster.former) == (fault == "replace")
 
 
 def test_a_first_start_is_in_any_order_amid_faults() -> None:
