@@ -117,7 +117,21 @@ class Delivery:
     def pump(self) -> None:
         """Write to the sessions that waited for a new turn."""
         for _ in range(min(len(self._queue), self._limits.sends)):
-            self.send_ready(self._queue.popleft())
+            client = self._queue.popleft()
+            is_blocked = client.streaming or client.held or client.paused
+            if is_blocked or len(client.ready) != 1 or client in self._drained:
+                self.send_ready(client)
+                continue
+            # The loop of a large fan-out, as in send_batch.
+            data = client.ready.pop()
+            client.unsent -= len(data)
+            client.direct = True
+            try:
+                taken = client.send(data)
+            except OSError:
+                taken = 0
+            if taken < len(data):
+                client.write(data[taken:])
 
     def send_ready(self, client: Client) -> None:
         """Send what has waited for its turn, or for the end of a long answer."""
