@@ -280,6 +280,8 @@ class FileOplog:
         for one in old:
             self._close_segment(one)
             self._files.remove(one.name)
+        # On a full disk the base needs that space.
+        old[-1].free_reserve()
         write_base(self._files, position)
         segment.activate()
         self._update_end()
@@ -522,9 +524,7 @@ class FileOplog:
             except OSError as worse:
                 self._fail(worse)
             raise StorageUnavailable(_reason(error)) from None
-        assert old.handle is not None
-        with suppress(OSError):
-            old.handle.truncate(old.size)
+        old.free_reserve()
         # An empty one has the same name.
         self._segments = [*(one for one in self._segments if one.first < segment.first), segment]
         self.size = sum(one.size for one in self._segments)

@@ -234,6 +234,14 @@ def test_the_reserve_takes_room_on_a_real_disk(
     log.close()
 
 
+def test_a_log_is_replaced_on_a_full_disk() -> None:
+    log = Log("os")
+    log.append()
+    log.files.room = 0
+    log.log.replace(Position(LATER, 7))
+    assert (log.failed, log.restart().log.last) == ([], Position(LATER, 7))
+
+
 def test_no_other_program_can_take_the_reserve() -> None:
     log = Log("os")
     for _ in range(5):
