@@ -258,9 +258,7 @@ class FileOplog:
             self._reserve()
 
     def begin_after(self, position: Position) -> None:
-        """Begin a new first segment after a position. The base is written first, so that after a
-        crash in between the same call can be repeated.
-        """
+        """Begin a new first segment after a position."""
         if self.count:
             raise ValueError("the log holds operations")
         try:
@@ -280,8 +278,6 @@ class FileOplog:
         for one in old:
             self._close_segment(one)
             self._files.remove(one.name)
-        # On a full disk the base needs that space.
-        old[-1].free_reserve()
         write_base(self._files, position)
         segment.activate()
         self._update_end()
@@ -524,7 +520,9 @@ class FileOplog:
             except OSError as worse:
                 self._fail(worse)
             raise StorageUnavailable(_reason(error)) from None
-        old.free_reserve()
+        assert old.handle is not None
+        with suppress(OSError):
+            old.handle.truncate(old.size)
         # An empty one has the same name.
         self._segments = [*(one for one in self._segments if one.first < segment.first), segment]
         self.size = sum(one.size for one in self._segments)

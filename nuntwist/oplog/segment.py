@@ -195,12 +195,6 @@ class Segment:
         self.activate()
         self.sync()
 
-    def free_reserve(self) -> None:
-        """Free the blocks after the end of the file. If that fails, they go with the file."""
-        if self.handle is not None:
-            with suppress(OSError):
-                self.handle.truncate(self.size)
-
     def sync(self) -> None:
         """Flush the file to the disk, or leave the mark that this has failed."""
         try:
