@@ -19,6 +19,8 @@ from nuntwist.database.catalogue import Catalogue
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.language.replies import Reply
 
+WAIT_ROUNDS: Final = 1.0
+"""How long a write waits for a primary, in election timeouts."""
 NO_PART: Final = b"this node takes no part in its replica set: its log says why"
 
 
@@ -40,7 +42,7 @@ class ForwardingService:
         self._peers = peers
         self._trouble = trouble
         self._executor = Executor(pipeline, catalogue)
-        clock, wait = peers.clock, peers.options.timing.round
+        clock, wait = peers.clock, WAIT_ROUNDS * peers.options.timing.round
         self.forwarder = Forwarder(pipeline, clock.callLater, clock.seconds, wait, self._obstacle)
         peers.handlers[Forward] = self._run
         peers.handlers[Outcome] = self._answered
