@@ -15,7 +15,7 @@ from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import LIFETIME_PREFIX, Database
 from nuntwist.database.lifetimes import Lifetime
 from nuntwist.errors import CommandError
-from nuntwist.values import EXPIRED, KEY, REMOVE, SET, VALUE, VERSION, Op
+from nuntwist.values import EXPIRED, INDEX, KEY, REMOVE, SET, VALUE, VERSION, Op
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IDelayedCall
@@ -133,11 +133,14 @@ class Expiry:
             if database is not None and lifetime is not None and lifetime.expires == expires:
                 yield database, key
 
-    def end_owner(self, database: Database, owner: bytes) -> None:
-        """A session has ended: remove its keys."""
+    def end_owner(self, database: Database, owner: bytes, index: int) -> None:
+        """A session has ended: remove its keys.
+
+        :param index: keys that were written after it stay, because the session may be back.
+        """
         keys = tuple(database.lifetimes.by_owner.get(owner, ()))
         self._pipeline.streams.work(
-            self._steps((database, key) for key in keys if _owns(database, owner, key))
+            self._steps((database, key) for key in keys if _owns(database, owner, key, index))
         )
 
     def _steps(self, ending: Iterable[tuple[Database, bytes]]) -> Iterator[None]:
@@ -160,6 +163,6 @@ class Expiry:
             change(database, REMOVE, key, version=EXPIRED)
 
 
-def _owns(database: Database, owner: bytes, key: bytes) -> bool:
-    lifetime = database.lifetimes.by_key.get(key)
-    return lifetime is not None and lifetime.owner == owner
+def _owns(database: Database, owner: bytes, key: bytes, index: int) -> bool:
+    lifetime, entry = database.lifetimes.by_key.get(key), database.find(LIFETIME_PREFIX + key)
+    return bool(lifetime and entry and lifetime.owner == owner and entry[INDEX] <= index)

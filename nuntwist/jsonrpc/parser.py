@@ -113,9 +113,13 @@ class Login(Struct, forbid_unknown_fields=True):
 
 
 class End(Struct, forbid_unknown_fields=True):
-    """The session of an owner of ephemeral keys has ended; only nodes send it."""
+    """The session of an owner of ephemeral keys has ended; only nodes send it.
+
+    :ivar index: the last one that the sender had applied then.
+    """
 
     owner: str
+    index: int
 
 
 class _Text(Struct, forbid_unknown_fields=True):
@@ -189,7 +193,7 @@ METHODS: Final = {
     ),
     "publish": Method(PUBLISH, Publish, "key value", "", "Sends a message to watchers of a key."),
     "command": Method(None, _Text, "text", "[messages]", "Runs a classic command."),
-    "end": Method(END, End, "owner", "", "Removes the ephemeral keys of a session; for nodes."),
+    "end": Method(END, End, "owner index", "", "Removes ephemeral keys of a session; for nodes."),
 }
 # fmt: on
 _DECODERS: Final = {name: json.Decoder(one.params).decode for name, one in METHODS.items()}

@@ -159,5 +159,6 @@ class Presence:
         client = exchange.client
         # Not by ``select``: it is no connection for ``$connections``.
         client.admin, client.database = True, database
-        exchange.send(("end", {"owner": owner.decode("utf-8", "replace")}))
+        index = self._pipeline.journal.index
+        exchange.send(("end", {"owner": owner.decode("utf-8", "replace"), "index": index}))
         self._pipeline.connections.finish(client)

@@ -220,7 +220,7 @@ class Writing:
         """A session has ended: remove its ephemeral keys."""
         if not client.admin:
             raise CommandError(b"permission denied")
-        self._expiry.end_owner(_writable(client), request.owner.encode())
+        self._expiry.end_owner(_writable(client), request.owner.encode(), request.index)
         return OK
 
 

@@ -441,3 +441,18 @@ def test_a_renewal_overwrites_nothing(node: MemoryNode) -> None:
     for key, value in (("own", "kept"), ("taken", "kept"), ("gone", "old")):
         answer = page.call("set", key=key, value="old", ephemeral=True, renew=True)
         assert ("version" in answer, page.call("get", key=key)["value"]) == (key != "taken", value)
+
+
+def test_a_page_that_returns_while_its_session_is_being_ended_stays_present() -> None:
+    """The request to end it may wait for a primary."""
+    node = MemoryNode()
+    node.admin("create-db d t")
+    database = node.node.catalogue.by_name[b"d"]
+    page = node.page("d", "t", session="s")
+    for key in ("again", "before"):
+        page.call("set", key=key, value=1, ephemeral=True)
+    (owner,), index = database.lifetimes.by_owner, node.oplog.last.index
+    node.page("d", "t", session="s").call("set", key="again", value=2, ephemeral=True)
+    node.node.expiry.end_owner(database, owner, index)
+    node.settle()
+    assert (database.value(b"again"), database.value(b"before")) == (b"2", None)
