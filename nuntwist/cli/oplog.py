@@ -298,7 +298,7 @@ def _repair(files: Files, yes: bool) -> int:
     identity = Identity(files, random.SystemRandom()) if FILE_NAME in files.names() else None
     in_set = identity is not None and identity.hard_state.formed != 0 and todo.lost is not None
     if yes and identity is not None and in_set:
-        identity.note(doubtful=True)
+        identity.save(incomplete=True)
     for line in carry_out(files, todo, dry_run=not yes):
         say(line)
         flush()

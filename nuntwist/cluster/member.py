@@ -221,7 +221,7 @@ class Member:
     def _durable(self) -> None:
         self.primary.count()
         if self.secondary.stream is not None:
-            self.secondary.stream.grown(self.replica.durable)
+            self.secondary.stream.flushed(self.replica.durable)
         if self.running and self.discovery.has_new_members:
             # In a later reactor turn, because this may append to the log.
             self.peers.clock.callLater(0.0, self.update)

@@ -64,7 +64,7 @@ class ClusterStatus:
             return "this node has left its replica set because of an error; see its log"
         if peers.primary is None:
             return "no primary is known"
-        if self.secondary.full_sync.takes:
+        if self.secondary.full_sync.is_wanted:
             return "a full sync from the primary is under way"
         if peers.in_sync_with is None and not self.primary.leads:
             return "this node is not in sync with its primary"
@@ -110,7 +110,7 @@ class ClusterStatus:
             # A removed node may still be connected.
             role = "Secoundary"
         if stream is not None:
-            index, durable, lag = stream.applied, stream.durable, stream.lag
+            index, durable, lag = stream.appended, stream.durable, stream.lag
             known = self.voter.oplog.epoch_at(index)
             epoch = None if known is None else known.number
         elif hello is not None:
@@ -147,7 +147,7 @@ class ClusterStatus:
         if op[KIND] <= REMOVE:
             database = self.replica.catalogue.by_id.get(op[DATABASE])
             what += f" number {op[DATABASE]}" if database is None else f" {database.name.decode()}"
-        has = {node: stream.applied >= op[INDEX] for node, stream in self.primary.streams.items()}
+        has = {node: stream.appended >= op[INDEX] for node, stream in self.primary.streams.items()}
         replicas = ", ".join(
             f"{self.voter.peers.address_of(node)} {'has it' if held else 'pending'}"
             for node, held in has.items()

@@ -122,7 +122,7 @@ class WaitingMessages:
         peers = self._peers
         members = set(peers.members)
         reached = members & {peers.me, *peers.connected}
-        doubtful = members & set(self._voter.doubtful)
+        incomplete = members & set(self._voter.incomplete)
         missing = peers.names(*members - reached)
         if len(reached) <= len(members) // 2:
             return (
@@ -131,10 +131,10 @@ class WaitingMessages:
                 f" {missing}. Start these nodes, or check the network. If they are lost for good,"
                 ' see "When a majority is lost for good" in docs/operations/replication.md'
             )
-        if len(reached - doubtful) <= len(members) // 2 and reached != members:
+        if len(reached - incomplete) <= len(members) // 2 and reached != members:
             return (
                 "no primary, so writes are refused: the logs of"
-                f" {peers.names(*doubtful)} may lack writes, so all members have to be there to"
+                f" {peers.names(*incomplete)} may lack writes, so all members have to be there to"
                 f" elect one. Not reached: {missing}. Start these nodes, or check the network"
             )
         return (

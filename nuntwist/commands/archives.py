@@ -20,7 +20,7 @@ from nuntwist.engine.journal import Journal
 from nuntwist.errors import CommandError, StorageUnavailable
 from nuntwist.language.parser import shorten
 from nuntwist.language.replies import OK, Reply
-from nuntwist.sessions.session import Client
+from nuntwist.sessions.session import Session
 
 
 @dataclass(eq=False)
@@ -41,7 +41,7 @@ class Archives:
         self.backups.drop_all()
         self.restores.drop_all()
 
-    def backup_begin(self, client: Client, names: bytes) -> Deferred[Reply]:
+    def backup_begin(self, client: Session, names: bytes) -> Deferred[Reply]:
         """Begin a backup of databases as they are now; of all if none is named."""
         self.backups.check_room()
         by_name = self.catalogue.by_name
@@ -59,7 +59,7 @@ class Archives:
 
         return backup.ready().addCallbacks(ready, failed)
 
-    def backup_read(self, client: Client, number: int) -> Reply:
+    def backup_read(self, client: Session, number: int) -> Reply:
         """Return the next piece of a backup."""
         piece = self.backups.find(number).read()
         if piece:
@@ -67,12 +67,12 @@ class Archives:
         self.backups.drop(number)
         return Reply((b"backup-end\n",))
 
-    def backup_drop(self, client: Client, number: int) -> Reply:
+    def backup_drop(self, client: Session, number: int) -> Reply:
         """End a backup early."""
         self.backups.drop(number)
         return OK
 
-    def restore_begin(self, client: Client, mode: bytes, names: bytes) -> Reply:
+    def restore_begin(self, client: Session, mode: bytes, names: bytes) -> Reply:
         """Begin a restore."""
         if mode not in MODES:
             raise CommandError(b"restore-begin takes new, force or merge: " + shorten(mode))
@@ -80,7 +80,7 @@ class Archives:
         number = self.restores.add(self.begin_restore(mode, names_in(names)))
         return Reply((b"restore %d\n" % number,))
 
-    def restore_write(self, client: Client, number: int, text: bytes) -> Deferred[Reply]:
+    def restore_write(self, client: Session, number: int, text: bytes) -> Deferred[Reply]:
         """Take the next piece of a restore; an error ends it."""
         restore = self.restores.find(number)
         try:
@@ -91,7 +91,7 @@ class Archives:
         written.addErrback(self._drop_restore, number)
         return written.addCallback(lambda _: OK)
 
-    def restore_commit(self, client: Client, number: int) -> Deferred[Reply]:
+    def restore_commit(self, client: Session, number: int) -> Deferred[Reply]:
         """Complete a restore: its databases appear."""
 
         def done(counts: tuple[int, int]) -> Reply:
@@ -103,7 +103,7 @@ class Archives:
         answered: Deferred[Reply] = committed.addCallback(done)
         return answered
 
-    def restore_drop(self, client: Client, number: int) -> Reply:
+    def restore_drop(self, client: Session, number: int) -> Reply:
         """End a restore early."""
         self.restores.drop(number)
         return OK

@@ -19,7 +19,7 @@ from nuntwist.engine.replica_set import ReplicaSet
 from nuntwist.errors import CommandError
 from nuntwist.language.parser import shorten
 from nuntwist.language.replies import OK, Reply
-from nuntwist.sessions.session import Client
+from nuntwist.sessions.session import Session
 
 
 @dataclass(eq=False)
@@ -35,38 +35,38 @@ class Cluster:
     writing: Writing
     databases: Databases
 
-    def accept(self, client: Client, *arguments: object) -> Reply:
+    def accept(self, client: Session, *arguments: object) -> Reply:
         """Accept a message that changes nothing here."""
         return OK
 
     ack = replicate_since = replicate_join = replicate_leave = accept
 
-    def set_primary(self, client: Client, *arguments: object) -> Reply:
+    def set_primary(self, client: Session, *arguments: object) -> Reply:
         """Hold an election; a node alone begins a new epoch."""
         self.replica_set().force_election()
         return OK
 
-    def set_secoundary(self, client: Client, *arguments: object) -> Outcome:
+    def set_secoundary(self, client: Session, *arguments: object) -> Outcome:
         """Hand over to another member, if there is one."""
         return self.replica_set().step_down().addCallback(lambda _: OK)
 
-    def full_sync(self, client: Client) -> Reply:
+    def full_sync(self, client: Session) -> Reply:
         """Start a full sync from the primary."""
         self.replica_set().full_sync()
         return OK
 
-    def join(self, client: Client, text: bytes) -> Outcome:
+    def join(self, client: Session, text: bytes) -> Outcome:
         """Add a node to the set; it becomes a member when it has all operations."""
         address = _address(text)
         return self.replica_set().join(address).addCallback(lambda _: OK)
 
-    def leave(self, client: Client, text: bytes) -> Outcome:
+    def leave(self, client: Session, text: bytes) -> Outcome:
         """Remove a member from the set; answered when the change is committed."""
         address = _address(text)
         left = self.replica_set().leave(address)
         return left.addCallback(lambda _: OK)
 
-    def election(self, client: Client, what: bytes, _: bytes) -> Reply:
+    def election(self, client: Session, what: bytes, _: bytes) -> Reply:
         """Take part in an election."""
         if what not in (b"candidate", b"alive", b"win"):
             raise CommandError(b"unknown election command: " + shorten(what))
@@ -74,27 +74,27 @@ class Cluster:
             self.replica_set().force_election()
         return OK
 
-    def rp(self, client: Client, _: bytes, text: bytes) -> Outcome:
+    def rp(self, client: Session, _: bytes, text: bytes) -> Outcome:
         """Run the command of another node; it cannot carry another ``rp``."""
         if text.lstrip(b" ").partition(b" ")[0] == b"rp":
             raise CommandError(b"rp cannot carry rp")
         return self.dispatcher.carried(client, text)
 
     def replicate(
-        self, client: Client, name: bytes, key: bytes, version: int, value: bytes
+        self, client: Session, name: bytes, key: bytes, version: int, value: bytes
     ) -> Outcome:
         """Write a key of any database."""
         return self.writing.write_key(client, named(self.catalogue, name), key, value, version)
 
-    def replicate_remove(self, client: Client, name: bytes, key: bytes) -> Outcome:
+    def replicate_remove(self, client: Session, name: bytes, key: bytes) -> Outcome:
         """Remove a key of any database."""
         return self.writing.remove_key(client, named(self.catalogue, name), key)
 
-    def replicate_increment(self, client: Client, name: bytes, key: bytes, amount: int) -> Outcome:
+    def replicate_increment(self, client: Session, name: bytes, key: bytes, amount: int) -> Outcome:
         """Add to a key of any database."""
         return self.writing.increment_key(client, named(self.catalogue, name), key, amount)
 
-    def replicate_snapshot(self, client: Client, names: bytes, reclaim: bytes) -> Outcome:
+    def replicate_snapshot(self, client: Session, names: bytes, reclaim: bytes) -> Outcome:
         """Write snapshots of databases."""
         if reclaim not in (b"true", b"false"):
             raise CommandError(b"replicate-snapshot takes true or false: " + shorten(reclaim))

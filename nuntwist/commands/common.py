@@ -15,14 +15,14 @@ from nuntwist.errors import CommandError
 from nuntwist.language.parser import shorten
 from nuntwist.language.replies import Reply
 from nuntwist.security import ScryptSecrets
-from nuntwist.sessions.session import Client
+from nuntwist.sessions.session import Session
 from nuntwist.values import INDEX, Op
 
 NO_SUCH_DATABASE = b"Not a valid database name"
 _log = Logger()
 
 
-def selected(client: Client) -> Database:
+def selected(client: Session) -> Database:
     """The selected database of a session.
 
     :raise CommandError: there is none.
@@ -68,14 +68,14 @@ def listing(title: bytes, names: Iterable[bytes]) -> Reply:
     return Reply((b"%b %b\n" % (title, b"".join(b"," + name for name in names)),))
 
 
-def depends_on(client: Client, entry: Op | None) -> Op | None:
+def depends_on(client: Session, entry: Op | None) -> Op | None:
     """Let the output of a session wait until an entry is visible; returns the entry."""
     if entry is not None and entry[INDEX] > client.needed:
         client.needed = entry[INDEX]
     return entry
 
 
-def depends_on_all(client: Client, database: Database) -> None:
+def depends_on_all(client: Session, database: Database) -> None:
     """Let the output of a session wait until all operations on a database are visible."""
     client.needed = max(client.needed, database.last_index)
 
@@ -83,7 +83,7 @@ def depends_on_all(client: Client, database: Database) -> None:
 def with_hash(
     secrets: ScryptSecrets,
     pipeline: Pipeline,
-    client: Client,
+    client: Session,
     token: bytes,
     decide: Callable[[bytes], Reply],
 ) -> Deferred[Reply]:

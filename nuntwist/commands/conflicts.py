@@ -21,7 +21,7 @@ from nuntwist.engine.arbitration import Arbitration
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.errors import CommandError
 from nuntwist.language.replies import DENIED, NO_DATABASE, OK, Reply
-from nuntwist.sessions.session import Client
+from nuntwist.sessions.session import Session
 from nuntwist.values import IN_RESOLUTION, REMOVE, SET, VALUE
 
 NO_ARBITER = b"An conflitct happend and there is no arbiter client not connected"
@@ -35,7 +35,7 @@ class Conflicts:
     catalogue: Catalogue
     arbitration: Arbitration
 
-    def arbiter(self, client: Client) -> Reply:
+    def arbiter(self, client: Session) -> Reply:
         """Make this session an arbiter, and send it the open conflicts: a limited number, and the
         next ones as those are decided."""
         database = selected(client)
@@ -80,7 +80,7 @@ class Conflicts:
         return Reply(error=b"$$conflitct unresolved " + conflict)
 
     def resolve(
-        self, client: Client, number: bytes, name: bytes, key: bytes, version: int, value: bytes
+        self, client: Session, number: bytes, name: bytes, key: bytes, version: int, value: bytes
     ) -> Reply:
         """Apply the decision of an arbiter: settle one conflict, and the key if it was the last
         one."""

@@ -26,7 +26,7 @@ from nuntwist.language.parser import parse_concern, shorten
 from nuntwist.language.replies import INVALID, OK, STILL_VALID, VALID, Reply
 from nuntwist.security import ScryptSecrets
 from nuntwist.sessions.login_throttle import REFUSAL_SECONDS, Login, LoginThrottle, address_of
-from nuntwist.sessions.session import Client
+from nuntwist.sessions.session import Session
 from nuntwist.sessions.signed_tokens import Keys, SigningKeys, check
 
 INVALID_TOKEN = b"Invalid token"
@@ -53,22 +53,22 @@ class Connection:
     call_later: Callable[..., Any]
     _logged_at: float = -math.inf
 
-    def ping(self, client: Client) -> Reply:
+    def ping(self, client: Session) -> Reply:
         """Answer pong."""
         return Reply((b"pong\n",))
 
-    def help(self, client: Client, word: bytes) -> Reply:
+    def help(self, client: Session, word: bytes) -> Reply:
         """Explain one command, or all."""
         message = help_message(word)
         if message is None:
             raise CommandError(b"unknown command: " + shorten(word))
         return Reply((message,))
 
-    def list_commands(self, client: Client) -> Reply:
+    def list_commands(self, client: Session) -> Reply:
         """The words of all commands."""
         return listing(b"commands-list", BY_WORD)
 
-    def write_concern(self, client: Client, text: bytes) -> Reply:
+    def write_concern(self, client: Session, text: bytes) -> Reply:
         """Set the write concern of this session; without an argument, show it."""
         if not text:
             return Reply((b"write-concern " + self.pipeline.concerns.of(client).encode() + b"\n",))
@@ -77,18 +77,18 @@ class Connection:
         )
         return OK
 
-    def read_concern(self, client: Client, word: bytes) -> Reply:
+    def read_concern(self, client: Session, word: bytes) -> Reply:
         """Set the read concern of this session."""
         if word not in (b"local", b"linearizable"):
             raise CommandError(b"a read concern is local or linearizable: " + shorten(word))
         client.set_concerns(client.concern, word == b"linearizable")
         return OK
 
-    def auth(self, client: Client, user: bytes, password: bytes) -> Outcome:
+    def auth(self, client: Session, user: bytes, password: bytes) -> Outcome:
         """Make this session an admin's. After a wrong password it keeps the rights it has."""
         return self._throttled(client, self._auth, (b"auth", user, password))
 
-    def use_db(self, client: Client, name: bytes, second: bytes, third: bytes) -> Outcome:
+    def use_db(self, client: Session, name: bytes, second: bytes, third: bytes) -> Outcome:
         """Select a database with its token or as one of its users; an admin can also use the admin
         password."""
         if second == SIGNED and third and name != self.catalogue.admin.name:
@@ -96,7 +96,7 @@ class Connection:
             return self._use(client, name, second, third)
         return self._throttled(client, self._use, (b"use-db", name, second, third))
 
-    def _throttled(self, client: Client, login: Callable[..., Any], sent: Login) -> Outcome:
+    def _throttled(self, client: Session, login: Callable[..., Any], sent: Login) -> Outcome:
         """Try a login at once, or later if too many logins from its address have failed."""
 
         def remember(reply: Any) -> Any:
@@ -127,7 +127,7 @@ class Connection:
         self.call_later(REFUSAL_SECONDS if wait is None else wait, turn.callback, None)
         return turn.addCallback(attempt)
 
-    def _auth(self, client: Client, user: bytes, password: bytes) -> Reply:
+    def _auth(self, client: Session, user: bytes, password: bytes) -> Reply:
         right_user = hmac.compare_digest(user, self.info.user)
         right_password = self._is_password(password)
         if right_user and right_password:
@@ -146,7 +146,7 @@ class Connection:
         exactly = hmac.compare_digest(given, password)
         return hmac.compare_digest(given.strip(b" "), password) or exactly
 
-    def _use(self, client: Client, name: bytes, second: bytes, third: bytes) -> Outcome:
+    def _use(self, client: Session, name: bytes, second: bytes, third: bytes) -> Outcome:
         database = named(self.catalogue, name)
         # $admin has no users. Its token is the password, which may contain spaces.
         is_admins = database is self.catalogue.admin
@@ -178,7 +178,7 @@ class Connection:
 
         return checked.addCallbacks(select, self._unchecked)
 
-    def _use_signed(self, client: Client, database: Database, token: bytes) -> Outcome:
+    def _use_signed(self, client: Session, database: Database, token: bytes) -> Outcome:
         kept = database.value(SIGNING_KEYS)
         if kept is None:
             raise self._wrong_token(client)
@@ -196,11 +196,11 @@ class Connection:
 
         return self.signing_keys.keys(kept, database.name).addCallback(select)
 
-    def _wrong_token(self, client: Client) -> CommandError:
+    def _wrong_token(self, client: Session) -> CommandError:
         self._count_failure(client)
         return CommandError(INVALID_TOKEN)
 
-    def _count_failure(self, client: Client) -> None:
+    def _count_failure(self, client: Session) -> None:
         self.pipeline.counters.failed_logins += 1
         _log.info("wrong credentials from {peer}", peer=client.peer)
         if self.throttle.failed(client.peer):

@@ -16,7 +16,7 @@ from nuntwist.errors import CommandError
 from nuntwist.language.parser import shorten
 from nuntwist.language.replies import OK, Reply
 from nuntwist.security import ScryptSecrets
-from nuntwist.sessions.session import Client
+from nuntwist.sessions.session import Session
 from nuntwist.snapshots.snapshotter import Snapshotter
 from nuntwist.values import CREATE_DATABASE, DROP_DATABASE
 
@@ -37,7 +37,7 @@ class Databases:
     secrets: ScryptSecrets
     snapshots: Snapshotter
 
-    def create_db(self, client: Client, name: bytes, token: bytes, strategy: bytes) -> Outcome:
+    def create_db(self, client: Session, name: bytes, token: bytes, strategy: bytes) -> Outcome:
         """Create a database."""
         if name.startswith(b"$") or b"|" in name:
             raise CommandError(b"invalid database name: " + shorten(name))
@@ -54,7 +54,7 @@ class Databases:
 
         return with_hash(self.secrets, self.pipeline, client, token, create)
 
-    def drop_db(self, client: Client, name: bytes) -> Reply:
+    def drop_db(self, client: Session, name: bytes) -> Reply:
         """Remove a database. Sessions that watch a key of it are closed; others have no database
         selected."""
         database = named(self.catalogue, name)
@@ -63,7 +63,7 @@ class Databases:
         self.state.decide(DROP_DATABASE, database.number, name)
         return DROPPED
 
-    def snapshot(self, client: Client, reclaim: bytes, names: bytes) -> Outcome:
+    def snapshot(self, client: Session, reclaim: bytes, names: bytes) -> Outcome:
         """Write snapshots; answered when they are durable."""
         if reclaim not in (b"", b"true", b"false"):
             raise CommandError(b"snapshot takes true or false, then names: " + shorten(reclaim))

@@ -14,7 +14,7 @@ from nuntwist.errors import CommandError
 from nuntwist.language.parser import shorten
 from nuntwist.language.replies import EMPTY, HIDDEN, OK, Reply
 from nuntwist.sessions import subscriptions
-from nuntwist.sessions.session import Client
+from nuntwist.sessions.session import Session
 from nuntwist.values import VALUE, VERSION
 
 _VERSION_OF_NOTHING = 1
@@ -27,20 +27,20 @@ class Reading:
 
     pipeline: Pipeline
 
-    def get(self, client: Client, key: bytes) -> Reply:
+    def get(self, client: Session, key: bytes) -> Reply:
         """Read a key."""
         entry = depends_on(client, selected(client).find(key))
         value = None if entry is None else entry[VALUE]
         return Reply((b"value %b\n" % _shown(key, value),))
 
-    def get_safe(self, client: Client, key: bytes) -> Reply:
+    def get_safe(self, client: Session, key: bytes) -> Reply:
         """Read a key and its version."""
         entry = depends_on(client, selected(client).find(key))
         value = None if entry is None else entry[VALUE]
         version = _VERSION_OF_NOTHING if entry is None or value is None else entry[VERSION]
         return Reply((b"value-version %d %b\n" % (version, _shown(key, value)),))
 
-    def keys(self, client: Client, pattern: bytes) -> Outcome:
+    def keys(self, client: Session, pattern: bytes) -> Outcome:
         """List keys, sorted; a large database in slices."""
         database = selected(client)
         permissions = client.permissions
@@ -53,7 +53,7 @@ class Reading:
         depends_on_all(client, database)
         return listing(b"keys", chosen)
 
-    def watch(self, client: Client, key: bytes) -> Reply:
+    def watch(self, client: Session, key: bytes) -> Reply:
         """Send this session each change of a key from now on."""
         _refuse_other_pattern(b"watch", key)
         refuse_long_key(self.pipeline, selected(client), key)
@@ -66,13 +66,13 @@ class Reading:
             raise CommandError(TOO_MANY % self.pipeline.limits.watch_total)
         return OK
 
-    def unwatch(self, client: Client, key: bytes) -> Reply:
+    def unwatch(self, client: Session, key: bytes) -> Reply:
         """End a subscription."""
         _refuse_other_pattern(b"unwatch", key)
         self.pipeline.subscriptions.unsubscribe(client, selected(client), key)
         return OK
 
-    def unwatch_all(self, client: Client) -> Outcome:
+    def unwatch_all(self, client: Session) -> Outcome:
         """End all subscriptions of this session to the selected database; many of them in steps."""
         database = selected(client)
         if len(client.watching.get(database, ())) > subscriptions.AT_ONCE:

@@ -21,7 +21,7 @@ from nuntwist.engine.replica_set import ReplicaSet, ReplicaView
 from nuntwist.errors import CommandError
 from nuntwist.language.parser import shorten
 from nuntwist.language.replies import NO_DATABASE, OK, Reply
-from nuntwist.sessions.session import Client
+from nuntwist.sessions.session import Session
 from nuntwist.snapshots.snapshotter import Snapshotter
 from nuntwist.values import INDEX, KEY, STAMP, VALUE, VERSION, stamp_milliseconds
 
@@ -42,7 +42,7 @@ class Status:
     snapshots: Snapshotter
     info: NodeInfo
 
-    def cluster_state(self, client: Client, form: bytes) -> Reply:
+    def cluster_state(self, client: Session, form: bytes) -> Reply:
         """The members of the set; on a node alone, the node itself."""
         if form not in (b"", b"json"):
             raise CommandError(b"cluster-state takes json, or nothing: " + shorten(form))
@@ -61,7 +61,7 @@ class Status:
             replica["role"] = "Secondary" if replica["role"] == "Secoundary" else replica["role"]
         return Reply((b"cluster-state-json " + json.dumps(state).encode() + b"\n",))
 
-    def metrics_state(self, client: Client) -> Reply:
+    def metrics_state(self, client: Session) -> Reply:
         """Counters, in the format of NunDB's exporter."""
         oplog, replica_set = self.pipeline.journal.oplog, self.replica_set()
         count = self._operation_count()
@@ -88,7 +88,7 @@ class Status:
         own: int = epochs + changes
         return max(0, count - own)
 
-    def oplog_state(self, client: Client) -> Reply:
+    def oplog_state(self, client: Session) -> Reply:
         """What the log holds, and whether it takes writes."""
         journal, oplog = self.pipeline.journal, self.pipeline.journal.oplog
         writes = "taken" if journal.refusal is None else "refused"
@@ -104,14 +104,14 @@ class Status:
         )
         return Reply((text.encode(),))
 
-    def oplog_clean(self, client: Client, keep: int) -> Deferred[Reply]:
+    def oplog_clean(self, client: Session, keep: int) -> Deferred[Reply]:
         """Drop the operations from the log that snapshots contain."""
         if keep < 0:
             raise CommandError(b"oplog-clean takes a number of bytes, 0 or more")
         freed = self.pipeline.journal.forget(self.snapshots.covered(), keep)
         return freed.addCallback(lambda size: Reply((b"oplog-clean %d bytes\n" % size,)))
 
-    def debug(self, client: Client, word: bytes, form: bytes) -> Outcome:
+    def debug(self, client: Session, word: bytes, form: bytes) -> Outcome:
         """Show what the node does, or hold an election."""
         if form == b"json" and word != b"list-dbs":
             raise CommandError(b"no JSON for: " + shorten(word))

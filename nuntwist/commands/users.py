@@ -28,7 +28,7 @@ from nuntwist.errors import CommandError
 from nuntwist.language.parser import shorten
 from nuntwist.language.replies import EMPTY, OK, Reply
 from nuntwist.security import ScryptSecrets
-from nuntwist.sessions.session import Client
+from nuntwist.sessions.session import Session
 from nuntwist.sessions.signed_tokens import Keys, SigningKeys, keys_from
 from nuntwist.values import REMOVE, SET, stamp_milliseconds
 
@@ -51,18 +51,18 @@ class Users:
     secrets: ScryptSecrets
     signing_keys: SigningKeys
 
-    def create_user(self, client: Client, name: bytes, token: bytes) -> Outcome:
+    def create_user(self, client: Session, name: bytes, token: bytes) -> Outcome:
         """Create a user, or change the token of one."""
         return self.writing.write_key(
             client, selected(client), USER_PREFIX + name, token, ANY_VERSION
         )
 
-    def set_permissions(self, client: Client, name: bytes, listed: bytes) -> Outcome:
+    def set_permissions(self, client: Session, name: bytes, listed: bytes) -> Outcome:
         """Set the permissions of a user, or of all sessions with the database's token."""
         key = PERMISSION_PREFIX + name
         return self.writing.write_key(client, selected(client), key, listed, ANY_VERSION)
 
-    def drop_user(self, client: Client, name: bytes) -> Reply:
+    def drop_user(self, client: Session, name: bytes) -> Reply:
         """Remove a user and its permissions, and close its sessions.
 
         With signed tokens, a user need not exist, nor be connected to this node.
@@ -78,7 +78,7 @@ class Users:
             self._sign_out(database, name)
         return OK
 
-    def list_users(self, client: Client) -> Outcome:
+    def list_users(self, client: Session) -> Outcome:
         """List the users of the selected database; a large one is read a shard a turn."""
         database = selected(client)
         found: list[bytes] = []
@@ -95,7 +95,7 @@ class Users:
 
         return self.pipeline.streams.work(steps()).addCallback(answer)
 
-    def get_permissions(self, client: Client, name: bytes) -> Reply:
+    def get_permissions(self, client: Session, name: bytes) -> Reply:
         """The permissions of a user, or of all sessions with the database's token."""
         database = selected(client)
         listed = database.value(PERMISSION_PREFIX + name)
@@ -103,7 +103,7 @@ class Users:
         return Reply((b"permissions %b\n" % (EMPTY if listed is None else listed),))
 
     def set_token(
-        self, client: Client, option: bytes, second: bytes, third: bytes
+        self, client: Session, option: bytes, second: bytes, third: bytes
     ) -> Deferred[Reply]:
         """Change the token of a database or a user; existing sessions are kept or closed."""
         _refuse_option(b"set-token", option)
@@ -124,7 +124,7 @@ class Users:
 
         return with_hash(self.secrets, self.pipeline, client, token, change)
 
-    def set_signing_keys(self, client: Client, option: bytes, given: bytes) -> Outcome:
+    def set_signing_keys(self, client: Session, option: bytes, given: bytes) -> Outcome:
         """Change or remove the keys for signed tokens; sessions with such a token are kept or
         closed."""
         _refuse_option(b"set-signing-keys", option)
@@ -147,7 +147,7 @@ class Users:
             return change(None)
         return self.signing_keys.to_keep(keys_from(given)).addCallback(change)
 
-    def get_signing_keys(self, client: Client) -> Outcome:
+    def get_signing_keys(self, client: Session) -> Outcome:
         """The algorithms and names of the keys."""
         database = selected(client)
         kept = database.value(SIGNING_KEYS)

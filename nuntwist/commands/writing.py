@@ -43,7 +43,7 @@ from nuntwist.language.commands import INT64_MAX, INT64_MIN
 from nuntwist.language.parser import SPACES, parse_number, shorten
 from nuntwist.language.replies import OK, Reply
 from nuntwist.security import ScryptSecrets
-from nuntwist.sessions.session import Client
+from nuntwist.sessions.session import Session
 from nuntwist.values import IN_RESOLUTION, REMOVE, SET, STAMP, VALUE
 
 NOT_NUMERIC = b"Key is not numeric"
@@ -67,24 +67,24 @@ class Writing:
     secrets: ScryptSecrets
     conflicts: Conflicts
 
-    def set(self, client: Client, key: bytes, value: bytes) -> Outcome:
+    def set(self, client: Session, key: bytes, value: bytes) -> Outcome:
         """Set a key, whatever its version."""
         return self.write_key(client, selected(client), key, value, ANY_VERSION)
 
-    def set_safe(self, client: Client, key: bytes, version: int, value: bytes) -> Outcome:
+    def set_safe(self, client: Session, key: bytes, version: int, value: bytes) -> Outcome:
         """Set a key if its version allows it."""
         return self.write_key(client, selected(client), key, value, version)
 
-    def increment(self, client: Client, key: bytes, amount: int) -> Outcome:
+    def increment(self, client: Session, key: bytes, amount: int) -> Outcome:
         """Add to a number."""
         return self.increment_key(client, selected(client), key, amount)
 
-    def remove(self, client: Client, key: bytes) -> Outcome:
+    def remove(self, client: Session, key: bytes) -> Outcome:
         """Remove a key."""
         return self.remove_key(client, selected(client), key)
 
     def write_key(
-        self, client: Client, database: Database, key: bytes, value: bytes, asked: int
+        self, client: Session, database: Database, key: bytes, value: bytes, asked: int
     ) -> Outcome:
         """Set a key of any database.
 
@@ -105,7 +105,9 @@ class Writing:
         self.pipeline.change(database, SET, key, value, version)
         return OK
 
-    def increment_key(self, client: Client, database: Database, key: bytes, amount: int) -> Outcome:
+    def increment_key(
+        self, client: Session, database: Database, key: bytes, amount: int
+    ) -> Outcome:
         """Add to a key of any database. The log contains the sum, so a replay is safe.
 
         :raise CommandError: the key holds no whole number, or the sum does not fit 64 bits.
@@ -119,7 +121,7 @@ class Writing:
             set_lifetime(self.pipeline, database, changed, lifetime.expires, lifetime.owner)
         return outcome
 
-    def remove_key(self, client: Client, database: Database, key: bytes) -> Outcome:
+    def remove_key(self, client: Session, database: Database, key: bytes) -> Outcome:
         """Remove a key of any database; if it does not exist, nothing is logged.
 
         :raise CommandError: the key cannot be removed.
@@ -136,7 +138,7 @@ class Writing:
         return OK
 
     def _write_secure(
-        self, client: Client, database: Database, key: bytes, value: bytes, asked: int
+        self, client: Session, database: Database, key: bytes, value: bytes, asked: int
     ) -> Outcome:
         """Set a key that begins with ``$$``. A token is hashed first, and no arbiter is asked."""
 
@@ -187,7 +189,7 @@ class Writing:
             raise CommandError(b"the server alone writes keys that begin with " + prefix)
 
     def replay(
-        self, client: Client, number: int, stamp: int, version: int, key: bytes, value: bytes
+        self, client: Session, number: int, stamp: int, version: int, key: bytes, value: bytes
     ) -> Outcome:
         """Write an operation that a failover has cut off the log, unless the key has changed since.
 

@@ -57,7 +57,7 @@ TOMBSTONE_VERSION = -1
 
 
 Session: TypeAlias = Any
-"""A :class:`nuntwist.sessions.session.Client`. Sessions depend on databases, not the other way."""
+"""A :class:`nuntwist.sessions.session.Session`. Sessions depend on databases, not the other way."""
 
 
 class OpenView(Protocol):

@@ -42,7 +42,7 @@ from nuntwist.database.permissions import Permissions
 from nuntwist.engine.arbitration import Arbitration
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.language.replies import MARKED
-from nuntwist.sessions.session import Audience, Client, SignedToken
+from nuntwist.sessions.session import Audience, Session, SignedToken
 from nuntwist.sessions.signed_tokens import Claims
 from nuntwist.sessions.subscriptions import all_watchers
 from nuntwist.values import KEY, VALUE, Op
@@ -75,7 +75,7 @@ class Access:
         pipeline.on_secure_key = self.apply_change
 
     def select(
-        self, client: Client, database: Database, user: bytes | None, claims: Claims | None = None
+        self, client: Session, database: Database, user: bytes | None, claims: Claims | None = None
     ) -> None:
         """Select a database for a session whose credentials are right.
 
@@ -102,7 +102,7 @@ class Access:
 
     # -- changed rights ----------------------------------------------------------------------
 
-    def review_page(self, client: Client) -> None:
+    def review_page(self, client: Session) -> None:
         """End all watches of a session of the JSON dialect if its database or its rights have
         changed. With more rights its picture would lack keys; with fewer it would keep old ones."""
         before, database = client.audience, client.database
@@ -183,7 +183,7 @@ class Access:
                     if client.audience is None and client.permissions_in(database, user) is listed:
                         self._end_watch(database, client, key)
 
-    def _recheck_session(self, database: Database, client: Client) -> None:
+    def _recheck_session(self, database: Database, client: Session) -> None:
         """Check the subscriptions of a session to a database that it has selected again, as another
         user or with another permission list."""
         if client in database.arbiters:
@@ -195,12 +195,12 @@ class Access:
             if not client.admin and (key.startswith(b"$$") or not client.may(b"r", key)):
                 self._end_watch(database, client, key)
 
-    def _end_watch(self, database: Database, client: Client, key: bytes) -> None:
+    def _end_watch(self, database: Database, client: Session, key: bytes) -> None:
         self._pipeline.subscriptions.unsubscribe(client, database, key)
         self._pipeline.counters.watches_taken += 1
         self._pipeline.tell(client, b"unwatched %b\n" % key)
 
-    def _recheck_arbiter(self, database: Database, client: Client) -> None:
+    def _recheck_arbiter(self, database: Database, client: Session) -> None:
         if not client.may_arbitrate:
             database.drop_arbiter(client)
             self._log.warn(
@@ -223,7 +223,7 @@ class Access:
 
     # -- signed tokens -----------------------------------------------------------------------
 
-    def _set_token(self, client: Client, database: Database, claims: Claims) -> None:
+    def _set_token(self, client: Session, database: Database, claims: Claims) -> None:
         """Give a session access to a database by a token, which replaces an earlier one."""
         client.drop_token(database)
         signed = client.tokens[database] = SignedToken(claims.permissions, claims.expires)
@@ -232,12 +232,12 @@ class Access:
             signed.told_at = claims.expires - min(self._pipeline.limits.token_warning, left / 2.0)
         self._wait(client, database, signed)
 
-    def _wait(self, client: Client, database: Database, signed: SignedToken) -> None:
+    def _wait(self, client: Session, database: Database, signed: SignedToken) -> None:
         until = signed.expires if signed.told_at is None else signed.told_at
         seconds = min(max(0.0, until - self.wall()), CHECK_SECONDS)
         signed.timer = self._call_later(seconds, self._check, client, database, signed)
 
-    def _check(self, client: Client, database: Database, signed: SignedToken) -> None:
+    def _check(self, client: Session, database: Database, signed: SignedToken) -> None:
         signed.timer = None
         now = self.wall()
         if self._catalogue.by_id.get(database.number) is not database:
@@ -253,7 +253,7 @@ class Access:
             self._pipeline.tell(client, b"token-expiring %d\n" % left)
         self._wait(client, database, signed)
 
-    def _end(self, client: Client, database: Database) -> None:
+    def _end(self, client: Session, database: Database) -> None:
         self._pipeline.counters.tokens_expired += 1
         self._pipeline.subscriptions.unsubscribe_all(client, database)
         if client.encoding is not MARKED:
@@ -263,5 +263,5 @@ class Access:
             self._pipeline.connections.deselect(client)
 
 
-def _is(client: Client, database: Database, has: bytes | None, user: bytes | None) -> bool:
+def _is(client: Session, database: Database, has: bytes | None, user: bytes | None) -> bool:
     return database in client.tokens if user == SIGNED else has == user

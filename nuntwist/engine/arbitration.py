@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from nuntwist.database.catalogue import Catalogue
     from nuntwist.database.limits import Limits
     from nuntwist.engine.pipeline import Pipeline
-    from nuntwist.sessions.session import Client
+    from nuntwist.sessions.session import Session
 
 WINDOW_SHARE: Final = 4
 """A window holds at most the output limit of a connection divided by this."""
@@ -60,8 +60,8 @@ class Arbitration:
         self._most = limits.arbiter_window
         self._bytes = limits.output_limit // WINDOW_SHARE
         self._pipeline = pipeline
-        self._windows: dict[Client, _Window] = {}
-        self._ready: dict[Client, None] = {}
+        self._windows: dict[Session, _Window] = {}
+        self._ready: dict[Session, None] = {}
         self._is_sending = False
         catalogue.on_arbiters = self._arbiter_changed
         catalogue.on_conflicts = self._conflict_changed
@@ -80,7 +80,7 @@ class Arbitration:
         """Whether a database has an arbiter, on any node."""
         return bool(database.arbiters) or self.elsewhere(database.number)
 
-    def begin(self, client: Client) -> list[Op]:
+    def begin(self, client: Session) -> list[Op]:
         """Return the conflicts to send to an arbiter that has just registered, or registers
         again."""
         self._offer(client, again=True)
@@ -99,7 +99,7 @@ class Arbitration:
             self._offer(client, again=False)
             self._send_later(client)
 
-    def _offer(self, client: Client, again: bool) -> None:
+    def _offer(self, client: Session, again: bool) -> None:
         """Queue all open conflicts; without ``again`` only those that were not sent."""
         window, database = self._windows[client], client.database
         if again:
@@ -108,7 +108,7 @@ class Arbitration:
         conflicts = () if database is None else database.conflicts.values()
         window.waiting = deque(conflict for pending in conflicts for conflict in pending)
 
-    def _arbiter_changed(self, database: Database, client: Client) -> None:
+    def _arbiter_changed(self, database: Database, client: Session) -> None:
         if client not in database.arbiters:
             self._windows.pop(client, None)
             self._ready.pop(client, None)
@@ -130,7 +130,7 @@ class Arbitration:
                 # After the answer to the command that decided it.
                 self._send_later(client)
 
-    def _take(self, client: Client) -> list[Op]:
+    def _take(self, client: Session) -> list[Op]:
         """Remove and return the next conflicts that fit into an arbiter's window."""
         window, database, taken = self._windows[client], client.database, list[Op]()
         assert database is not None
@@ -155,11 +155,11 @@ class Arbitration:
             self._send_later(client)
         return taken
 
-    def _send(self, client: Client) -> None:
+    def _send(self, client: Session) -> None:
         for entry in self._take(client):
             self._pipeline.tell(client, entry[VALUE] or b"", entry[INDEX])
 
-    def _send_later(self, client: Client) -> None:
+    def _send_later(self, client: Session) -> None:
         self._ready[client] = None
         if not self._is_sending:
             self._is_sending = True

@@ -21,7 +21,7 @@ from nuntwist.database.listing import Listing
 from nuntwist.engine.journal import Journal
 from nuntwist.language.replies import NO_DATABASE, NO_LONGER_PRIMARY, Reply, failure
 from nuntwist.sessions.output import Delivery
-from nuntwist.sessions.session import Client
+from nuntwist.sessions.session import Session
 
 
 class Streams:
@@ -47,7 +47,7 @@ class Streams:
         """
         return self._slices.coiterate(steps)
 
-    def write(self, client: Client, listing: Listing) -> Deferred[Reply | None]:
+    def write(self, client: Session, listing: Listing) -> Deferred[Reply | None]:
         """Answer ``keys`` with a listing.
 
         :return: fires with None when all is written or the client has disconnected, or with a Reply
@@ -60,7 +60,7 @@ class Streams:
         return done.addCallback(lambda _: answer[0] if answer else None)
 
     def _steps(
-        self, client: Client, listing: Listing, answer: list[Reply]
+        self, client: Session, listing: Listing, answer: list[Reply]
     ) -> Iterator[Deferred[None] | None]:
         if not client.streaming:
             while not client.closed and (client.held or client.ready or client.paused):
@@ -83,7 +83,7 @@ class Streams:
             client.streaming = False
             self._delivery.send_ready(client)
 
-    def _write(self, client: Client, listing: Listing) -> Iterator[Deferred[None] | None]:
+    def _write(self, client: Session, listing: Listing) -> Iterator[Deferred[None] | None]:
         head = None
         for piece in chain(listing.pieces(), [b"\n" + client.encoding.ok]):
             while client.paused and not client.closed:
@@ -97,6 +97,6 @@ class Streams:
                 client.write(piece)
             yield None
 
-    def _begin(self, client: Client, listing: Listing) -> None:
+    def _begin(self, client: Session, listing: Listing) -> None:
         client.streaming, client.direct = True, False
         listing.begin()

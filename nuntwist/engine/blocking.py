@@ -31,7 +31,7 @@ from nuntwist.errors import CommandError
 from nuntwist.language import parser
 from nuntwist.language.parser import TIMEOUT_MS, Concern
 from nuntwist.language.replies import NO_LONGER_PRIMARY, Reply, failure
-from nuntwist.sessions.session import Client
+from nuntwist.sessions.session import Session
 
 NOT_MET: Final = b"outcome unknown: write concern not met in %d ms"
 NOT_CONFIRMED: Final = b"no primary has confirmed the read in %d ms"
@@ -63,8 +63,8 @@ class BlockingCommands:
         concerns: WriteConcerns,
         streams: Streams,
         journal: Journal,
-        reply: Callable[[Client, Reply], None],
-        enqueue: Callable[[Client], None],
+        reply: Callable[[Session, Reply], None],
+        enqueue: Callable[[Session], None],
     ) -> None:
         self._dispatcher = dispatcher
         self._concerns = concerns
@@ -73,7 +73,7 @@ class BlockingCommands:
         self._reply = reply
         self._enqueue = enqueue
 
-    def run(self, client: Client, request: parser.Request) -> None:
+    def run(self, client: Session, request: parser.Request) -> None:
         """Run a command; the current batch must be empty."""
         writes, concerns = request.command.writes, self._concerns
         if not writes and request.command.right and client.linearizable:
@@ -84,7 +84,7 @@ class BlockingCommands:
             outcome, writes = concerns.outcome(client, outcome), False
         self.answer(client, outcome, writes)
 
-    def _read_late(self, client: Client, request: parser.Request) -> None:
+    def _read_late(self, client: Session, request: parser.Request) -> None:
         """Run a linearizable read when this node is up to date."""
 
         def read(_: object) -> Any:
@@ -96,7 +96,7 @@ class BlockingCommands:
         confirmed = self._concerns.when_linearizable()
         self.answer(client, confirmed.addCallback(read), False)
 
-    def answer(self, client: Client, outcome: Outcome, writes: bool) -> None:
+    def answer(self, client: Session, outcome: Outcome, writes: bool) -> None:
         """Answer a command now, or when its outcome is known.
 
         :param writes: whether it can change data. Then its answer waits until all that was decided
@@ -120,7 +120,7 @@ class BlockingCommands:
         self._log.failure("unexpected error in a command", failure=reason)
         return failure(b"internal error: see the log of the node")
 
-    def _answer_late(self, reply: Reply | None, client: Client, writes: bool) -> None:
+    def _answer_late(self, reply: Reply | None, client: Session, writes: bool) -> None:
         client.waiting = False
         if client.closed:
             return
@@ -154,24 +154,24 @@ class WriteConcerns:
 
     # -- whose concern rules -----------------------------------------------------------------
 
-    def of(self, client: Client) -> Concern:
+    def of(self, client: Session) -> Concern:
         """The write concern that applies to a session, with its timeout."""
         own = client.concern
         if own is None or own.milliseconds is not None:
             return own or self.default
         return Concern(own.majority, self.default.milliseconds)
 
-    def time_of(self, client: Client) -> int:
+    def time_of(self, client: Session) -> int:
         """For how many milliseconds the writes of a session wait."""
         return self.of(client).milliseconds or TIMEOUT_MS
 
-    def holds(self, client: Client, writes: bool) -> bool:
+    def holds(self, client: Session, writes: bool) -> bool:
         """Whether a read or a write of a key by this session waits for a concern of its own."""
         return client.concern is not None if writes else client.linearizable
 
     # -- writes ------------------------------------------------------------------------------
 
-    def outcome(self, client: Client, outcome: Outcome) -> Outcome:
+    def outcome(self, client: Session, outcome: Outcome) -> Outcome:
         """Delay the answer to a write until its concern is met."""
         if isinstance(outcome, Reply):
             return self._after(client, outcome) if self._journal.ops else outcome
@@ -180,7 +180,7 @@ class WriteConcerns:
             return late.addCallback(lambda reply: self._after(client, reply))
         return outcome
 
-    def _after(self, client: Client, reply: Reply) -> Any:
+    def _after(self, client: Session, reply: Reply) -> Any:
         if reply.error is not None:
             return reply
         journal, milliseconds = self._journal, self.time_of(client)

@@ -30,7 +30,7 @@ from nuntwist.language.replies import (
     failure,
 )
 from nuntwist.sessions.audit import Audit
-from nuntwist.sessions.session import Client
+from nuntwist.sessions.session import Session
 
 Outcome = Reply | Listing | Deferred[Reply]
 Handler = Callable[..., Outcome]
@@ -66,7 +66,7 @@ class Dispatcher:
         except CommandError as error:
             return failure(error.message)
 
-    def outcome(self, client: Client, request: parser.Request) -> Outcome:
+    def outcome(self, client: Session, request: parser.Request) -> Outcome:
         """Authorise and run a command."""
         command = request.command
         outcome: Outcome | None = refusal_of(client, command, request.arguments)
@@ -77,7 +77,7 @@ class Dispatcher:
             outcome = self._decide(client, request)
         return outcome if self.audit is None else self.audit.outcome(client, request, outcome)
 
-    def _decide(self, client: Client, request: parser.Request) -> Outcome:
+    def _decide(self, client: Session, request: parser.Request) -> Outcome:
         command = request.command
         try:
             outcome = self.handlers[command.word](client, *request.arguments)
@@ -88,20 +88,20 @@ class Dispatcher:
             client.needed = self._journal.index
         return outcome
 
-    def reply(self, client: Client, request: parser.Request) -> Reply:
+    def reply(self, client: Session, request: parser.Request) -> Reply:
         """Authorise and run a command that is not blocking, so it is answered at once."""
         outcome = self.outcome(client, request)
         if isinstance(outcome, Reply):
             return outcome
         raise TypeError(f"{request.command.word} is a blocking command")
 
-    def carried(self, client: Client, text: bytes) -> Outcome:
+    def carried(self, client: Session, text: bytes) -> Outcome:
         """Run a command that came inside another one (``rp``)."""
         request = self.parse(text)
         return request if isinstance(request, Reply) else self.outcome(client, request)
 
 
-def refusal_of(client: Client, command: Command, arguments: Sequence[bytes | int]) -> Reply | None:
+def refusal_of(client: Session, command: Command, arguments: Sequence[bytes | int]) -> Reply | None:
     """Return the error that refuses a command; None if it is allowed."""
     # As plain numbers, because each operation on flags takes a microsecond.
     needs = int(command.needs)

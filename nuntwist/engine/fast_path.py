@@ -34,7 +34,7 @@ from nuntwist.database.limits import Limits
 from nuntwist.engine.journal import Journal
 from nuntwist.language.replies import EMPTY, FRAMES, LINES, frame_head
 from nuntwist.sessions.output import Delivery
-from nuntwist.sessions.session import Client
+from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import Subscriptions
 from nuntwist.values import ADMIN_ID, DATABASE, INDEX, KEY, SET, VALUE, VERSION, Op
 
@@ -54,7 +54,7 @@ class Core(Protocol):
     deadline: float
 
 
-def run(pipeline: Core, client: Client, lines: list[bytes], at: int, stop: int) -> int:
+def run(pipeline: Core, client: Session, lines: list[bytes], at: int, stop: int) -> int:
     """Run the commands ``lines[at:stop]`` as far as the fast path takes them.
 
     :return: the place of the first line that it did not take.
@@ -92,7 +92,7 @@ def run(pipeline: Core, client: Client, lines: list[bytes], at: int, stop: int) 
 
 
 def _gets(
-    pipeline: Core, client: Client, database: Database, lines: list[bytes], are_last: bool
+    pipeline: Core, client: Session, database: Database, lines: list[bytes], are_last: bool
 ) -> int:
     """Run the leading ``get`` commands; gives their number."""
     shards, room, visible = database.shards, client.room, pipeline.journal.visible
@@ -137,7 +137,7 @@ def _gets(
     return count
 
 
-def _sets(pipeline: Core, client: Client, database: Database, lines: list[bytes]) -> int:
+def _sets(pipeline: Core, client: Session, database: Database, lines: list[bytes]) -> int:
     """Run the leading ``set`` commands; gives their number."""
     journal, limits, usage = pipeline.journal, pipeline.limits, database.usage
     if journal.refusal is not None:

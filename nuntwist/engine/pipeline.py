@@ -44,7 +44,7 @@ from nuntwist.language.framing import Chunk
 from nuntwist.language.replies import NO_LONGER_PRIMARY, Reply, failure
 from nuntwist.sessions.lifecycle import Connections
 from nuntwist.sessions.output import Delivery
-from nuntwist.sessions.session import Client
+from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import Subscriptions
 from nuntwist.values import IN_RESOLUTION, KEY, VALUE, VERSION, Op, StampClock
 
@@ -59,7 +59,7 @@ _log = Logger()
 class Changes(Protocol):
     """Tells the sessions of the JSON dialect; see :mod:`nuntwist.jsonrpc.changes`."""
 
-    def before_answer(self, client: Client) -> None:
+    def before_answer(self, client: Session) -> None:
         """Send a watcher the changes of the request that is about to be answered."""
 
     def flush(self) -> None:
@@ -91,7 +91,7 @@ class Pipeline:
     """
 
     changes: Changes
-    fast_messages: Callable[[Pipeline, Client, list[bytes], int, int], int]
+    fast_messages: Callable[[Pipeline, Session, list[bytes], int, int], int]
 
     def __init__(
         self,
@@ -115,8 +115,12 @@ class Pipeline:
         self.subscriptions = Subscriptions(limits, counters, self.delivery)
         self.concerns = WriteConcerns(self.journal, self.commit, call_later)
         self.blocking = BlockingCommands(
-            *(self.dispatcher, self.concerns, self.streams, self.journal),
-            *(self._answer_alone, self.enqueue),
+            self.dispatcher,
+            self.concerns,
+            self.streams,
+            self.journal,
+            self._answer_alone,
+            self.enqueue,
         )
         self.connections = Connections(
             counters,
@@ -134,14 +138,14 @@ class Pipeline:
         self.seconds = seconds
         self.deadline = _NO_TURN
         self._call_at_end = call_at_end or partial(call_later, 0.0)
-        self._logged_in: deque[Client] = deque()
-        self._new: deque[Client] = deque()
+        self._logged_in: deque[Session] = deque()
+        self._new: deque[Session] = deque()
         self._queues = [self._logged_in, self._new]
         self._until_timed = 1
 
     # -- commands come in --------------------------------------------------------------------
 
-    def receive(self, client: Client, chunk: Chunk) -> None:
+    def receive(self, client: Session, chunk: Chunk) -> None:
         """Run the commands of a chunk, or queue them behind those that the session still
         waits for."""
         if client.closed or client.ending:
@@ -170,7 +174,7 @@ class Pipeline:
             if not journal.ops or (len(dirty) >= self.limits.early_commit and journal.keeps_up):
                 self.commit()
 
-    def resume(self, client: Client) -> None:
+    def resume(self, client: Session) -> None:
         """Continue with a session's backlog; when it is empty, read from the connection again, or
         end it."""
         if client.forwards is not None:
@@ -189,7 +193,7 @@ class Pipeline:
             if not self._run(client, *client.backlog.popleft()):
                 return
 
-    def _postpone(self, client: Client) -> None:
+    def _postpone(self, client: Session) -> None:
         """Leave the backlog of a session to the forwarder, or to a later turn."""
         if client.forwards is not None:
             self.forwarder.pull(client)
@@ -198,7 +202,7 @@ class Pipeline:
         if not (client.waiting or client.paused):
             self.enqueue(client)
 
-    def _run(self, client: Client, lines: list[bytes], at: int, plain: bool) -> bool:
+    def _run(self, client: Session, lines: list[bytes], at: int, plain: bool) -> bool:
         """Run lines until the turn is over, or the session waits or has used up its output for now.
 
         :return: whether all were run.
@@ -222,7 +226,7 @@ class Pipeline:
                 self._postpone(client)
                 return False
 
-    def _run_command(self, client: Client, line: bytes) -> bool:
+    def _run_command(self, client: Session, line: bytes) -> bool:
         """The general path; gives False if the command is left to the forwarder."""
         request = self.dispatcher.parse(line, client.page is not None)
         if isinstance(request, Reply):
@@ -240,7 +244,7 @@ class Pipeline:
             self.answer(client, self.dispatcher.reply(client, request))
         return True
 
-    def _time(self, client: Client, started: float, count: int) -> None:
+    def _time(self, client: Session, started: float, count: int) -> None:
         """Measure how long some commands took to run, and until their answers may be sent."""
         self._until_timed = _SAMPLED
         self.counters.note_time((self.seconds() - started) / count)
@@ -250,14 +254,14 @@ class Pipeline:
                 lambda _: self.counters.latency.observe(self.seconds() - started), lambda _: None
             )
 
-    def _waits(self, client: Client, request: parser.Request) -> bool:
+    def _waits(self, client: Session, request: parser.Request) -> bool:
         """Whether a command has to wait for a write concern or read concern of its session."""
         command = request.command
         return bool(command.right) and self.concerns.holds(client, command.writes)
 
     # -- answers -----------------------------------------------------------------------------
 
-    def answer(self, client: Client, reply: Reply) -> None:
+    def answer(self, client: Session, reply: Reply) -> None:
         """Add a reply to a session's output."""
         if client.watch_count and client.page is not None:
             self.changes.before_answer(client)
@@ -272,7 +276,7 @@ class Pipeline:
             self.delivery.dirty.append(client)
             self.open_turn()
 
-    def _answer_alone(self, client: Client, reply: Reply) -> None:
+    def _answer_alone(self, client: Session, reply: Reply) -> None:
         """Answer a blocking command, which is in no batch with others."""
         self.answer(client, reply)
         self.commit()
@@ -282,7 +286,7 @@ class Pipeline:
         reason = self.journal.refusal or b""
         return self.forwarder.refusal(command, reason)
 
-    def tell(self, client: Client, message: bytes, index: int = 0) -> None:
+    def tell(self, client: Session, message: bytes, index: int = 0) -> None:
         """Add a message that answers no command to a session's output.
 
         :param index: of the operation that it tells of, if any.
@@ -339,7 +343,7 @@ class Pipeline:
         """Whether the current turn has used up its time."""
         return self.seconds() > self.deadline
 
-    def enqueue(self, client: Client) -> None:
+    def enqueue(self, client: Session) -> None:
         """Let a session's backlog be run at the end of this turn, or in a later one."""
         if not client.queued:
             client.queued = True
@@ -358,7 +362,7 @@ class Pipeline:
             for queue in self._queues:
                 self._resume_all(queue)
 
-    def _resume_all(self, queue: deque[Client]) -> None:
+    def _resume_all(self, queue: deque[Session]) -> None:
         for _ in range(len(queue)):
             if self.turn_is_over():
                 break

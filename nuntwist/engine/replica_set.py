@@ -17,7 +17,7 @@ from nuntwist.engine.journal import Journal
 from nuntwist.errors import CommandError
 from nuntwist.language.commands import Command
 from nuntwist.language.parser import Request
-from nuntwist.sessions.session import Client
+from nuntwist.sessions.session import Session
 
 ALONE: Final = b"this node is alone: start it with NUN_REPLICATE_ADDR to be in a set"
 
@@ -84,14 +84,14 @@ class WriteForwarder:
     """Forwards the writes of clients to the primary. By itself it forwards none, as in a set of
     one."""
 
-    def takes(self, client: Client, request: Request) -> bool:
+    def takes(self, client: Session, request: Request) -> bool:
         """Whether a command must be forwarded; then call :meth:`take_over`."""
         return False
 
-    def take_over(self, client: Client) -> None:
+    def take_over(self, client: Session) -> None:
         """The next command in the backlog of a session must be forwarded."""
 
-    def pull(self, client: Client) -> None:
+    def pull(self, client: Session) -> None:
         """Forward commands from the backlog of a forwarding session, as many as may be forwarded
         now."""
 

@@ -28,7 +28,7 @@ from nuntwist.jsonrpc.encoding import JsonEncoding, notification
 from nuntwist.jsonrpc.history import STEP_KEYS, Keys, position_of
 from nuntwist.jsonrpc.parser import written_keys
 from nuntwist.jsonrpc.values import members_of
-from nuntwist.sessions.session import Audience, Client
+from nuntwist.sessions.session import Audience, Session
 from nuntwist.sessions.subscriptions import watchers_of
 from nuntwist.values import EXPIRED, KEY, REMOVE, VALUE, VERSION, Op
 
@@ -49,7 +49,7 @@ _SHARED: Final = 1_024
 """The longest key and value whose encoding is kept for further sessions."""
 
 _log = Logger()
-Clients = dict[Client, None]
+Clients = dict[Session, None]
 
 
 def encode_entry(op: Op) -> bytes:
@@ -92,7 +92,7 @@ class _Behind:
     size: int = 0
     left: int = MOST_KEYS
 
-    def is_for(self, client: Client) -> bool:
+    def is_for(self, client: Session) -> bool:
         """Whether a session still has that database and those rights."""
         return client.database is self.database and client.audience is self.audience
 
@@ -106,7 +106,7 @@ class Changes:
 
     def __init__(self, pipeline: Pipeline) -> None:
         self._pipeline = pipeline
-        self._behind: dict[Client, _Behind] = {}
+        self._behind: dict[Session, _Behind] = {}
         self._subscriptions = pipeline.subscriptions
 
     def publish(self, database: Database, op: Op) -> None:
@@ -143,7 +143,7 @@ class Changes:
             self._send_live(*groups[0])
             return
         # A session gets one message for all its watches; those with the same watches share it.
-        watched: dict[Client, list[int]] = {}
+        watched: dict[Session, list[int]] = {}
         for number, (_, clients, _) in enumerate(groups):
             for client in clients:
                 watched.setdefault(client, []).append(number)
@@ -155,7 +155,7 @@ class Changes:
             self._send_live(groups[numbers[0]][0], clients, changed)
 
     def _send_live(self, audience: Audience, clients: Clients, changed: dict[bytes, Op]) -> None:
-        slow: Collection[Client] = tuple(clients)
+        slow: Collection[Session] = tuple(clients)
         if sum(len(key) + len(op[VALUE] or b"") for key, op in changed.items()) <= LONGEST_LIVE:
             slow = [c for c in clients if not c.direct and (c.paused or c.unsent > BEHIND)]
             if self._behind:
@@ -171,7 +171,7 @@ class Changes:
             for client in slow:
                 self._collect(client, keys)
 
-    def before_answer(self, client: Client) -> None:
+    def before_answer(self, client: Session) -> None:
         """Send a watcher the changes of the request that is about to be answered."""
         if self._subscriptions.noted:
             self.flush()
@@ -188,7 +188,7 @@ class Changes:
         params = b'{%b"changes":[%b]}' % (known, b",".join(entries))
         return audience.wrap(notification(b"changes", params))
 
-    def _write(self, clients: Collection[Client], text: bytes) -> None:
+    def _write(self, clients: Collection[Session], text: bytes) -> None:
         """Add a message to the output of sessions. It leaves when the current state is visible."""
         self._pipeline.delivery.add_event(clients, text, self._pipeline.journal.index)
         self._pipeline.open_turn()
@@ -196,7 +196,7 @@ class Changes:
     # -- behind ------------------------------------------------------------------------------
 
     def send(
-        self, client: Client, keys: Keys, ready: Deferred[None] | None, are_few: bool
+        self, client: Session, keys: Keys, ready: Deferred[None] | None, are_few: bool
     ) -> Deferred[bool]:
         """Send a session the current values of keys of its database, as it reads.
 
@@ -213,7 +213,7 @@ class Changes:
             self._start(client, one)
         return done
 
-    def _state_of(self, client: Client) -> tuple[_Behind, bool]:
+    def _state_of(self, client: Session) -> tuple[_Behind, bool]:
         one = self._behind.get(client)
         if one is not None and one.is_for(client):
             return one, False
@@ -222,7 +222,7 @@ class Changes:
         one = self._behind[client] = _Behind(client.database, client.audience)
         return one, True
 
-    def _collect(self, client: Client, keys: dict[bytes, bool]) -> None:
+    def _collect(self, client: Session, keys: dict[bytes, bool]) -> None:
         """Let a session be sent the current values of some keys later."""
         if client.database is None or client.revoked:
             return
@@ -247,10 +247,10 @@ class Changes:
         elif size:
             memory.make_room()
 
-    def _start(self, client: Client, one: _Behind) -> None:
+    def _start(self, client: Session, one: _Behind) -> None:
         self._pipeline.streams.work(self._pages(client, one)).addErrback(self._failed, client, one)
 
-    def _pages(self, client: Client, one: _Behind) -> Iterator[Deferred[None] | None]:
+    def _pages(self, client: Session, one: _Behind) -> Iterator[Deferred[None] | None]:
         while one.is_for(client) and not client.revoked:
             if one.ready is not None:
                 ready, one.ready = one.ready, None
@@ -263,7 +263,7 @@ class Changes:
                 yield None
         self._end(client, one, False)
 
-    def _step(self, client: Client, one: _Behind) -> bool:
+    def _step(self, client: Session, one: _Behind) -> bool:
         """Send a page; or all of them if the last one has gained nothing, because the session
         would never reach a position. Gives whether it has all."""
         if one.source is None:
@@ -275,7 +275,7 @@ class Changes:
                 return True
         return self._page(client, one)
 
-    def _page(self, client: Client, one: _Behind) -> bool:
+    def _page(self, client: Session, one: _Behind) -> bool:
         """Send the next page; gives whether it was the last one."""
         if self._subscriptions.noted:
             self.flush()
@@ -306,18 +306,18 @@ class Changes:
             self._end(client, one, True)
         return is_last
 
-    def _release(self, client: Client, one: _Behind, size: int) -> None:
+    def _release(self, client: Session, one: _Behind, size: int) -> None:
         one.size -= size
         self._subscriptions.charge(client, -size)
 
-    def _end(self, client: Client, one: _Behind, is_complete: bool) -> None:
+    def _end(self, client: Session, one: _Behind, is_complete: bool) -> None:
         if self._behind.get(client) is one:
             del self._behind[client]
         self._release(client, one, one.size)
         if one.done is not None:
             one.done.callback(is_complete)
 
-    def _failed(self, reason: Failure, client: Client, one: _Behind) -> None:
+    def _failed(self, reason: Failure, client: Session, one: _Behind) -> None:
         _log.failure("unexpected error in a watch", failure=reason)
         client.connection.abort("internal error")
         self._end(client, one, False)

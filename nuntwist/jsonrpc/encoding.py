@@ -15,7 +15,7 @@ from msgspec import MsgspecError, Raw, Struct, json
 
 from nuntwist.language.framing import Chunk, is_text
 from nuntwist.language.replies import Encoding, Reply
-from nuntwist.sessions.session import Audience, Client, Page
+from nuntwist.sessions.session import Audience, Page, Session
 
 LONGEST_ID: Final = 100
 """Bytes of the id of a request."""
@@ -137,7 +137,7 @@ def ended(patterns: Sequence[str], reason: str) -> bytes:
     return notification(b"ended", json.encode({"patterns": patterns, "reason": reason}))
 
 
-def speak_json(client: Client, wrap: Callable[[bytes], bytes]) -> JsonEncoding:
+def speak_json(client: Session, wrap: Callable[[bytes], bytes]) -> JsonEncoding:
     """Let a new session speak this dialect.
 
     :param wrap: puts a message into a frame or line of the transport.
@@ -163,7 +163,7 @@ class JsonEncoding(Encoding):
         self.answered: list[bytes | int | None] = []
         self._trim_at = _SPARE_IDS
 
-    def expect(self, client: Client, texts: list[bytes]) -> Chunk:
+    def expect(self, client: Session, texts: list[bytes]) -> Chunk:
         """Requests have come; gives them as the pipeline takes them."""
         if not (client.closed or client.ending):
             self.requests.extend(texts)

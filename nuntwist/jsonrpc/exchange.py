@@ -11,7 +11,7 @@ from nuntwist.engine.pipeline import Pipeline
 from nuntwist.jsonrpc.encoding import line, speak_json
 from nuntwist.language.framing import Chunk
 from nuntwist.language.replies import LINES
-from nuntwist.sessions.session import Client
+from nuntwist.sessions.session import Session
 
 Call = tuple[str, dict[str, Any]]
 """A method and its parameters."""
@@ -27,8 +27,8 @@ class Exchange:
 
     def __init__(self, pipeline: Pipeline, peer: str) -> None:
         self.pipeline = pipeline
-        self.client = Client(self, LINES, peer)
-        self.receive: Callable[[Client, Chunk], None] = pipeline.receive
+        self.client = Session(self, LINES, peer)
+        self.receive: Callable[[Session, Chunk], None] = pipeline.receive
         self.encoding = speak_json(self.client, line)
         pipeline.connections.connect(self.client)
 

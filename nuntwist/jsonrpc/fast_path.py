@@ -20,7 +20,7 @@ from nuntwist.jsonrpc.parser import Count
 from nuntwist.jsonrpc.values import to_text
 from nuntwist.jsonrpc.writing import UNANSWERED
 from nuntwist.language.replies import Reply
-from nuntwist.sessions.session import Client
+from nuntwist.sessions.session import Session
 from nuntwist.values import ADMIN_ID, KEY, SET, VERSION
 
 _ANSWER = b'{"jsonrpc":"2.0","id":%d,"result":%b}'
@@ -44,7 +44,7 @@ class _Set(Struct, gc=False):
 _decode = json.Decoder(_Set).decode
 
 
-def run(pipeline: Pipeline, client: Client, lines: list[bytes], at: int, stop: int) -> int:
+def run(pipeline: Pipeline, client: Session, lines: list[bytes], at: int, stop: int) -> int:
     """Run the messages ``lines[at:stop]`` as far as the fast path takes them.
 
     :return: the place of the first message that it did not take.
@@ -73,7 +73,7 @@ def run(pipeline: Pipeline, client: Client, lines: list[bytes], at: int, stop: i
 
 
 def _sets(
-    pipeline: Pipeline, client: Client, database: Database, lines: list[bytes]
+    pipeline: Pipeline, client: Session, database: Database, lines: list[bytes]
 ) -> list[tuple[int, bytes]]:
     """Do the leading writes; gives the id and the result of each."""
     journal, stamps, ending = pipeline.journal, pipeline.journal.stamps, database.lifetimes.by_key

@@ -26,7 +26,7 @@ from nuntwist.jsonrpc.parser import Login
 from nuntwist.language.commands import BY_WORD
 from nuntwist.language.parser import Request
 from nuntwist.language.replies import Reply
-from nuntwist.sessions.session import Client, Page
+from nuntwist.sessions.session import Page, Session
 
 NODE_SECONDS: Final = 10.0
 """What is added to the grace time for the sessions of a node that cannot be reached."""
@@ -58,7 +58,7 @@ class Presence:
         self._address = address
         self._grace = pipeline.limits.presence_grace
         self._reachable = reachable
-        self._connected: dict[bytes, Client] = {}
+        self._connected: dict[bytes, Session] = {}
         self._seen: dict[bytes, float] = {}
         self._timer: IDelayedCall | None = None
         self._has_stopped = False
@@ -75,7 +75,7 @@ class Presence:
             self._timer.cancel()
             self._timer = None
 
-    def login(self, client: Client, request: Login) -> Any:
+    def login(self, client: Session, request: Login) -> Any:
         """Select a database with its token, as a user, or with a signed token."""
         user = request.user
         if not user and request.token.startswith("ey") and request.token.count(".") == 2:
@@ -93,7 +93,7 @@ class Presence:
             return outcome.addCallback(checked)
         return checked(outcome)  # type: ignore[arg-type]  # it writes no listing
 
-    def _joined(self, client: Client, request: Login) -> Reply:
+    def _joined(self, client: Session, request: Login) -> Reply:
         # The name of a session lets others go on with it, so only its hash is kept.
         name = blake2b(request.session.encode("utf-8", "replace"), digest_size=16).hexdigest()
         session = name.encode() if request.session else b""
@@ -108,7 +108,7 @@ class Presence:
         }
         return Reply((json.encode(answer),))
 
-    def _name(self, client: Client, name: bytes, public: bytes) -> None:
+    def _name(self, client: Session, name: bytes, public: bytes) -> None:
         """Name a session; an earlier connection with the same name is closed."""
         if client.page is not None and self._connected.get(client.page.name) is client:
             del self._connected[client.page.name]
@@ -120,7 +120,7 @@ class Presence:
                 before.backlog.clear()
                 self._pipeline.connections.finish(before, b"the session has another connection")
 
-    def left(self, client: Client) -> None:
+    def left(self, client: Session) -> None:
         """A session has disconnected."""
         page = client.page
         if page is None or self._connected.get(page.name) is not client:

@@ -16,7 +16,7 @@ from nuntwist.jsonrpc.history import STEP_KEYS, History, Keys, Patterns, index_i
 from nuntwist.jsonrpc.parser import Get, Watch
 from nuntwist.jsonrpc.values import key_of, members_of, pattern_of
 from nuntwist.language.replies import OK, Reply
-from nuntwist.sessions.session import Audience, Client
+from nuntwist.sessions.session import Audience, Session
 from nuntwist.values import VALUE
 
 MOST_LISTED: Final = 10_000
@@ -45,7 +45,7 @@ class Reading:
 
     # -- get -----------------------------------------------------------------------------------
 
-    def get(self, client: Client, request: Get) -> Reply:
+    def get(self, client: Session, request: Get) -> Reply:
         """Read a key."""
         key = key_of(request.key or "")
         if not _audience(client).sees(key, True):
@@ -55,7 +55,7 @@ class Reading:
             return OK
         return Reply((b"{%b}" % members_of(entry),))
 
-    def list_keys(self, client: Client, request: Get) -> Outcome:
+    def list_keys(self, client: Session, request: Get) -> Outcome:
         """Read the keys of a pattern, in order; a large database in slices."""
         database, audience = selected(client), _audience(client)
         patterns = Patterns([self._allowed(audience, request.pattern or "")], audience)
@@ -107,7 +107,7 @@ class Reading:
 
     # -- watch ---------------------------------------------------------------------------------
 
-    def watch(self, client: Client, request: Watch) -> Deferred[Reply]:
+    def watch(self, client: Session, request: Watch) -> Deferred[Reply]:
         """Watch patterns: send what the client lacks, then each change."""
         index = index_in(request.since) or 0
         if index <= self._journal.visible:
@@ -127,7 +127,7 @@ class Reading:
         reached.addBoth(go_on)
         return later.addCallback(lambda _: self._watch(client, request))
 
-    def _watch(self, client: Client, request: Watch) -> Deferred[Reply]:
+    def _watch(self, client: Session, request: Watch) -> Deferred[Reply]:
         database, audience, journal = selected(client), _audience(client), self._journal
         wanted = [self._allowed(audience, text) for text in request.patterns]
         self._pipeline.commit()
@@ -159,7 +159,7 @@ class Reading:
         are_few = since is not None or not patterns.prefixes or database.key_count() < STEP_KEYS
         return self._changes.send(client, lacking(), written, are_few).addCallback(answer)
 
-    def _subscribe(self, client: Client, patterns: list[bytes]) -> None:
+    def _subscribe(self, client: Session, patterns: list[bytes]) -> None:
         """Subscribe to all patterns, or to none.
 
         :raise CommandError: there are too many watches.
@@ -176,14 +176,14 @@ class Reading:
                 self._pipeline.subscriptions.unsubscribe(client, database, pattern)
             raise
 
-    def unwatch(self, client: Client, request: Watch) -> Reply:
+    def unwatch(self, client: Session, request: Watch) -> Reply:
         """End watches."""
         for pattern in [pattern_of(text) for text in request.patterns]:
             self._pipeline.subscriptions.unsubscribe(client, selected(client), pattern)
         return OK
 
 
-def _audience(client: Client) -> Audience:
+def _audience(client: Session) -> Audience:
     assert client.audience is not None
     return client.audience
 

@@ -31,7 +31,7 @@ from nuntwist.jsonrpc.parser import (
 from nuntwist.jsonrpc.values import key_of, members_of, merge, to_json, to_text, version_of
 from nuntwist.language.parser import parse_number
 from nuntwist.language.replies import OK, Reply
-from nuntwist.sessions.session import Client
+from nuntwist.sessions.session import Session
 from nuntwist.values import IN_RESOLUTION, INDEX, KEY, PUBLISH, REMOVE, SET, VALUE, VERSION, Op
 
 if TYPE_CHECKING:
@@ -70,7 +70,7 @@ class Writing:
 
     # -- once ----------------------------------------------------------------------------------
 
-    def write(self, client: Client, request: Single | Transaction) -> Reply:
+    def write(self, client: Session, request: Single | Transaction) -> Reply:
         """Do all operations of a request, or none."""
         database = _writable(client)
         if not request.once:
@@ -103,7 +103,7 @@ class Writing:
 
     # -- operations ----------------------------------------------------------------------------
 
-    def _write(self, client: Client, database: Database, request: Single | Transaction) -> Reply:
+    def _write(self, client: Session, database: Database, request: Single | Transaction) -> Reply:
         operations = operations_of(request)
         if len(operations) > MOST_OPERATIONS:
             raise CommandError(b"too_large: a transaction may have %d operations" % MOST_OPERATIONS)
@@ -133,7 +133,7 @@ class Writing:
         changed = [self._apply(client, database, *change) for change in changes]
         return _answer(client, request, changed)
 
-    def _check_key(self, client: Client, key: bytes, one: Operation) -> None:
+    def _check_key(self, client: Session, key: bytes, one: Operation) -> None:
         if key.startswith(b"$"):
             raise CommandError(b"forbidden: keys that begin with $ belong to the server")
         # A lifetime takes the value away, which the right to increment does not allow.
@@ -173,7 +173,7 @@ class Writing:
 
     def _apply(
         self,
-        client: Client,
+        client: Session,
         database: Database,
         key: bytes,
         one: Operation,
@@ -203,7 +203,7 @@ class Writing:
 
     # -- messages, and ends of sessions --------------------------------------------------------
 
-    def publish(self, client: Client, request: Publish) -> Reply:
+    def publish(self, client: Session, request: Publish) -> Reply:
         """Log a message, so that each node tells those who watch the key there."""
         database, key = _writable(client), key_of(request.key)
         as_set = Operation(request.key, value=request.value)
@@ -216,7 +216,7 @@ class Writing:
         self._pipeline.open_turn()
         return OK
 
-    def end(self, client: Client, request: End) -> Reply:
+    def end(self, client: Session, request: End) -> Reply:
         """A session has ended: remove its ephemeral keys."""
         if not client.admin:
             raise CommandError(b"permission denied")
@@ -224,14 +224,14 @@ class Writing:
         return OK
 
 
-def _writable(client: Client) -> Database:
+def _writable(client: Session) -> Database:
     database = selected(client)
     if database.name == b"$admin":
         raise CommandError(b"forbidden: $admin is changed by commands")
     return database
 
 
-def _is_own(client: Client, lifetime: Lifetime | None) -> bool:
+def _is_own(client: Session, lifetime: Lifetime | None) -> bool:
     return bool(lifetime and client.page and lifetime.owner.startswith(client.page.name + b"@"))
 
 
@@ -258,7 +258,7 @@ def _sum(held: bytes | None, by: int) -> bytes:
     return b"%d" % (number + by)
 
 
-def _answer(client: Client, request: Single | Transaction, changed: Sequence[Op | None]) -> Reply:
+def _answer(client: Session, request: Single | Transaction, changed: Sequence[Op | None]) -> Reply:
     last, sums = None, []
     for one, op in zip(operations_of(request), changed, strict=True):
         if op is not None and (last is None or op[INDEX] > last[INDEX]):

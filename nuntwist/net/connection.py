@@ -20,7 +20,7 @@ from nuntwist.language.framing import Chunk
 from nuntwist.language.replies import Encoding
 from nuntwist.net.fast import FastTransport
 from nuntwist.net.limits import ConnectionPolicy
-from nuntwist.sessions.session import Client
+from nuntwist.sessions.session import Session
 
 SHORTEST_WAIT: Final = 0.001
 """Seconds; a shorter wait is not worth a timer."""
@@ -43,13 +43,13 @@ class RateLimiter:
         self._until = -math.inf
         self.is_waiting = False
 
-    def receiver(self, pipeline: Pipeline) -> Callable[[Client, Chunk], None]:
+    def receiver(self, pipeline: Pipeline) -> Callable[[Session, Chunk], None]:
         """The function that takes commands: without a limit it is that of the pipeline."""
         rate = self._policy.settings.rate
         if not rate:
             return pipeline.receive
 
-        def receive(client: Client, chunk: Chunk) -> None:
+        def receive(client: Session, chunk: Chunk) -> None:
             # The end of the time that all commands so far may take.
             self._until = max(self._until, self._policy.seconds() - 1.0) + len(chunk[0]) / rate
             if not self.is_waiting and self._seconds_left() > SHORTEST_WAIT:
@@ -64,7 +64,7 @@ class RateLimiter:
     def _seconds_left(self) -> float:
         return self._until - self._policy.seconds()
 
-    def _wait(self, pipeline: Pipeline, client: Client) -> None:
+    def _wait(self, pipeline: Pipeline, client: Session) -> None:
         left = self._seconds_left()
         if left > SHORTEST_WAIT and not client.closed:
             # In short steps, so that a client that is gone is not kept for long.
@@ -84,7 +84,7 @@ class ClientConnection:
     """
 
     transport: Any
-    client: Client | None = None
+    client: Session | None = None
     _policy: ConnectionPolicy
     _limiter: RateLimiter
     _receive: Callable[[Any, Chunk], object]
@@ -93,8 +93,8 @@ class ClientConnection:
     _has_partial = False
     """Whether a command has begun to arrive."""
 
-    def _open_session(self, pipeline: Pipeline, encoding: Encoding, peer: str) -> Client:
-        client = self.client = Client(self, encoding, peer)
+    def _open_session(self, pipeline: Pipeline, encoding: Encoding, peer: str) -> Session:
+        client = self.client = Session(self, encoding, peer)
         client.write = self.transport.write
         if isinstance(self.transport, FastTransport):
             self.transport.attach_sender(client)

@@ -31,7 +31,7 @@ from twisted.internet.address import IPv4Address, IPv6Address
 from twisted.internet.main import CONNECTION_DONE, CONNECTION_LOST
 from twisted.python import log
 
-from nuntwist.sessions.session import Client, takes_nothing
+from nuntwist.sessions.session import Session, takes_nothing
 
 SMALL_READ = 16 << 10
 LARGE_READ = 64 << 10
@@ -84,7 +84,7 @@ class FastTransport(CountedTransport, tcp.Server):
 
     expected = SMALL_READ
     _queued = _is_paused = False
-    _sender: Client | None = None
+    _sender: Session | None = None
 
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)
@@ -92,7 +92,7 @@ class FastTransport(CountedTransport, tcp.Server):
         self._recv = self.socket.recv
         self._send = self.socket.send
 
-    def attach_sender(self, sender: Client) -> None:
+    def attach_sender(self, sender: Session) -> None:
         """Let an object send without this one: one call less for each of many watchers."""
         self._sender = sender
         sender.send = takes_nothing if self._queued else self._send

@@ -197,7 +197,13 @@ class PeerConnections:
     ) -> PeerProtocol:
         link = PeerProtocol(
             Handshake(self.me, self.key, self.chance, connecting),
-            *(self.handler, self.clock, self.beat, self.silence, settled, gone, self.secrets),
+            self.handler,
+            self.clock,
+            self.beat,
+            self.silence,
+            settled,
+            gone,
+            self.secrets,
         )
         self._open[link] = None
         return link

@@ -35,7 +35,7 @@ from nuntwist.net.fast import FastTransport
 from nuntwist.net.limits import ConnectionPolicy
 from nuntwist.net.timeouts import set_socket_options
 from nuntwist.net.tls import HTTP_REQUESTS, NO_TLS, TLS_RECORD, TLS_SPOKEN, has_certificate
-from nuntwist.sessions.session import Client
+from nuntwist.sessions.session import Session
 
 PEER: Final = b"peer "
 """What another node begins with."""
@@ -60,7 +60,7 @@ class TcpProtocol(ClientConnection, Protocol):
     """One TCP connection."""
 
     factory: Any
-    client: Client
+    client: Session
 
     def __init__(self, factory: TcpFactory) -> None:
         self.factory = factory

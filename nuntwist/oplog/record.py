@@ -106,8 +106,17 @@ def encode(epoch: Epoch, origin: int, ops: Sequence[Op], committed: int = 0) -> 
     body = b"".join(parts)
     number, node = epoch
     checked = _pack_head(
-        *(_crc(body), len(body), FORMAT, 0, 0, len(ops), ops[0][INDEX]),
-        *(number, node, origin, committed),
+        _crc(body),
+        len(body),
+        FORMAT,
+        0,
+        0,
+        len(ops),
+        ops[0][INDEX],
+        number,
+        node,
+        origin,
+        committed,
     )
     return b"".join((_WORD.pack(_crc(checked)), checked, body))
 

@@ -115,7 +115,8 @@ class Node:
         # The commands, in both dialects.
         self.login_throttle = LoginThrottle(self.limits.failed_logins, seconds)
         self.archives = Archives(
-            *(catalogue, pipeline.journal),
+            catalogue,
+            pipeline.journal,
             Transfers("backup", call_later),
             Transfers("restore", call_later),
             partial(Restore, self.state, pipeline, catalogue, self.snapshots.take_if_due),
@@ -167,8 +168,14 @@ class Node:
             conflicts,
             databases,
             Connection(
-                *(pipeline, catalogue, self.info, secrets, signing_keys),
-                *(self.access, self.login_throttle, call_later),
+                pipeline,
+                catalogue,
+                self.info,
+                secrets,
+                signing_keys,
+                self.access,
+                self.login_throttle,
+                call_later,
             ),
             Reading(pipeline),
             Status(replica_set, pipeline, catalogue, self.snapshots, self.info),

@@ -67,8 +67,12 @@ def real_world(config: NodeConfig, reactor: Any) -> World:
 def replica_of(node: Node) -> Replica:
     """The log and the state of a node, as its set sees them."""
     return Replica(
-        *(node.pipeline, node.state, node.catalogue, node.foreign_stamps),
-        *(node.info, node.lead),
+        node.pipeline,
+        node.state,
+        node.catalogue,
+        node.foreign_stamps,
+        node.info,
+        node.lead,
     )
 
 
@@ -126,7 +130,7 @@ class Replicas(Alone):
         world: World,
     ) -> None:
         super().__init__(node)
-        identity.note_start(world.boot, config.durability == "disk")
+        identity.record_start(world.boot, config.durability == "disk")
         address, timing = node.info.address, Timing(config.election_timeout_ms / 1000.0)
         options = SetOptions(
             address,
@@ -152,8 +156,14 @@ class Replicas(Alone):
         node.pipeline.concerns.default = Concern(majority, TIMEOUT_MS)
         self._connections = connections = PeerConnections(
             Peer(identity.node_id, address, member.run),
-            *(world.key, member, member.peers.links, world.endpoint, reactor, world.chance),
-            *(timing.beat, 2 * timing.suspicion),
+            world.key,
+            member,
+            member.peers.links,
+            world.endpoint,
+            reactor,
+            world.chance,
+            timing.beat,
+            2 * timing.suspicion,
             LoginThrottle(node.limits.failed_logins, reactor.seconds),
         )
         self.accept_peer = connections.accept
@@ -177,7 +187,7 @@ class Replicas(Alone):
 
     def record_stopped(self) -> None:
         try:
-            self.member.voter.identity.note(clean=True, reached=self.member.replica.durable)
+            self.member.voter.identity.save(clean=True, reached=self.member.replica.durable)
         except OSError as error:
             self._log.warn(
                 "the orderly stop could not be recorded in the data directory: {error}",

@@ -242,7 +242,7 @@ class NodeService(Service):
         has_run = self._identity.epoch != NO_EPOCH
         if has_run and self._oplog.last.index == 0 and self._identity.hard_state.formed:
             # The log is missing.
-            self._identity.note(doubtful=True)
+            self._identity.save(incomplete=True)
         outcome: list[int | Failure] = []
         self.node.recover().addBoth(outcome.append)
         replayed = outcome[0] if outcome else Failure(StartError("the storage did not answer."))
@@ -354,8 +354,13 @@ class NodeService(Service):
         base, covered = self._oplog.base, node.catalogue.admin.saved_index
         self._schedule.start(at_once=base > 0 and covered < base)
         self._deleted_files = DeletedFiles(
-            *(self._oplog, self._storage, self._identity, self._files, self.config.dbs_dir),
-            *(self._schedule, node.pipeline.commit),
+            self._oplog,
+            self._storage,
+            self._identity,
+            self._files,
+            self.config.dbs_dir,
+            self._schedule,
+            node.pipeline.commit,
         )
         self._deleted_files.start(self._reactor)
         self._decided = DecidedConflicts(node.pipeline, node.catalogue, time.time, self._reactor)

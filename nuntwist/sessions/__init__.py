@@ -1,8 +1,8 @@
 """The sessions of clients: what each may do, what it watches, and what is sent to it.
 
-A *session* is the node's side of one connection: an object of the class ``Client`` (``session``). A
-*subscription* is a key that a session watches. The *output* of a session is what it is still to be
-sent.
+A *session* is the node's side of one connection: an object of the class ``Session`` (``session``).
+A *subscription* is a key that a session watches. The *output* of a session is what it is still to
+be sent.
 
 The life of a session::
 
@@ -18,8 +18,8 @@ The life of a session::
 - ``audit``                logs logins, and the commands of admins
 
 The caller is :class:`nuntwist.engine.pipeline.Pipeline`. It runs the commands of a session, which
-add to ``Client.out``; when a batch is in the log it calls ``Delivery.send_batch``. If the
-operations are not visible yet, the output waits in ``Client.held``, and ``Delivery.release`` sends
+add to ``Session.out``; when a batch is in the log it calls ``Delivery.send_batch``. If the
+operations are not visible yet, the output waits in ``Session.held``, and ``Delivery.release`` sends
 it later.
 
 Read ``session`` first, then ``subscriptions`` and ``output``.

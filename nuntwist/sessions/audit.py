@@ -27,7 +27,7 @@ from nuntwist.errors import CommandError
 from nuntwist.language.commands import Command, Kind, Needs
 from nuntwist.language.parser import SHOWN, Request, shorten
 from nuntwist.language.replies import INVALID, STILL_VALID, Reply
-from nuntwist.sessions.session import Client
+from nuntwist.sessions.session import Session
 
 NAMESPACE: Final = "nuntwist.audit"
 """The namespace that :mod:`nuntwist.logs` filters by."""
@@ -48,7 +48,7 @@ class Audit:
     def __init__(self, catalogue: Catalogue) -> None:
         self._catalogue = catalogue
 
-    def outcome(self, client: Client, request: Request, outcome: _Outcome) -> _Outcome:
+    def outcome(self, client: Session, request: Request, outcome: _Outcome) -> _Outcome:
         """Log a command when its outcome is known; returns the outcome."""
         if not is_audited(request):
             return outcome
@@ -74,11 +74,11 @@ class Audit:
             log(outcome)
         return outcome
 
-    def forwarded(self, client: Client, request: Request) -> None:
+    def forwarded(self, client: Session, request: Request) -> None:
         """Log that a command is forwarded to the primary."""
         self.outcome(client, request, "forwarded")
 
-    def _texts(self, client: Client, request: Request) -> list[str]:
+    def _texts(self, client: Session, request: Request) -> list[str]:
         command, arguments = request.command, tuple[Any, ...](request.arguments)
         texts = shown(command, arguments)
         if command.right == "w" and arguments[0].startswith(PERMISSION_PREFIX) and arguments[-1]:
@@ -133,7 +133,7 @@ def _said(outcome: object) -> str:
     return "invalid" if outcome is INVALID or outcome is STILL_VALID else "ok"
 
 
-def _identity(client: Client) -> tuple[str, str]:
+def _identity(client: Session) -> tuple[str, str]:
     """Who a session is, and its database."""
     if client.database is None:
         return "admin" if client.admin else "nobody", "-"

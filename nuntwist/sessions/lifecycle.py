@@ -30,7 +30,7 @@ from nuntwist.sessions.session import (
     REPLACED,
     SIGNED_OUT,
     Audience,
-    Client,
+    Session,
 )
 from nuntwist.sessions.subscriptions import AT_ONCE, Subscriptions, all_watchers
 from nuntwist.values import Op
@@ -56,7 +56,7 @@ class Connections:
         counters: Counters,
         subscriptions: Subscriptions,
         delivery: Delivery,
-        enqueue: Callable[[Client], None],
+        enqueue: Callable[[Session], None],
         commit: Callable[[], None],
         work: Callable[[Iterator[None]], object],
         notify: Callable[[Database, Op], None],
@@ -71,13 +71,13 @@ class Connections:
         self._notify = notify
         self._call_later = call_later
         self._counts: dict[Database, Op] = {}
-        self.on_left: Callable[[Client], None] = lambda client: None
+        self.on_left: Callable[[Session], None] = lambda client: None
 
-    def connect(self, client: Client) -> None:
+    def connect(self, client: Session) -> None:
         """A client has connected."""
         self._counters.connections += 1
 
-    def set_paused(self, client: Client, paused: bool) -> None:
+    def set_paused(self, client: Session, paused: bool) -> None:
         """The transport's buffer is full, or empty again."""
         client.paused, client.direct = paused, False
         if paused and client.revoked:
@@ -86,7 +86,7 @@ class Connections:
             self._delivery.note_drained(client)
             self._enqueue(client)
 
-    def finish(self, client: Client, close_reason: bytes | None = None) -> None:
+    def finish(self, client: Session, close_reason: bytes | None = None) -> None:
         """End a session when all its commands are answered.
 
         :param close_reason: why, if the node ends it and does not stop.
@@ -123,7 +123,7 @@ class Connections:
     def end_watches(self, database: Database) -> None:
         """The content of a database was exchanged. Close each connection that watches a pattern, as
         what has changed for it is not known; one of the JSON dialect goes on from its position."""
-        ended: dict[Client, None] = {}
+        ended: dict[Session, None] = {}
         for key, encodings in database.watchers.items():
             for encoding, clients in encodings.items():
                 if isinstance(encoding, Audience) or key.endswith(b"*"):
@@ -138,7 +138,7 @@ class Connections:
             client.ending, client.close_reason = True, client.close_reason or FULL_SYNC
             self._enqueue(client)
 
-    def revoke(self, client: Client) -> None:
+    def revoke(self, client: Session) -> None:
         """End a session that has lost the right to be connected. Its waiting commands are
         dropped."""
         client.backlog.clear()
@@ -155,7 +155,7 @@ class Connections:
         # In a later turn, because the command that revokes the session may have more to change.
         self._enqueue(client)
 
-    def end_if_answered(self, client: Client) -> None:
+    def end_if_answered(self, client: Session) -> None:
         """End a session if nothing of it waits; called again whenever something was answered."""
         if not client.closed and not client.backlog and not client.waiting:
             self._commit()
@@ -166,7 +166,7 @@ class Connections:
             else:
                 client.connection.end()
 
-    def disconnect(self, client: Client) -> None:
+    def disconnect(self, client: Session) -> None:
         """The connection has ended: remove its subscriptions and its selected database."""
         if client.closed:
             return
@@ -191,7 +191,7 @@ class Connections:
         client.detach()
         self._delivery.forget(client)
 
-    def select(self, client: Client, database: Database, user: bytes | None) -> None:
+    def select(self, client: Session, database: Database, user: bytes | None) -> None:
         """Select a database for the commands of a session."""
         if client.database is not database:
             self.deselect(client)
@@ -200,7 +200,7 @@ class Connections:
             self._count(database)
         client.user = user
 
-    def deselect(self, client: Client) -> None:
+    def deselect(self, client: Session) -> None:
         """Leave the selected database, if there is one."""
         database, client.database, client.user = client.database, None, None
         if database is None or client not in database.selected:

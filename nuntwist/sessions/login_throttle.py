@@ -90,7 +90,7 @@ class LoginThrottle:
     def wait(self, peer: str, login: Login = (), longest: float = LONGEST_WAIT) -> float | None:
         """How long to delay a login, in seconds; None if it is refused.
 
-        :param peer: as :attr:`nuntwist.sessions.session.Client.peer`.
+        :param peer: as :attr:`nuntwist.sessions.session.Session.peer`.
         :param login: the command and its arguments.
         :param longest: seconds that the caller can wait.
         """

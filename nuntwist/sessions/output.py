@@ -18,7 +18,7 @@ from twisted.logger import Logger
 
 from nuntwist.counters import Counters
 from nuntwist.database.limits import Limits
-from nuntwist.sessions.session import Client, Event
+from nuntwist.sessions.session import Event, Session
 
 
 class Delivery:
@@ -31,17 +31,17 @@ class Delivery:
     _log = Logger()
 
     def __init__(
-        self, limits: Limits, counters: Counters, resume: Callable[[Client], None]
+        self, limits: Limits, counters: Counters, resume: Callable[[Session], None]
     ) -> None:
         self._limits = limits
         self._resume = resume
         self._counters = counters
-        self._queue: deque[Client] = deque()
-        self._held: dict[Client, None] = {}
-        self._drained: dict[Client, Deferred[None]] = {}
-        self._waiting_for: dict[Client, None] = {}
+        self._queue: deque[Session] = deque()
+        self._held: dict[Session, None] = {}
+        self._drained: dict[Session, Deferred[None]] = {}
+        self._waiting_for: dict[Session, None] = {}
         self._grown = 0
-        self.dirty: list[Client] = []
+        self.dirty: list[Session] = []
 
     @property
     def busy(self) -> bool:
@@ -53,7 +53,7 @@ class Delivery:
         """Bytes that wait for slow clients, in all."""
         return sum(client.unsent for client in self._waiting_for)
 
-    def add_event(self, clients: Iterable[Client], data: bytes, index: int) -> None:
+    def add_event(self, clients: Iterable[Session], data: bytes, index: int) -> None:
         """Add a message that answers no command to the batch. The caller opens a turn.
 
         :param index: of the operation that has to be visible first.
@@ -100,7 +100,7 @@ class Delivery:
             if taken < len(data):
                 client.write(data[taken:])
 
-    def send(self, client: Client, data: bytes, at_once: bool = True) -> None:
+    def send(self, client: Session, data: bytes, at_once: bool = True) -> None:
         """Send bytes to a client, after what it was sent before.
 
         :param at_once: False puts the session into the queue.
@@ -133,7 +133,7 @@ class Delivery:
             if taken < len(data):
                 client.write(data[taken:])
 
-    def send_ready(self, client: Client) -> None:
+    def send_ready(self, client: Session) -> None:
         """Send what has waited for its turn, or for the end of a long answer."""
         if client.streaming or client.closed:
             return
@@ -145,7 +145,7 @@ class Delivery:
             client.write(data)
         self.wake(client)
 
-    def hold(self, client: Client, out: Sequence[bytes]) -> None:
+    def hold(self, client: Session, out: Sequence[bytes]) -> None:
         """Keep output until ``client.needed`` is visible. If too much is held, the connection is
         not read."""
         answers, client.answers = client.answers, 0
@@ -175,7 +175,7 @@ class Delivery:
                 self.send(client, data, are_few)
                 self.wake(client)
 
-    def take_held(self) -> list[tuple[Client, int, list[Event]]]:
+    def take_held(self) -> list[tuple[Session, int, list[Event]]]:
         """Remove all output that waits for its operations; the caller wakes the sessions.
 
         :return: each session, how many commands its output answered, and the events in it.
@@ -192,17 +192,17 @@ class Delivery:
             taken.append((client, answers, events))
         return taken
 
-    def drained(self, client: Client) -> Deferred[None]:
+    def drained(self, client: Session) -> Deferred[None]:
         """Fires with None when all output of a session was sent, or the client has disconnected."""
         return self._drained.setdefault(client, Deferred())
 
-    def note_drained(self, client: Client) -> None:
+    def note_drained(self, client: Session) -> None:
         """The transport has sent its buffer."""
         client.unsent = sum(len(data) for _, data, _, _ in client.held)
         client.unsent += sum(map(len, client.ready))
         self.wake(client)
 
-    def forget(self, client: Client) -> None:
+    def forget(self, client: Session) -> None:
         """Drop the output of a session that has disconnected."""
         client.held.clear()
         client.answers = 0
@@ -214,7 +214,7 @@ class Delivery:
         if waiting is not None:
             waiting.callback(None)
 
-    def wake(self, client: Client) -> None:
+    def wake(self, client: Session) -> None:
         """Continue with a session if nothing waits for it any more."""
         client.direct = not (
             client.held or client.ready or client.streaming or client.paused or client.closed
@@ -227,7 +227,7 @@ class Delivery:
         if client in self._drained and (client.direct or (client.streaming and not client.paused)):
             self._drained.pop(client).callback(None)
 
-    def _fits(self, client: Client, size: int) -> bool:
+    def _fits(self, client: Session, size: int) -> bool:
         if client.closed:
             return False
         limit, before = self._limits.output_limit, client.unsent
@@ -264,7 +264,7 @@ class Delivery:
             if waits <= limit - (limit >> 6):
                 break
 
-    def _cut_off(self, client: Client, limit: int, of_all: str = "") -> None:
+    def _cut_off(self, client: Session, limit: int, of_all: str = "") -> None:
         self._counters.watchers_closed += 1
         self._log.warn(
             "closed {peer}: {unsent} bytes wait for it, the limit is {limit}{of_all}; the client"

@@ -68,7 +68,7 @@ class Connection(Protocol):
 
 
 def takes_nothing(data: bytes) -> int:
-    """The value of ``Client.send`` if bytes may not bypass the transport's own buffer."""
+    """The value of ``Session.send`` if bytes may not bypass the transport's own buffer."""
     return 0
 
 
@@ -171,7 +171,7 @@ class SignedToken:
 
 
 @dataclass(slots=True, weakref_slot=True, eq=False, repr=False)
-class Client:
+class Session:
     """The state of one session.
 
     :param connection: its transport.

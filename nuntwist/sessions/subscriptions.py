@@ -27,7 +27,7 @@ from nuntwist.database.limits import Limits
 from nuntwist.errors import CommandError
 from nuntwist.language.replies import HIDDEN
 from nuntwist.sessions.output import Delivery
-from nuntwist.sessions.session import Audience, Client
+from nuntwist.sessions.session import Audience, Session
 from nuntwist.values import INDEX, KEY, VALUE, VERSION, Op
 
 AT_ONCE: Final = 1_000
@@ -37,7 +37,7 @@ EACH: Final = 300
 USUAL: Final = 256 << 10
 """A session whose subscriptions take no more bytes is not closed."""
 
-Watchers: TypeAlias = dict[Any, dict[Client, None]]
+Watchers: TypeAlias = dict[Any, dict[Session, None]]
 """The watchers of a key or pattern, by the encoding of their events or by their audience."""
 
 
@@ -60,13 +60,13 @@ def watchers_of(database: Database, key: bytes) -> list[Watchers]:
     return found
 
 
-def all_watchers(database: Database) -> dict[Client, None]:
+def all_watchers(database: Database) -> dict[Session, None]:
     """The sessions that watch any key of a database."""
     groups = [clients for one in database.watchers.values() for clients in one.values()]
     return {client: None for clients in groups for client in clients}
 
 
-def _may_read(client: Client, database: Database, key: bytes) -> bool:
+def _may_read(client: Session, database: Database, key: bytes) -> bool:
     """Whether a classic watcher of a pattern may be told of a key: read it, and list it."""
     if client.admin or key.startswith(b"$$"):
         return client.admin
@@ -91,8 +91,8 @@ class Subscriptions:
         self._most = limits.watches
         self._counters = counters
         self._delivery = delivery
-        self._large: dict[Client, None] = {}
-        self.noted: list[tuple[Audience, dict[Client, None], Op]] = []
+        self._large: dict[Session, None] = {}
+        self.noted: list[tuple[Audience, dict[Session, None], Op]] = []
         self.total = self.count = self.watchers = 0
 
     def notify(self, database: Database, op: Op) -> None:
@@ -101,7 +101,7 @@ class Subscriptions:
         if key[:2] == b"$$" and value is not None and is_secret(key):
             value = HIDDEN
         found = watchers_of(database, key)
-        told: set[Client] = set()
+        told: set[Session] = set()
         for watchers in found:
             is_named = watchers is database.watchers.get(key)
             for encoding, clients in watchers.items():
@@ -122,7 +122,7 @@ class Subscriptions:
                     event = encoding.changed(key, value, op[VERSION])
                 self._delivery.add_event(clients, event, op[INDEX])
 
-    def subscribe(self, client: Client, database: Database, key: bytes) -> None:
+    def subscribe(self, client: Session, database: Database, key: bytes) -> None:
         """Watch a key; a second time changes nothing.
 
         :raise CommandError: the session watches as many keys as it may.
@@ -144,7 +144,7 @@ class Subscriptions:
         self.count += 1
         self.charge(client, EACH + len(key))
 
-    def unsubscribe(self, client: Client, database: Database, key: bytes) -> None:
+    def unsubscribe(self, client: Session, database: Database, key: bytes) -> None:
         """End a subscription, if there is one."""
         keys = client.watching.get(database)
         if keys is None or key not in keys:
@@ -170,19 +170,19 @@ class Subscriptions:
                 if not database.pattern_lengths[len(key)]:
                     del database.pattern_lengths[len(key)]
 
-    def unsubscribe_all(self, client: Client, database: Database) -> None:
+    def unsubscribe_all(self, client: Session, database: Database) -> None:
         """End all subscriptions of a session to one database."""
         for key in tuple(client.watching.get(database, ())):
             self.unsubscribe(client, database, key)
 
-    def unsubscribe_in_steps(self, client: Client, database: Database) -> Iterator[None]:
+    def unsubscribe_in_steps(self, client: Session, database: Database) -> Iterator[None]:
         """The same, ``AT_ONCE`` a step."""
         for count, key in enumerate(tuple(client.watching.get(database, ())), 1):
             self.unsubscribe(client, database, key)
             if count % AT_ONCE == 0:
                 yield None
 
-    def charge(self, client: Client, size: int) -> None:
+    def charge(self, client: Session, size: int) -> None:
         """The subscriptions of a session take so many bytes more, or fewer."""
         self.total += size
         client.watched_bytes += size
@@ -208,7 +208,7 @@ class Subscriptions:
                 return True
         return False
 
-    def _close(self, client: Client) -> None:
+    def _close(self, client: Session) -> None:
         self._log.warn(
             "closed {peer}: its {count} watches take {size} bytes, and all together may take"
             " {limit}; see what it watches, or raise NUN_MAX_CONNECTIONS",

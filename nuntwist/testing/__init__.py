@@ -276,7 +276,7 @@ class MemoryNode:
     :param limits: by default those of a real node.
     :param clock: to share it with other nodes; by default the node has its own.
     :param in_set: as for the node.
-    :param afresh: the data directory with an unfinished full sync, to complete it as
+    :param unfinished_sync: the data directory with an unfinished full sync, to complete it as
         :func:`nuntwist.cluster.full_sync.install.start_empty` does.
     :param policy: limits and timeouts for clients, other than the defaults.
     :ivar policy: shared by the transports.
@@ -292,7 +292,7 @@ class MemoryNode:
         password: str = PASSWORD,
         clock: HeapClock | None = None,
         in_set: bool = False,
-        afresh: Files | None = None,
+        unfinished_sync: Files | None = None,
         policy: PolicySettings | None = None,
     ) -> None:
         self.clock = clock or HeapClock()
@@ -314,10 +314,12 @@ class MemoryNode:
             in_set=in_set,
         )
         failed: list[Failure] = []
-        if afresh is None:
+        if unfinished_sync is None:
             self.node.recover().addErrback(failed.append)
         else:
-            start_empty(self.storage, self.node.snapshots, afresh).addErrback(failed.append)
+            start_empty(self.storage, self.node.snapshots, unfinished_sync).addErrback(
+                failed.append
+            )
         if failed:
             failed[0].raiseException()
         if not in_set:

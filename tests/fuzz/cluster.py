@@ -148,7 +148,7 @@ def identity(data: bytes) -> None:
     for one in (found.node_id, *found.epoch, standing.formed, standing.left, standing.reached):
         assert 0 <= one < U64
     assert found.node_id
-    found.note(boot="another", clean=not standing.clean)
+    found.save(boot="another", clean=not standing.clean)
     again = Identity(files, random.Random(2))
     assert (again.node_id, again.epoch, again.hard_state) == (
         found.node_id,

@@ -122,7 +122,7 @@ def _identity() -> bytes:
     files = MemoryFiles()
     one = Identity(files, random.Random(1))
     one.raise_epoch(EPOCH, 9)
-    one.note(formed=7, boot="0f3c", clean=False)
+    one.save(formed=7, boot="0f3c", clean=False)
     return bytes(files.contents[FILE_NAME])
 
 

@@ -15,7 +15,7 @@ from nuntwist.counters import Counters
 from nuntwist.database.limits import Limits
 from nuntwist.language.replies import LINES
 from nuntwist.sessions.output import Delivery
-from nuntwist.sessions.session import Client
+from nuntwist.sessions.session import Session
 from tests.integration.conftest import Start
 from tests.integration.harness import (
     CLOSE,
@@ -272,7 +272,7 @@ def test_a_slow_reader_is_cut_and_counted_once() -> None:
     delivery = Delivery(Limits(output_limit=100), counters, lambda client: None)
     connection = Connection()
     connection.write = lambda data: None  # type: ignore[attr-defined]
-    client = Client(connection, LINES, "peer")  # type: ignore[arg-type]
+    client = Session(connection, LINES, "peer")  # type: ignore[arg-type]
     client.paused = True
     for _ in range(3):
         delivery.send(client, b"x" * 101)

@@ -41,7 +41,7 @@ class Node:
         self.options = SetOptions(address_of(me), others, fixed=address_of(room.named))
         self.members = set(room.ids)
         self.learners: set[int] = set()
-        self.doubtful: set[int] = set()
+        self.incomplete: set[int] = set()
         self.reluctant, self.can_write = False, True
         self.handlers: dict[type, Any] = {}
         self.on_update: Any = None

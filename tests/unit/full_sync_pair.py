@@ -133,14 +133,14 @@ class FullSyncPair:
         """The log of the secondary."""
         return FileOplog(self.files, 2, maybeDeferred, fatal=self.ended.append)
 
-    def start(self, afresh: bool = False) -> None:
+    def start(self, unfinished_sync: bool = False) -> None:
         """Begin the secondary with what its files hold."""
         self.secondary = MemoryNode(
             self.make_log(),
             DiskStorage(self.files, maybeDeferred),
             clock=self.clock,
             in_set=True,
-            afresh=self.files if afresh else None,
+            unfinished_sync=self.files if unfinished_sync else None,
         )
         self.following = replica_of(self.secondary.node)
         self.following.stand_by("there")
@@ -148,7 +148,7 @@ class FullSyncPair:
         self.installing = Installer(
             swap_of(self.secondary), node.pipeline, node.snapshots, self.files, self.clock.callLater
         )
-        self.installing.on_kept = self._note_kept
+        self.installing.on_saved = self._note_kept
         self.receiver = SyncReceiver(
             node.pipeline,
             self.installing.install,
@@ -178,10 +178,10 @@ class FullSyncPair:
         self.linked = True
         self.readers = FrameReader(), FrameReader()
         self.outgoing = LogSender(self.primary.oplog, NUMBER, lambda m: self._send(m, True))
-        self.outgoing.lacks = lambda: self.sender.offer(2)
+        self.outgoing.needs_full_sync = lambda: self.sender.offer(2)
         self.receiver.follow(NUMBER)
         self.incoming = LogReceiver(self.following, NUMBER, self._to_primary)
-        if not self.receiver.takes:
+        if not self.receiver.is_wanted:
             self.incoming.begin()
 
     def disconnect(self) -> None:
@@ -219,7 +219,7 @@ class FullSyncPair:
         elif isinstance(message, SyncNeeded | SyncBegin | SyncData):
             self.receiver.received(message)
         elif isinstance(message, LogSummary):
-            outgoing.have(message)
+            outgoing.start_from(message)
         elif isinstance(message, AppendReply):
             outgoing.acknowledged(message)
             if self.commits:

@@ -305,16 +305,16 @@ def test_a_member_of_a_set_that_loses_operations_has_no_vote(
     run: Run, directory: Path, loses: bool
 ) -> None:
     """It may have acknowledged them."""
-    Identity(DiskFiles(str(directory)), random.Random(1)).note(formed=7)
+    Identity(DiskFiles(str(directory)), random.Random(1)).save(formed=7)
     if loses:
         flip(directory / THREE, -1)
     else:
         with (directory / ONE).open("ab") as file:
             file.write(b"xyz")
     run("repair")
-    assert not Identity(DiskFiles(str(directory)), random.Random(1)).hard_state.doubtful
+    assert not Identity(DiskFiles(str(directory)), random.Random(1)).hard_state.incomplete
     assert ("it has no vote" in run("repair", "--yes").out) is loses
-    assert Identity(DiskFiles(str(directory)), random.Random(1)).hard_state.doubtful is loses
+    assert Identity(DiskFiles(str(directory)), random.Random(1)).hard_state.incomplete is loses
 
 
 def test_a_log_without_its_beginning_needs_a_backup(run: Run, directory: Path) -> None:

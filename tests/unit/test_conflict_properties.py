@@ -22,7 +22,7 @@ from nuntwist.database.limits import Limits
 from nuntwist.engine.arbitration import Arbitration
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.files import MemoryFiles
-from nuntwist.sessions.session import Client
+from nuntwist.sessions.session import Session
 from nuntwist.testing import FrameConnection, LineConnection
 from nuntwist.values import IN_RESOLUTION, SET, VALUE, VERSION, Op
 from tests.unit.test_recovery import killed, snapshot, start
@@ -344,7 +344,7 @@ def forget_the_order_at_a_restart(patch: Patch) -> None:
 
 def send_to_anybody(patch: Patch) -> None:
     """Rights do not count."""
-    patch.setattr(Client, "may", lambda self, letter, key: True)
+    patch.setattr(Session, "may", lambda self, letter, key: True)
 
 
 def take_each_answer(patch: Patch) -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from nuntwist.language.replies import LINES
 from nuntwist.sessions.lifecycle import Connections
-from nuntwist.sessions.session import GONE, SIGNED_OUT, Client
+from nuntwist.sessions.session import GONE, SIGNED_OUT, Session
 from nuntwist.testing import MemoryNode
 
 
@@ -41,7 +41,7 @@ class One:
         self.pipeline = self.node.node.pipeline
         self.connections: Connections = self.pipeline.connections
         self.connection = Connection()
-        self.client = Client(self.connection, LINES, "somewhere")
+        self.client = Session(self.connection, LINES, "somewhere")
         self.connections.connect(self.client)
 
     def send(self, *lines: bytes) -> None:

@@ -13,7 +13,7 @@ from nuntwist.errors import CommandError
 from nuntwist.language.framing import TOO_LONG
 from nuntwist.language.parser import Request
 from nuntwist.language.replies import LINES, OK, Reply
-from nuntwist.sessions.session import GONE, Client
+from nuntwist.sessions.session import GONE, Session
 
 
 class One:
@@ -29,12 +29,12 @@ class One:
         self.answer: Any = OK
         for word in ("auth", "set", "get", "rp", "list-dbs"):
             self.dispatcher.handlers[word] = self._handler(word)
-        self.client = Client(GONE, LINES, "somewhere")
+        self.client = Session(GONE, LINES, "somewhere")
         self.client.admin = True
         self.client.database = mock.Mock(concern=None, permissions={}, number=1)
 
     def _handler(self, word: str) -> Any:
-        def handle(client: Client, *arguments: object) -> Any:
+        def handle(client: Session, *arguments: object) -> Any:
             self.ran.append(word)
             if isinstance(self.answer, CommandError):
                 raise self.answer
@@ -90,7 +90,7 @@ def test_the_audit_is_told_of_what_was_refused_too(one: One) -> None:
     told: list[Any] = []
 
     class Audit:
-        def outcome(self, client: Client, request: Request, outcome: Any) -> Any:
+        def outcome(self, client: Session, request: Request, outcome: Any) -> Any:
             told.append((request.command.word, outcome.error))
             return outcome
 

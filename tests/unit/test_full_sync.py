@@ -11,8 +11,8 @@ import pytest
 from nuntwist.archives.format import DatabaseHead, Head, Writer
 from nuntwist.cluster.full_sync.install import MARKER
 from nuntwist.cluster.full_sync.messages import SyncBegin, SyncData, SyncNeeded, SyncRequest
-from nuntwist.cluster.full_sync.receiver import AGAIN, StagedState
-from nuntwist.cluster.full_sync.sender import PATIENCE
+from nuntwist.cluster.full_sync.receiver import RETRY_SECONDS, StagedState
+from nuntwist.cluster.full_sync.sender import TIMEOUT
 from nuntwist.database.limits import UNLIMITED
 from nuntwist.errors import CorruptData
 from nuntwist.values import CREATE_DATABASE, Epoch, Position
@@ -177,7 +177,7 @@ def test_a_secondary_that_does_not_answer_has_to_begin_again(pair: FullSyncPair)
     until(pair, lambda: len(pieces(pair)) >= 5)
     assert pair.sender.keep_after() == pair.primary.oplog.last.index
     take, pair._take = pair._take, lambda message: None  # type: ignore[method-assign]
-    pair.run(PATIENCE - 1)
+    pair.run(TIMEOUT - 1)
     assert pair.sender.count == 1
     pair._take = take  # type: ignore[method-assign]
     pair.run(2)
@@ -194,7 +194,7 @@ def test_the_log_is_kept_until_the_secondary_follows(pair: FullSyncPair) -> None
     pair.run()
     assert pair.placed == 1
     assert pair.same()
-    pair.run(PATIENCE)
+    pair.run(TIMEOUT)
     trim(pair.primary)
     assert pair.sender.keep_after() is None
     assert pair.primary.oplog.first > pair.secondary.oplog.base + 1
@@ -222,7 +222,7 @@ def test_messages_of_another_epoch_mean_nothing(pair: FullSyncPair) -> None:
     pair.sender.requested(2, SyncRequest(NUMBER - 1))
     pair.receiver.received(SyncNeeded(NUMBER - 1))
     pair.run()
-    assert not pair.receiver.takes
+    assert not pair.receiver.is_wanted
     assert pair.sender.count == 0
 
 
@@ -273,12 +273,12 @@ def test_where_it_cannot_be_put_in_place_it_is_tried_again(pair: FullSyncPair) -
 
     pair.installing.before_install = before_install
     pair.connect()
-    pair.run(AGAIN - 1)
+    pair.run(RETRY_SECONDS - 1)
     assert pair.placed == 0
     assert whole(pair.secondary) == before
     assert MARKER not in pair.files.contents
     pair.installing.before_install = lambda: None
-    pair.run(AGAIN + 2)
+    pair.run(RETRY_SECONDS + 2)
     assert pair.same()
 
 

@@ -10,8 +10,8 @@ import pytest
 from twisted.internet.defer import fail
 
 from nuntwist.cluster.election.hard_state import Identity
-from nuntwist.cluster.full_sync.install import MARKER, RETRY, remove_log
-from nuntwist.cluster.full_sync.receiver import AGAIN
+from nuntwist.cluster.full_sync.install import MARKER, RETRY_SECONDS, remove_log
+from nuntwist.cluster.full_sync.receiver import RETRY_SECONDS as AGAIN
 from nuntwist.errors import StorageUnavailable
 from nuntwist.files import MemoryFiles, Stopped
 from nuntwist.interfaces import IOplog
@@ -286,15 +286,15 @@ def test_by_commit_nothing_is_told_before_a_majority_has_it() -> None:
 def restarted(pair: FullSyncPair, power_lost: bool) -> bool:
     """A new process on what the files hold.
 
-    :return: whether it begins afresh.
+    :return: whether it starts empty.
     """
     pair.disconnect()
     pair.files.restart(power_lost=power_lost)
     identity = Identity(MemoryFiles(), random.Random(1))
-    afresh = remove_log(pair.files, identity)
-    assert identity.hard_state.doubtful == afresh
-    pair.start(afresh)
-    return afresh
+    unfinished_sync = remove_log(pair.files, identity)
+    assert identity.hard_state.incomplete == unfinished_sync
+    pair.start(unfinished_sync)
+    return unfinished_sync
 
 
 @pytest.mark.many_cases
@@ -313,8 +313,8 @@ def test_whatever_step_it_ends_in_it_is_all_or_nothing(power_lost: bool) -> None
             pair.connect()
             pair.run(1.0)
         ended = pair.files.steps > pair.files.stop_at
-        afresh = restarted(pair, power_lost)
-        if afresh:
+        unfinished_sync = restarted(pair, power_lost)
+        if unfinished_sync:
             outcomes.append("nothing")
             assert set(whole(pair.secondary)) == {0}
             assert pair.secondary.oplog.last.index == 0
@@ -332,7 +332,7 @@ def test_whatever_step_it_ends_in_it_is_all_or_nothing(power_lost: bool) -> None
         pair.run(1.0)
         assert pair.same_after_a_restart(), stop_at
         assert pair.secondary.oplog.last == pair.primary.oplog.last
-        pair.run(RETRY)
+        pair.run(RETRY_SECONDS)
         assert not restarted(pair, power_lost)
         assert pair.same_after_a_restart()
         if not ended:
@@ -358,7 +358,7 @@ def test_a_disk_that_fails_leaves_the_old_state_or_a_log_that_says_so(
     if pair.ended:
         assert restarted(pair, False)
         pair.connect()
-    pair.run(AGAIN + RETRY)
+    pair.run(AGAIN + RETRY_SECONDS)
     assert pair.same()
     assert (pair.placed, pair.kept) == (1, 1)
 
@@ -368,15 +368,15 @@ def test_snapshots_that_fail_are_tried_again_while_it_follows(pair: FullSyncPair
     pair.connect()
     pair.run(1.0)
     assert (pair.placed, pair.kept) == (1, 0)
-    assert not pair.installing.is_kept
+    assert not pair.installing.is_saved
     pair.admin.send("use-db d t")
     pair.admin.send("set k1 later")
     pair.run(1.0)
     assert pair.same()
     pair.files.failing.clear()
-    pair.run(RETRY)
+    pair.run(RETRY_SECONDS)
     assert pair.kept == 1
-    assert pair.installing.is_kept
+    assert pair.installing.is_saved
     assert not restarted(pair, True)
     assert pair.same_after_a_restart()
 

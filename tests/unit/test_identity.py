@@ -61,18 +61,18 @@ def test_a_higher_epoch_is_kept_and_a_lower_one_is_not(files: MemoryFiles) -> No
 @pytest.mark.parametrize("formed", [0, 7])
 def test_files_that_were_copied_are_known(files: MemoryFiles, formed: int) -> None:
     files.made = 1
-    identity(files).note(formed=formed, clean=False)
+    identity(files).save(formed=formed, clean=False)
     assert not identity(files).copied
     copy = files.copy()
     copy.made = 2
     copied = identity(copy)
     assert copied.copied
     # There is nobody whom a node alone could have promised anything.
-    assert copied.hard_state.doubtful is (formed != 0)
-    copied.note(clean=True)
+    assert copied.hard_state.incomplete is (formed != 0)
+    copied.save(clean=True)
     again = identity(copy)
     assert not again.copied
-    assert again.hard_state.doubtful is (formed != 0)
+    assert again.hard_state.incomplete is (formed != 0)
     # Where the file system does not tell, nothing is known.
     copy.made = 0
     assert not identity(copy).copied

@@ -20,16 +20,16 @@ class Node:
     def __init__(self) -> None:
         self.identity = Identity(MemoryFiles(), random.Random(1))
         self.log = SimpleNamespace(members=b"{}", durable=10, last=Position(Epoch(4, 2), 10))
-        self.integrity = LogIntegrity(self.identity, self.log, self.identity.note)
+        self.integrity = LogIntegrity(self.identity, self.log, self.identity.save)
 
     @property
-    def is_doubtful(self) -> bool:
+    def is_incomplete(self) -> bool:
         """As it is kept."""
-        return self.identity.hard_state.doubtful
+        return self.identity.hard_state.incomplete
 
 
 @pytest.mark.parametrize(
-    ("formed", "reached", "members", "doubtful"),
+    ("formed", "reached", "members", "incomplete"),
     [
         (7, 10, b"{}", False),
         (7, 11, b"{}", True),
@@ -39,21 +39,21 @@ class Node:
         (0, 11, b"{}", False),
     ],
 )
-def test_a_log_that_is_shorter_than_it_was_is_doubted(
-    formed: int, reached: int, members: bytes | None, doubtful: bool
+def test_a_log_that_is_shorter_than_it_was_is_incomplete(
+    formed: int, reached: int, members: bytes | None, incomplete: bool
 ) -> None:
     node = Node()
     node.log.members = members
-    node.identity.note(formed=formed, reached=reached)
+    node.identity.save(formed=formed, reached=reached)
     node.integrity.check_log()
-    assert node.is_doubtful is doubtful
+    assert node.is_incomplete is incomplete
     # What is missing now is not missed once more.
-    assert node.identity.hard_state.reached == (10 if doubtful else reached)
+    assert node.identity.hard_state.reached == (10 if incomplete else reached)
 
 
 def test_what_is_cut_off_is_not_missed() -> None:
     node = Node()
-    node.identity.note(reached=12)
+    node.identity.save(reached=12)
     for durable, reached in ((10, 10), (9, 10)):
         node.log.durable = durable
         node.integrity.mark_truncated()
@@ -63,24 +63,24 @@ def test_what_is_cut_off_is_not_missed() -> None:
 def test_it_is_whole_when_its_primary_says_so_and_all_is_kept() -> None:
     node = Node()
     node.integrity.begin()
-    assert node.is_doubtful
-    node.integrity.is_kept = lambda: False
+    assert node.is_incomplete
+    node.integrity.is_saved = lambda: False
     node.integrity.recovered()
-    assert node.is_doubtful
-    node.integrity.is_kept = lambda: True
-    node.integrity.kept()
-    assert not node.is_doubtful
+    assert node.is_incomplete
+    node.integrity.is_saved = lambda: True
+    node.integrity.saved()
+    assert not node.is_incomplete
 
 
 def test_what_was_told_before_it_doubts_or_by_an_earlier_primary_does_not_count() -> None:
     node = Node()
     node.integrity.recovered()
     node.integrity.begin()
-    node.integrity.kept()
-    assert node.is_doubtful
-    node.integrity.is_kept = lambda: False
+    node.integrity.saved()
+    assert node.is_incomplete
+    node.integrity.is_saved = lambda: False
     node.integrity.recovered()
     node.integrity.primary_changed()
-    node.integrity.is_kept = lambda: True
-    node.integrity.kept()
-    assert node.is_doubtful
+    node.integrity.is_saved = lambda: True
+    node.integrity.saved()
+    assert node.is_incomplete

@@ -161,7 +161,7 @@ class Stream:
         self.outgoing = LogSender(ours, NUMBER, self.down.append, window)
         self.incoming = LogReceiver(self.machine, NUMBER, self.up.append)
         self.needs_full_sync: list[bool] = []
-        self.outgoing.lacks = lambda: self.needs_full_sync.append(True)
+        self.outgoing.needs_full_sync = lambda: self.needs_full_sync.append(True)
         self.seen: list[Any] = []
         ours.written = self.outgoing.written
         self.incoming.begin()
@@ -171,7 +171,7 @@ class Stream:
         if self.up:
             message = self.up.popleft()
             handlers = {
-                LogSummary: self.outgoing.have,
+                LogSummary: self.outgoing.start_from,
                 AppendReply: self.outgoing.acknowledged,
             }
         elif self.down:
@@ -199,7 +199,7 @@ def test_an_empty_secondary_is_given_all_and_then_what_comes() -> None:
     stream.settle()
     assert stream.outgoing.is_streaming
     assert stream.equal()
-    assert (stream.outgoing.applied, stream.outgoing.durable, stream.outgoing.lag) == (5, 5, 0)
+    assert (stream.outgoing.appended, stream.outgoing.durable, stream.outgoing.lag) == (5, 5, 0)
     stream.write(6, 3)
     # The very bytes, at once.
     (records,) = stream.down
@@ -294,7 +294,7 @@ def test_the_window_is_as_large_as_is_acknowledged_soon(
     outgoing = LogSender(
         log, NUMBER, lambda one: sent.append((now[0], one)), 1 << 20, lambda: now[0]
     )
-    outgoing.have(LogSummary(NUMBER, Position(NO_EPOCH, 0), ()))
+    outgoing.start_from(LogSummary(NUMBER, Position(NO_EPOCH, 0), ()))
     under_way: list[int] = []
     free = 0.0
     while sent:
@@ -304,7 +304,7 @@ def test_the_window_is_as_large_as_is_acknowledged_soon(
         now[0] = max(now[0], free)
         index = last_index(message.data)
         outgoing.acknowledged(AppendReply(NUMBER, index, index))
-    assert outgoing.applied == 40_000
+    assert outgoing.appended == 40_000
     steady = under_way[len(under_way) // 2 : len(under_way) * 3 // 4]
     assert least * 0.8 <= max(steady) <= most * 1.1
 
@@ -325,10 +325,10 @@ def test_the_disk_of_the_secondary_is_told_of_later() -> None:
     stream.settle()
     stream.write(1, 2)
     stream.settle()
-    assert (stream.outgoing.applied, stream.outgoing.durable) == (2, 0)
-    stream.incoming.grown(2)
+    assert (stream.outgoing.appended, stream.outgoing.durable) == (2, 0)
+    stream.incoming.flushed(2)
     stream.settle()
-    assert (stream.outgoing.applied, stream.outgoing.durable) == (2, 2)
+    assert (stream.outgoing.appended, stream.outgoing.durable) == (2, 2)
 
 
 def test_what_does_not_follow_is_refused_and_begun_anew() -> None:

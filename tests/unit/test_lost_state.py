@@ -35,7 +35,7 @@ def test_it_creates_no_set_of_its_own_while_the_others_are_away() -> None:
 def test_it_does_not_serve_alone_when_it_is_started_without_addresses() -> None:
     empty = MemoryNode(in_set=True)
     identity = Identity(MemoryFiles(), random.Random(1))
-    identity.note(formed=7)
+    identity.save(formed=7)
     make_replicas(NodeConfig(), empty.node, identity, MemoryFiles(), empty.clock).start()
     empty.clock.advance(5.0)
     assert empty.node.replica_set.not_serving() == "no primary is known"

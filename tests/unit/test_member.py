@@ -8,7 +8,7 @@ import pytest
 
 from nuntwist.cluster.election.kinds import FIXED
 from nuntwist.cluster.election.states import State
-from nuntwist.cluster.full_sync.receiver import AGAIN
+from nuntwist.cluster.full_sync.receiver import RETRY_SECONDS
 from nuntwist.cluster.replication.messages import Truncate
 from tests.unit.memory_set import MemorySet
 from tests.unit.test_recovery import state
@@ -398,7 +398,7 @@ def test_an_old_primary_whose_disk_is_full_is_replaced_later(three: MemorySet) -
     counters = three.nodes[1].node.counters
     assert counters.full_syncs == counters.tails_cut == 0
     three.disks[1].room = None
-    three.run(AGAIN)
+    three.run(RETRY_SECONDS)
     assert counters.full_syncs == counters.tails_cut == 1
     assert state(three.nodes[1]) == state(three.nodes[2])
     assert len(three.secondaries()) == 2

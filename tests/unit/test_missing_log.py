@@ -229,11 +229,11 @@ def test_a_member_of_a_set_gets_everything_again(tmp_path: Path) -> None:
     written(tmp_path, disk)
     assert repair(tmp_path, "--yes") == 0
     three.disks[3] = three.files[3] = read(tmp_path)
-    assert Identity(three.files[3], random.Random(1)).hard_state.doubtful
+    assert Identity(three.files[3], random.Random(1)).hard_state.incomplete
     assert BASE in three.disks[3].contents
     three.restart(3)
-    assert three.members[3].voter.identity.hard_state.doubtful
+    assert three.members[3].voter.identity.hard_state.incomplete
     assert three.nodes[3].node.catalogue.by_name[b"e"].value(b"k") == b"1"
     three.run(10.0)
-    assert not three.members[3].voter.identity.hard_state.doubtful
+    assert not three.members[3].voter.identity.hard_state.incomplete
     assert state(three.nodes[3]) == state(three.nodes[1])

@@ -17,7 +17,7 @@ def tally(agree: str, refuse: str) -> Tally:
 
 
 @pytest.mark.parametrize(
-    ("members", "agree", "refuse", "doubtful", "won", "lost"),
+    ("members", "agree", "refuse", "incomplete", "won", "lost"),
     [
         ("1", "", "", "", True, False),
         ("12", "", "", "", False, False),
@@ -37,11 +37,11 @@ def tally(agree: str, refuse: str) -> Tally:
     ],
 )
 def test_a_majority_of_whole_logs_or_all(
-    members: str, agree: str, refuse: str, doubtful: str, won: bool, lost: bool
+    members: str, agree: str, refuse: str, incomplete: str, won: bool, lost: bool
 ) -> None:
     told, all_of_them = tally(agree, refuse), set(map(int, members))
     majority = len(members) // 2 + 1
-    assert told.is_won(all_of_them, majority, set(map(int, doubtful))) is won
+    assert told.is_won(all_of_them, majority, set(map(int, incomplete))) is won
     assert told.is_lost(all_of_them, majority) is lost
 
 

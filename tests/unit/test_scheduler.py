@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from nuntwist.language.replies import LINES
-from nuntwist.sessions.session import GONE, Client
+from nuntwist.sessions.session import GONE, Session
 from nuntwist.testing import MemoryNode
 
 
@@ -13,10 +13,10 @@ from nuntwist.testing import MemoryNode
 def test_a_session_does_not_wait_for_a_crowd_of_the_other_kind(is_logged_in: bool) -> None:
     node = MemoryNode()
     pipeline = node.node.pipeline
-    run: list[Client] = []
+    run: list[Session] = []
     # Each session takes a whole turn.
     vars(pipeline).update(seconds=lambda: len(run), resume=run.append)
-    clients = [Client(GONE, LINES, "") for _ in range(100)]
+    clients = [Session(GONE, LINES, "") for _ in range(100)]
     for client in clients:
         client.admin = (client is clients[-1]) == is_logged_in
         pipeline.enqueue(client)

@@ -22,7 +22,7 @@ def three() -> MemorySet:
 
 
 def whole(nodes: MemorySet, me: int) -> bool:
-    return not nodes.members[me].voter.identity.hard_state.doubtful
+    return not nodes.members[me].voter.identity.hard_state.incomplete
 
 
 @pytest.mark.parametrize("log", ["empty", "shortened"])
@@ -130,7 +130,7 @@ def test_its_primary_knows_what_it_had_acknowledged(three: MemorySet) -> None:
     put_back(three, 3, older)
     notices(three, 3)
     assert three.members[1].primary.leads
-    assert 3 in three.members[1].voter.doubtful
+    assert 3 in three.members[1].voter.incomplete
     three.kill(1)
     assert three.nodes[3].oplog.last < three.nodes[1].oplog.last
     three.cut.clear()
@@ -157,7 +157,7 @@ def test_it_is_given_all_again_in_a_quiet_set(three: MemorySet) -> None:
     assert whole(three, 3)
     assert three.nodes[3].oplog.last == three.nodes[1].oplog.last
     assert three.members[1].primary.leads
-    assert not three.members[1].voter.doubtful
+    assert not three.members[1].voter.incomplete
 
 
 def test_a_deposed_primary_remembers_it_too(three: MemorySet) -> None:

@@ -344,7 +344,7 @@ def trust_restored_files(patch: Patch) -> None:
 def revive_the_lease(patch: Patch) -> None:
     """A member that has forgotten its vote keeps a deposed primary in its place."""
     patch.setattr(
-        Bully, "set_doubtful", lambda self, nodes, _: setattr(self, "doubtful", set(nodes))
+        Bully, "set_incomplete", lambda self, nodes, _: setattr(self, "incomplete", set(nodes))
     )
 
 

@@ -172,7 +172,7 @@ def test_a_state_that_differs_is_an_alarm_and_a_full_sync_replaces_it(value: byt
     nodes.run(2.0)
     assert operator.received() == "ok \n"
     assert nodes.nodes[2].node.counters.full_syncs == 1
-    assert not nodes.members[2].voter.identity.hard_state.doubtful
+    assert not nodes.members[2].voter.identity.hard_state.incomplete
     nodes.nodes[1].node.counters.states_differed = 0
     check(nodes)
 

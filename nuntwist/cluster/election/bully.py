@@ -91,7 +91,7 @@ class Bully:
     :ivar due: when :meth:`tick` must be called next.
     :ivar linked: the members with a connection.
     :ivar learners: nodes that hear of the primary, but have no vote yet.
-    :ivar doubtful: the members whose log may be incomplete. Their votes count only if all members
+    :ivar incomplete: the members whose log may be incomplete. Their votes count only if all members
         vote.
     :ivar may_be_primary: whether a node, by its id, may be primary.
     :ivar reluctant: whether this node has the lowest seniority, because it stops.
@@ -116,7 +116,7 @@ class Bully:
         self.members = frozenset(members)
         self.linked: set[int] = set()
         self.learners: set[int] = set()
-        self.doubtful: set[int] = set()
+        self.incomplete: set[int] = set()
         self.may_be_primary: Callable[[int], bool] = _anybody
         self.state = State.STARTING
         self.number = 0
@@ -222,14 +222,14 @@ class Bully:
         if self.state is State.ELECTED:
             self._compare(now)
 
-    def set_doubtful(self, nodes: Collection[int], now: float) -> None:
+    def set_incomplete(self, nodes: Collection[int], now: float) -> None:
         """The members whose log may be incomplete have changed.
 
         One that was restored may also have forgotten its vote for a later primary, so its answers
         must not revive a lease that has ended. A primary without a lease is elected anew instead.
         """
-        before, self.doubtful = self.doubtful, set(nodes)
-        if (self.doubtful - before) & self.members and now >= self.lease():
+        before, self.incomplete = self.incomplete, set(nodes)
+        if (self.incomplete - before) & self.members and now >= self.lease():
             self._fire(Event.CUT_OFF, now)
 
     def force(self, now: float) -> None:
@@ -331,7 +331,7 @@ class Bully:
             self._fire(enough, now)
 
     def _is_elected(self) -> bool:
-        return self._tally.is_won(self.members, self.majority, self.doubtful)
+        return self._tally.is_won(self.members, self.majority, self.incomplete)
 
     def _count_refusal(self, sender: int, now: float) -> None:
         self._tally.refused.add(sender)
@@ -388,12 +388,12 @@ class Bully:
     def log_acknowledged(self, sender: int, number: int, sent: float) -> None:
         """A secondary has acknowledged what was sent at a time."""
         if self.state is State.PRIMARY and number == self.number:
-            self._lease.note(sender, sent)
+            self._lease.renew(sender, sent)
 
     def _on_heartbeat_reply(self, sender: int, obeyed: HeartbeatReply, now: float) -> None:
         if self.state not in (State.ELECTED, State.PRIMARY) or obeyed.number != self.number:
             return
-        self._lease.note(sender, obeyed.sent)
+        self._lease.renew(sender, obeyed.sent)
         if self.state is State.ELECTED:
             if self._positions.hear(sender, obeyed.position, self._position):
                 self._release(sender, now, Event.OUTDONE)

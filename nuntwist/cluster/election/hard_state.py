@@ -30,7 +30,7 @@ class HardState(Struct, frozen=True):
 
     :ivar formed: the set that is known to be formed; 0 for none.
     :ivar left: the set that the node was removed from; 0 for none.
-    :ivar doubtful: whether the log may lack acknowledged entries
+    :ivar incomplete: whether the log may lack acknowledged entries
         (:mod:`nuntwist.cluster.membership.log_integrity`).
     :ivar boot: boot id of the machine at the last start; empty if it is not known.
     :ivar clean: whether the node was stopped in an orderly way since.
@@ -39,13 +39,13 @@ class HardState(Struct, frozen=True):
 
     formed: int = 0
     left: int = 0
-    doubtful: bool = False
+    incomplete: bool = False
     boot: str = ""
     clean: bool = True
     reached: int = 0
 
 
-class _Kept(Struct):
+class _Stored(Struct):
     """:ivar made: the creation time of the file."""
 
     node_id: int
@@ -121,7 +121,7 @@ class Identity:
             raise StartError(f"The epoch cannot be kept: {error.strerror}.") from None
         return self.epoch
 
-    def note(self, **changes: int | bool | str) -> None:
+    def save(self, **changes: int | bool | str) -> None:
         """Change fields of the hard state; they are on disk on return.
 
         :raise OSError: they could not be written.
@@ -143,7 +143,7 @@ class Identity:
             self.epoch, self.hard_state = before
             raise
 
-    def note_start(self, boot: str, flushed: bool) -> None:
+    def record_start(self, boot: str, flushed: bool) -> None:
         """The node starts.
 
         :param boot: boot id of the machine; empty if it is not known.
@@ -152,14 +152,14 @@ class Identity:
         """
         hard_state = self.hard_state
         lost = not hard_state.clean and bool(boot) and boot != hard_state.boot and not flushed
-        self.note(boot=boot, clean=False, doubtful=hard_state.doubtful or lost)
+        self.save(boot=boot, clean=False, incomplete=hard_state.incomplete or lost)
 
     def _read(self) -> None:
         with self._files.open_read(FILE_NAME) as file:
             data = json.decode(file.read(), type=_File)
         if crc32(data.kept) != data.check:
             raise ValueError("it does not match its checksum")
-        kept = json.decode(data.kept, type=_Kept)
+        kept = json.decode(data.kept, type=_Stored)
         self.node_id, self.epoch, state = kept.node_id, kept.epoch, kept.hard_state
         numbers = self.node_id, *self.epoch, state.formed, state.left, state.reached
         if not self.node_id or not all(0 <= number < 1 << 64 for number in numbers):
@@ -168,7 +168,7 @@ class Identity:
         made = self._files.born(FILE_NAME)
         self.copied = bool(made and kept.made and made != kept.made)
         if self.copied and self.hard_state.formed:
-            self.hard_state = self._changed(doubtful=True)
+            self.hard_state = self._changed(incomplete=True)
 
     def write(self) -> None:
         """Write the file.
@@ -182,5 +182,5 @@ class Identity:
     def _content(self) -> Iterator[bytes]:
         """The content of the file; created after the file, because it has the creation time."""
         made = self._files.born(FILE_NAME + NEW)
-        kept = json.encode(_Kept(self.node_id, self.epoch, made, self.hard_state))
+        kept = json.encode(_Stored(self.node_id, self.epoch, made, self.hard_state))
         yield json.encode(_File(crc32(kept), Raw(kept))) + b"\n"

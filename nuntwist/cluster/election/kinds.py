@@ -119,8 +119,8 @@ class BullyElection:
         machine.appended(voter.last)
         machine.reluctant, machine.can_write = voter.reluctant, voter.can_write
         machine.learners = set(voter.peers.learners)
-        if voter.doubtful != machine.doubtful:
-            machine.set_doubtful(voter.doubtful, now)
+        if voter.incomplete != machine.incomplete:
+            machine.set_incomplete(voter.incomplete, now)
         if voter.peers.members != machine.members:
             machine.reconfigure(voter.peers.members, now)
         connected = voter.peers.connected

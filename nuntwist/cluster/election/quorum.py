@@ -27,14 +27,14 @@ class Tally:
         self.agreed = {me}
         self.refused: set[int] = set()
 
-    def is_won(self, members: Set[int], majority: int, doubtful: Set[int]) -> bool:
+    def is_won(self, members: Set[int], majority: int, incomplete: Set[int]) -> bool:
         """Whether the votes are enough.
 
         :param members: the ids of all members.
         :param majority: how many votes are enough.
-        :param doubtful: the members whose log may be incomplete.
+        :param incomplete: the members whose log may be incomplete.
         """
-        return len(self.agreed - doubtful) >= majority or self.agreed >= members
+        return len(self.agreed - incomplete) >= majority or self.agreed >= members
 
     def is_lost(self, members: Set[int], majority: int) -> bool:
         """Whether too many voted against it."""
@@ -89,7 +89,7 @@ class Lease:
         self._seconds = seconds
         self._answered: dict[int, float] = {}
 
-    def note(self, node: int, sent: float) -> None:
+    def renew(self, node: int, sent: float) -> None:
         """A secondary has answered a message that was sent at that time."""
         self._answered[node] = max(self._answered.get(node, _NEVER), sent)
 

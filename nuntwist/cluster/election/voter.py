@@ -78,15 +78,15 @@ class Voter:
         return self.oplog.refusal is None
 
     @property
-    def doubtful(self) -> Set[int]:
+    def incomplete(self) -> Set[int]:
         """The ids of nodes whose log may lack entries that they acknowledged."""
         found = {node for node, progress in self.peers.progress.items() if progress.incomplete}
-        return found | {self.peers.me} if self.identity.hard_state.doubtful else found
+        return found | {self.peers.me} if self.identity.hard_state.incomplete else found
 
     def save(self, **changes: int | bool) -> None:
         """Change fields of the hard state."""
         try:
-            self.identity.note(**changes)
+            self.identity.save(**changes)
         except OSError as error:
             self.on_failed(error)
 

@@ -24,7 +24,7 @@ from nuntwist.engine.retries import Kept, Retries
 from nuntwist.errors import CommandError
 from nuntwist.language.parser import Request
 from nuntwist.language.replies import LINES, Reply, failure
-from nuntwist.sessions.session import GONE, Client, SignedToken
+from nuntwist.sessions.session import GONE, Session, SignedToken
 from nuntwist.values import stamp_milliseconds
 
 Answer = Callable[[int, int, tuple[Reply, ...]], None]
@@ -44,7 +44,7 @@ class Executor:
         self._catalogue = catalogue
         self._retries = Retries(pipeline, catalogue.admin)
         # Requests that wait for a hash, with the client.
-        self._waiting: dict[tuple[int, int], Client] = {}
+        self._waiting: dict[tuple[int, int], Session] = {}
 
     def stop(self) -> None:
         """This node is primary no longer: what waits for a hash must not be decided later."""
@@ -80,7 +80,7 @@ class Executor:
 
     def _run(self, sender: str, message: Forward, answer: Answer) -> None:
         pipeline = self._pipeline
-        clients: dict[ClientIdentity, Client] = {}
+        clients: dict[ClientIdentity, Session] = {}
         replies: list[Reply] = []
         before = pipeline.journal.index
         for identity, text in message.items:
@@ -102,7 +102,7 @@ class Executor:
         self._answer(message, answer, replies, pipeline.journal.index > before)
 
     def _run_blocking(
-        self, client: Client, request: Request, message: Forward, answer: Answer
+        self, client: Session, request: Request, message: Forward, answer: Answer
     ) -> None:
         pipeline, place = self._pipeline, (message.session, message.request)
 
@@ -130,8 +130,8 @@ class Executor:
         pipeline.open_turn()
         answer(message.session, pipeline.journal.index, sent)
 
-    def _client(self, sender: str, identity: ClientIdentity) -> Client:
-        client = Client(GONE, LINES, sender)
+    def _client(self, sender: str, identity: ClientIdentity) -> Session:
+        client = Session(GONE, LINES, sender)
         now = stamp_milliseconds(self._pipeline.journal.stamps.wall()) / 1000.0
         is_over = identity.until is not None and now >= identity.until
         if identity.database is not None and not is_over:

@@ -1,6 +1,6 @@
 """Forwards the writes of a secondary's clients to the primary, and answers them.
 
-A session that sends a write is marked as forwarding (``Client.forwards``) until all its forwarded
+A session that sends a write is marked as forwarding (``Session.forwards``) until all its forwarded
 commands are answered. Meanwhile its further writes are forwarded too, and all other commands wait
 in its backlog. So the fast path needs no check for forwarding.
 
@@ -45,7 +45,7 @@ from nuntwist.engine.replica_set import WriteForwarder
 from nuntwist.language.commands import Command
 from nuntwist.language.parser import Request
 from nuntwist.language.replies import Reply, failure
-from nuntwist.sessions.session import Client, ForwardedCommands
+from nuntwist.sessions.session import ForwardedCommands, Session
 
 NO_PRIMARY: Final = b"no primary"
 NOT_PRIMARY: Final = b"not primary"
@@ -71,7 +71,7 @@ class _Entry(NamedTuple):
     :ivar came: when it came, in seconds.
     """
 
-    client: Client
+    client: Session
     identity: ClientIdentity
     text: bytes
     size: int
@@ -139,7 +139,7 @@ class Forwarder(WriteForwarder):
         self._opening: Outcome | None = None
         self._is_opening = False
         self._count = self._size = 0
-        self._without_room: dict[Client, None] = {}
+        self._without_room: dict[Session, None] = {}
         pipeline.forwarder = self
 
     @property
@@ -149,11 +149,11 @@ class Forwarder(WriteForwarder):
 
     # -- commands come in --------------------------------------------------------------------
 
-    def takes(self, client: Client, request: Request) -> bool:
+    def takes(self, client: Session, request: Request) -> bool:
         """Whether a command must be forwarded; then call :meth:`take_over`."""
         return self._kind(client, request) is not None
 
-    def _kind(self, client: Client, request: Request) -> bool | None:
+    def _kind(self, client: Session, request: Request) -> bool | None:
         if self._pipeline.journal.refusal not in (NO_PRIMARY, NOT_PRIMARY):
             return None
         return kind_of(client, request)
@@ -164,12 +164,12 @@ class Forwarder(WriteForwarder):
             return RESTORE_THERE % self._address
         return (self._obstacle() or reason) if reason == NO_PRIMARY else reason
 
-    def take_over(self, client: Client) -> None:
+    def take_over(self, client: Session) -> None:
         """The next command in the backlog of a session must be forwarded."""
         client.forwards = ForwardedCommands()
         client.waiting = True
 
-    def pull(self, client: Client) -> None:
+    def pull(self, client: Session) -> None:
         """Forward commands from the backlog of a forwarding session, as many as may be forwarded
         now."""
         forwards, backlog = client.forwards, client.backlog
@@ -191,7 +191,7 @@ class Forwarder(WriteForwarder):
         self._pipeline.open_turn()
 
     def _take(
-        self, client: Client, forwards: ForwardedCommands, lines: list[bytes], at: int
+        self, client: Session, forwards: ForwardedCommands, lines: list[bytes], at: int
     ) -> int:
         """Queue commands from a piece of input.
 
@@ -220,7 +220,7 @@ class Forwarder(WriteForwarder):
             at += 1
         return at
 
-    def _has_room(self, client: Client, size: int, forwards: ForwardedCommands) -> bool:
+    def _has_room(self, client: Session, size: int, forwards: ForwardedCommands) -> bool:
         limits = self._pipeline.limits
         if forwards.count and (
             forwards.count >= limits.forwards or forwards.size + size > limits.forward_bytes
@@ -233,7 +233,7 @@ class Forwarder(WriteForwarder):
             return False
         return True
 
-    def _release(self, client: Client) -> None:
+    def _release(self, client: Session) -> None:
         """All forwarded commands of a session are answered: it continues normally."""
         client.forwards = None
         client.waiting = False
@@ -390,7 +390,7 @@ class Forwarder(WriteForwarder):
     def _answer(self, answers: Sequence[_Answer]) -> None:
         """Answer clients, and forward what they have sent meanwhile."""
         pipeline = self._pipeline
-        clients: dict[Client, None] = {}
+        clients: dict[Session, None] = {}
         for entry, reply in answers:
             client = entry.client
             self._count -= 1
@@ -450,5 +450,5 @@ class Forwarder(WriteForwarder):
         self._timer = None
 
 
-def _wants_majority(client: Client) -> bool:
+def _wants_majority(client: Session) -> bool:
     return client.concern is not None and client.concern.majority

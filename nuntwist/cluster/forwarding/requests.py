@@ -17,7 +17,7 @@ from nuntwist.engine.dispatch import refusal_of
 from nuntwist.errors import CommandError
 from nuntwist.language.parser import Request, parse
 from nuntwist.language.replies import Reply
-from nuntwist.sessions.session import Client, Page
+from nuntwist.sessions.session import Page, Session
 
 REQUEST_ITEMS: Final = 256
 """Commands in one request, at most: one or two milliseconds of the primary's time."""
@@ -107,7 +107,7 @@ def _convert(message: Forward, convert: Callable[[bytes, list[bytes]], bytes]) -
     return structs.replace(message, items=items, encrypted=not message.encrypted)
 
 
-def identity_of(client: Client) -> ClientIdentity:
+def identity_of(client: Session) -> ClientIdentity:
     """The identity of a client of this node."""
     database = client.database
     signed = None if database is None else client.tokens.get(database)
@@ -132,7 +132,7 @@ def is_forwarded(request: Request) -> bool:
     return command.writes and not command.word.startswith("restore-")
 
 
-def kind_of(client: Client, request: Request) -> bool | None:
+def kind_of(client: Session, request: Request) -> bool | None:
     """Whether a command for the primary is blocking; None if it is answered here, without the
     primary."""
     if not is_forwarded(request):

@@ -15,7 +15,7 @@ The steps on disk, while no other snapshots are taken:
 5. The marker is removed: from here on a restart finds the new state.
 
 A crash between 2 and 5 can leave the node without data, so its acknowledgements must not count
-meanwhile: ``before_install`` is called before 2, and ``on_kept`` after 5.
+meanwhile: ``before_install`` is called before 2, and ``on_saved`` after 5.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from nuntwist.values import NO_EPOCH
 
 MARKER = "copying"
 """The file that exists while neither the old state nor the new one is complete on disk."""
-RETRY = 10.0
+RETRY_SECONDS = 10.0
 """Seconds until snapshots that could not be written are tried again."""
 
 _log = Logger()
@@ -54,7 +54,7 @@ class Installer:
     :param files: the data directory.
     :param call_later: IReactorTime.callLater.
     :ivar before_install: called before the old state is discarded; an OSError prevents that.
-    :ivar on_kept: called when the new state is on disk.
+    :ivar on_saved: called when the new state is on disk.
     """
 
     def __init__(
@@ -72,10 +72,10 @@ class Installer:
         self._call_later = call_later
         self._retry: IDelayedCall | None = None
         self.before_install: Callable[[], None] = lambda: None
-        self.on_kept: Callable[[], None] = lambda: None
+        self.on_saved: Callable[[], None] = lambda: None
 
     @property
-    def is_kept(self) -> bool:
+    def is_saved(self) -> bool:
         """Whether the state of this node is on disk, so that a restart finds it."""
         return MARKER not in self._files.names()
 
@@ -84,31 +84,31 @@ class Installer:
         if self._retry is not None and self._retry.active():
             self._retry.cancel()
 
-    def install(self, staged: StagedState, parted_at: int | None = None) -> Deferred[None]:
+    def install(self, staged: StagedState, common: int | None = None) -> Deferred[None]:
         """Install a complete state, when no snapshots are being taken.
 
-        :param parted_at: the last index at which the log here equals the primary's; None if it is
+        :param common: the last index at which the log here equals the primary's; None if it is
             not known.
         :return: fires with None when the state is in use, and the log starts after it; fails with
             StorageUnavailable if nothing has changed.
         """
         placed: Deferred[None] = Deferred()
-        self._snapshots.run_exclusively(partial(self._work, staged, parted_at, placed))
+        self._snapshots.run_exclusively(partial(self._work, staged, common, placed))
         return placed
 
     @inlineCallbacks
     def _work(
-        self, staged: StagedState, parted_at: int | None, placed: Deferred[None]
+        self, staged: StagedState, common: int | None, placed: Deferred[None]
     ) -> Generator[Deferred[Any], Any, None]:
         try:
-            lost = yield self._keep_end(parted_at)
-            if staged.given_up:
+            lost = yield self._keep_end(common)
+            if staged.abandoned:
                 raise StorageUnavailable("it is no longer wanted")
             self._replace(staged)
         except StorageUnavailable as error:
             placed.errback(error)
             return
-        if lost and parted_at is not None:
+        if lost and common is not None:
             self._pipeline.counters.tails_cut += 1
             self._pipeline.counters.operations_cut += lost
         self.stop()
@@ -116,13 +116,13 @@ class Installer:
         yield self._save()
 
     @inlineCallbacks
-    def _keep_end(self, parted_at: int | None) -> Generator[Deferred[Any], Any, int]:
+    def _keep_end(self, common: int | None) -> Generator[Deferred[Any], Any, int]:
         """Copy the entries that may exist only in this log to a file; give their number."""
         journal = self._pipeline.journal
         oplog = journal.oplog
         self._pipeline.commit()
         begin = oplog.first - 1
-        after = max(begin, journal.committed if parted_at is None else parted_at)
+        after = max(begin, journal.committed if common is None else common)
         for index in dict.fromkeys((after, begin)):
             if index >= oplog.last.index:
                 return 0
@@ -182,13 +182,13 @@ class Installer:
                 "the snapshots after a full sync could not be written; next attempt in"
                 " {seconds:g} s. If the node is restarted before that, it needs another full sync:"
                 " {error}",
-                seconds=RETRY,
+                seconds=RETRY_SECONDS,
                 error=str(error),
             )
             run_exclusively = self._snapshots.run_exclusively
-            self._retry = self._call_later(RETRY, run_exclusively, self._save)
+            self._retry = self._call_later(RETRY_SECONDS, run_exclusively, self._save)
             return
-        self.on_kept()
+        self.on_saved()
 
 
 # -- a start after a crash meanwhile ---------------------------------------------------------------
@@ -206,7 +206,7 @@ def remove_log(files: Files, identity: Identity) -> bool:
     if MARKER not in names:
         return False
     try:
-        identity.note(doubtful=True)
+        identity.save(incomplete=True)
         remove_segments(files)
         for name in {BASE, UNFLUSHED} & set(names):
             files.remove(name)

@@ -37,7 +37,7 @@ from nuntwist.database.limits import Quota
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.errors import CorruptData, StorageUnavailable
 
-AGAIN: Final = 5.0
+RETRY_SECONDS: Final = 5.0
 """Seconds until a state that could not be installed is requested again."""
 
 
@@ -49,14 +49,14 @@ class StagedState:
     :ivar stamp: the highest stamp in it.
     :ivar catalogue: its databases.
     :ivar complete: whether all has come.
-    :ivar given_up: whether it is no longer wanted.
+    :ivar abandoned: whether it is no longer wanted.
     """
 
     def __init__(self, begin: SyncBegin, quota: Quota) -> None:
         self.position = begin.position
         self.stamp = begin.stamp
         self.catalogue = Catalogue(quota)
-        self.complete = self.given_up = False
+        self.complete = self.abandoned = False
         self._reader = Reader("a full sync")
         self._databases = deque(begin.databases)
         self._current = self.catalogue.admin
@@ -101,7 +101,7 @@ class SyncReceiver:
     :param send: sends a message to the primary.
     :param on_installed: called when the state is in use, so that this node follows the log again.
     :param call_later: IReactorTime.callLater.
-    :ivar takes: whether this node needs a full sync that is not installed yet.
+    :ivar is_wanted: whether this node needs a full sync that is not installed yet.
     """
 
     _log = Logger()
@@ -114,14 +114,14 @@ class SyncReceiver:
         on_installed: Callable[[], None],
         call_later: Callable[..., IDelayedCall],
     ) -> None:
-        self.takes = False
+        self.is_wanted = False
         self._on_installed = on_installed
         self._pipeline = pipeline
         self._install = install
         self._send = send
         self._call_later = call_later
         self._number = 0
-        self._parted_at: int | None = None
+        self._common: int | None = None
         self._staged: StagedState | None = None
         self._timer: IDelayedCall | None = None
 
@@ -134,38 +134,38 @@ class SyncReceiver:
         if number != self._number:
             self.end()
             self._number = number
-        elif self.takes:
+        elif self.is_wanted:
             self.request()
 
-    def wanted(self, parted_at: int | None = None) -> None:
+    def wanted(self, common: int | None = None) -> None:
         """This node needs a full sync.
 
-        :param parted_at: the last index at which the log here equals the primary's; None if it is
+        :param common: the last index at which the log here equals the primary's; None if it is
             not known.
         """
-        if parted_at is not None:
-            self._parted_at = parted_at
-        if not self.takes:
+        if common is not None:
+            self._common = common
+        if not self.is_wanted:
             self.request()
 
     def request(self) -> None:
         """Request a full sync from its beginning, unless one is being installed."""
         if not self._installs:
             self._forget()
-            self.takes = True
+            self.is_wanted = True
             self._send(SyncRequest(self._number))
 
     def end(self) -> None:
         """This node follows its primary no longer."""
         self._forget()
-        self.takes, self._parted_at, self._number = False, None, 0
+        self.is_wanted, self._common, self._number = False, None, 0
 
     def _forget(self) -> None:
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
         staged, self._staged = self._staged, None
         if staged is not None:
-            staged.given_up = True
+            staged.abandoned = True
             if not staged.complete:
                 self._pipeline.streams.work(staged.free())
 
@@ -180,7 +180,7 @@ class SyncReceiver:
         if isinstance(message, SyncNeeded):
             self.request()
         elif isinstance(message, SyncBegin):
-            if self.takes:
+            if self.is_wanted:
                 self._forget()
                 self._staged = StagedState(message, self._pipeline.limits.quota)
                 self._log.info(
@@ -198,13 +198,13 @@ class SyncReceiver:
             raise
         self._send(SyncAck(self._number, len(data)))
         if staged.complete:
-            done = self._install(staged, self._parted_at)
+            done = self._install(staged, self._common)
             done.addCallbacks(self._installed, self._failed, (staged,), {}, (staged,))
 
     def _installed(self, _: object, staged: StagedState) -> None:
         if staged is self._staged:
-            self._staged = self._parted_at = None
-            self.takes = False
+            self._staged = self._common = None
+            self.is_wanted = False
             self._on_installed()
 
     def _failed(self, reason: Failure, staged: StagedState) -> None:
@@ -214,7 +214,7 @@ class SyncReceiver:
             self._staged = None
             self._log.error(
                 "the full sync could not be installed; next attempt in {seconds:g} s: {error}",
-                seconds=AGAIN,
+                seconds=RETRY_SECONDS,
                 error=str(reason.value),
             )
-            self._timer = self._call_later(AGAIN, self.request)
+            self._timer = self._call_later(RETRY_SECONDS, self.request)

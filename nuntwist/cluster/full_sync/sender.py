@@ -34,7 +34,7 @@ PIECE: Final = 64 << 10
 """Bytes that are sent at once: a millisecond of work at either end."""
 WINDOW: Final = 2 << 20
 """Bytes that are in flight to one secondary."""
-PATIENCE: Final = 60.0
+TIMEOUT: Final = 60.0
 """Seconds for which a secondary may be silent. It has as long to install the state and to follow
 the log."""
 LONG_LOG: Final = 6
@@ -119,7 +119,7 @@ class SyncSender:
         journal = self._pipeline.journal
         databases = [database for _, database in sorted(self._catalogue.by_id.items())]
         backup = Backup(self._catalogue, journal, databases, for_member=True)
-        timer = self._call_later(PATIENCE, self._expired, node)
+        timer = self._call_later(TIMEOUT, self._expired, node)
         transfer = self._transfers[node] = _Transfer(backup, timer)
         ends = tuple((database.number, database.last_index) for database in databases)
         begin = SyncBegin(message.number, journal.oplog.last, journal.stamps.last, ends)
@@ -150,7 +150,7 @@ class SyncSender:
         if transfer is None or message.number != self._epoch():
             return
         transfer.in_flight -= message.size
-        transfer.timer.reset(PATIENCE)
+        transfer.timer.reset(TIMEOUT)
         transfer.wake()
         if transfer.complete:
             self.on_sent(node)

@@ -98,7 +98,7 @@ class Discovery:
             peers.number,
             peers.set_id,
             hard_state.formed == peers.set_id != 0,
-            not hard_state.doubtful,
+            not hard_state.incomplete,
             self._replica.holds_data,
             self._primary.leads,
             peers.is_member,

@@ -1,12 +1,12 @@
 """Whether the log of a node has all entries that the node acknowledged. If that is not known, the
-member is *doubtful*.
+member is *incomplete*.
 
-A doubtful member does not count: its vote counts only if all members vote, and its acknowledgements
-do not move the commit index (:mod:`nuntwist.cluster.replication.primary`)::
+An incomplete member does not count: its vote counts only if all members vote, and its
+acknowledgements do not move the commit index (:mod:`nuntwist.cluster.replication.primary`)::
 
               the machine lost power, the log is shorter than it was, the data directory
               was copied, or a full sync is about to replace the state
-    complete ───────────────────────────────────────────────────────────────────────▶ doubtful
+    complete ───────────────────────────────────────────────────────────────────────▶ incomplete
       ▲                                                                                  │
       └── the primary says that it has all entries again, and they are on disk; ─────────┘
           or all members elect it, so no other node has more
@@ -31,34 +31,34 @@ class LogIntegrity:
     """Whether the log of one node is complete.
 
     :param identity: keeps it.
-    :param note: changes fields of the hard state. If they cannot be written, the node leaves its
+    :param save: changes fields of the hard state. If they cannot be written, the node leaves its
         set.
-    :ivar is_kept: whether the state is on disk, and not only in memory after a full sync.
+    :ivar is_saved: whether the state is on disk, and not only in memory after a full sync.
     """
 
     _log = Logger()
 
-    def __init__(self, identity: Identity, log: Replica, note: Callable[..., None]) -> None:
+    def __init__(self, identity: Identity, replica: Replica, save: Callable[..., None]) -> None:
         self._identity = identity
-        self._oplog = log
-        self._note = note
+        self._replica = replica
+        self._save = save
         self._has_all = False
-        self.is_kept: Callable[[], bool] = lambda: True
+        self.is_saved: Callable[[], bool] = lambda: True
 
     def check_log(self) -> None:
         """At a start, compare the log with the hard state. If entries are missing, the node is
-        doubtful.
+        incomplete.
 
         :raise OSError: the hard state cannot be written.
         """
-        hard_state, last = self._identity.hard_state, self._oplog.last.index
+        hard_state, last = self._identity.hard_state, self._replica.last.index
         if self._identity.copied and hard_state.formed:
             self._log.warn(
                 "the data directory of this node was copied or restored since it ran last. The node"
                 " does not vote or count for a majority until its primary has sent it all entries"
             )
-        lost = self._oplog.members is None or last < hard_state.reached
-        if hard_state.formed and lost and not hard_state.doubtful:
+        lost = self._replica.members is None or last < hard_state.reached
+        if hard_state.formed and lost and not hard_state.incomplete:
             self._log.error(
                 "the log of this node ends at {last}, but as a member of the replica set"
                 " {set_id:016x} it had all entries up to {reached}. The node does not vote or count"
@@ -67,27 +67,27 @@ class LogIntegrity:
                 set_id=hard_state.formed,
                 reached=hard_state.reached,
             )
-            self._identity.note(doubtful=True, reached=last)
+            self._identity.save(incomplete=True, reached=last)
 
     def mark_truncated(self) -> None:
         """The log was truncated on purpose: the removed entries are not missing at the
         next start."""
-        if self._oplog.last.index < self._identity.hard_state.reached:
-            self._note(reached=self._oplog.durable)
+        if self._replica.last.index < self._identity.hard_state.reached:
+            self._save(reached=self._replica.durable)
 
     def begin(self) -> None:
-        """Become doubtful, before acknowledged entries are discarded. Only a ``LogRecovered`` that
-        comes after this ends it.
+        """Become incomplete, before acknowledged entries are discarded. Only a ``LogRecovered``
+        that comes after this ends it.
 
         :raise OSError: the hard state cannot be written, so nothing may be discarded.
         """
         self._has_all = False
-        self._identity.note(doubtful=True)
+        self._identity.save(incomplete=True)
 
     def shortened(self, position: Position) -> None:
         """Another node remembers that this one has acknowledged more than its log has."""
-        last = self._oplog.last
-        if last >= position or self._identity.hard_state.doubtful:
+        last = self._replica.last
+        if last >= position or self._identity.hard_state.incomplete:
             return
         self._log.error(
             "the log of this node ends at {last}, but the node had acknowledged all entries up to"
@@ -98,7 +98,7 @@ class LogIntegrity:
             had=position.index,
         )
         self._has_all = False
-        self._note(doubtful=True)
+        self._save(incomplete=True)
 
     def primary_changed(self) -> None:
         """The primary has changed: what the last one said does not count."""
@@ -107,10 +107,10 @@ class LogIntegrity:
     def recovered(self) -> None:
         """The primary says that this node has all entries again."""
         self._has_all = True
-        self.kept()
+        self.saved()
 
-    def kept(self) -> None:
+    def saved(self) -> None:
         """A full sync is on disk: if the primary said that it is complete, the node
         counts again."""
-        if self._has_all and self.is_kept():
-            self._note(doubtful=False)
+        if self._has_all and self.is_saved():
+            self._save(incomplete=False)

@@ -53,7 +53,7 @@ class Hello(Message):
     :ivar number: the epoch that it serves or follows; 0 for none.
     :ivar set_id: 0 for none.
     :ivar formed: whether that set has had more than one member.
-    :ivar whole: whether its log has all entries that it acknowledged.
+    :ivar complete: whether its log has all entries that it acknowledged.
     :ivar holds_data: whether it has a database other than ``$admin``.
     :ivar serves: whether it is primary.
     :ivar member: whether it is a member of that set, as far as it knows.
@@ -65,7 +65,7 @@ class Hello(Message):
 
     set_id: int
     formed: bool
-    whole: bool
+    complete: bool
     holds_data: bool
     serves: bool
     member: bool
@@ -129,7 +129,7 @@ class SetOptions:
         return 1 + len(self.others)
 
 
-class _Kept(Struct):
+class _Stored(Struct):
     """The value of the key."""
 
     set: _Id
@@ -150,7 +150,7 @@ class Membership:
     def encode(self) -> bytes:
         """The value of the key."""
         members = {f"{node:016x}": address for node, address in sorted(self.members.items())}
-        return json.encode(_Kept(f"{self.set_id:016x}", members))
+        return json.encode(_Stored(f"{self.set_id:016x}", members))
 
     def joined(self, node: int, address: str) -> Membership:
         """The list with one more member."""
@@ -168,7 +168,7 @@ class Membership:
 def decode_members(value: bytes | None) -> Membership:
     """Decode the value of the key. A missing or invalid value is no set."""
     try:
-        kept = json.decode(value or b"", type=_Kept)
+        kept = json.decode(value or b"", type=_Stored)
     except (MsgspecError, RecursionError):
         return Membership()
     members = {int(node, 16): address for node, address in kept.members.items()}

@@ -80,7 +80,7 @@ class Primary:
         """This node is elected: log the first entry of the epoch, and start the streams."""
         peers, replica = self._peers, self._replica
         # If its log was incomplete, all members have voted for it, so no other has more.
-        self._voter.save(doubtful=False)
+        self._voter.save(incomplete=False)
         if peers.failed is not None:
             return
         try:
@@ -170,8 +170,8 @@ class Primary:
         progress.stream, progress.summary = stream, None
         # The first records carry the commit index.
         stream.committed(self.committed)
-        stream.lacks = partial(self._lacks, node)
-        stream.have(summary)
+        stream.needs_full_sync = partial(self._lacks, node)
+        stream.start_from(summary)
 
     def _lacks(self, node: int) -> None:
         _log.info(
@@ -229,8 +229,8 @@ class Primary:
         """Decide whether the log of a node of the set is complete, by its own word and by what it
         has acknowledged to this node. A node that does not know that it lost entries is told."""
         peers, progress = self._peers, self._peers.progress[node]
-        progress.incomplete, had = not hello.whole, progress.acknowledged
-        if hello.whole and had is not None and hello.position < had:
+        progress.incomplete, had = not hello.complete, progress.acknowledged
+        if hello.complete and had is not None and hello.position < had:
             progress.incomplete = True
             _log.error(
                 "the log of the node at {address} ends at {last}, but the node had acknowledged all"

@@ -38,12 +38,12 @@ class LogReceiver:
         self._number = number
         self._send = send
         self.in_sync = False
-        self._said = 0
+        self._acknowledged = 0
 
     def begin(self) -> None:
         """Tell the primary what the log here has."""
         self.in_sync = False
-        self._said = 0
+        self._acknowledged = 0
         replica = self._replica
         self._send(
             LogSummary(self._number, replica.last, tuple(replica.latest_epochs(MOST_EPOCHS)))
@@ -68,15 +68,15 @@ class LogReceiver:
         end = self._replica.last.index
         # The primary needs the first acknowledgement also if no writes follow.
         if records or begun:
-            self._said = min(self._replica.durable, end)
-            self._send(AppendReply(self._number, end, self._said))
+            self._acknowledged = min(self._replica.durable, end)
+            self._send(AppendReply(self._number, end, self._acknowledged))
         if min(message.committed, end) > self._replica.committed:
             self._replica.commit(min(message.committed, end))
 
-    def grown(self, durable: int) -> None:
+    def flushed(self, durable: int) -> None:
         """More of the log is on disk here; perhaps entries of an earlier primary."""
-        if self.in_sync and durable > self._said:
-            self._said = durable
+        if self.in_sync and durable > self._acknowledged:
+            self._acknowledged = durable
             self._send(AppendReply(self._number, durable, durable))
 
     def cut(self, message: Truncate) -> None:

@@ -77,9 +77,9 @@ class Replica:
         self._members: list[Op] = []
         self.committed = 0
         self._journal.on_reset = self._forget
-        self._note_members(chain.from_iterable(self._journal.oplog.read(self._journal.index)))
+        self._find_members(chain.from_iterable(self._journal.oplog.read(self._journal.index)))
 
-    def _note_members(self, ops: Iterable[Op]) -> None:
+    def _find_members(self, ops: Iterable[Op]) -> None:
         known = [op for op in self._members if op[INDEX] > self._journal.index]
         new = [op for op in ops if op[KEY] == MEMBERS_KEY and op[DATABASE] == ADMIN_ID]
         self._members = known + new
@@ -196,7 +196,7 @@ class Replica:
         self._foreign_stamps.observe(ops[-1][STAMP], ops)
         # A search of the bytes costs much less than one of the operations.
         if any(MEMBERS_KEY in record.data for record in records):
-            self._note_members(ops)
+            self._find_members(ops)
         if len(self._waiting) + len(ops) > KEPT:
             # They are read from the log again.
             self._waiting.clear()

@@ -51,8 +51,8 @@ class Secondary:
         self.trouble: str | None = None
         self.integrity = integrity = LogIntegrity(voter.identity, replica, voter.save)
         integrity.check_log()
-        integrity.is_kept = lambda: installer.is_kept
-        installer.before_install, installer.on_kept = integrity.begin, self._saved
+        integrity.is_saved = lambda: installer.is_saved
+        installer.before_install, installer.on_saved = integrity.begin, self._saved
         self.full_sync = SyncReceiver(
             replica.pipeline, installer.install, self._send, self._installed, peers.clock.callLater
         )
@@ -83,7 +83,7 @@ class Secondary:
         if peers.clock.seconds() >= self._follow_at and peers.primary in peers.connected:
             self._follow_at = _NEVER
             self.full_sync.follow(peers.number)
-            if not self.full_sync.takes:
+            if not self.full_sync.is_wanted:
                 self.stream = LogReceiver(self._replica, peers.number, self._send)
                 self.stream.begin()
 
@@ -111,7 +111,7 @@ class Secondary:
         self._voter.updated()
 
     def _saved(self) -> None:
-        self.integrity.kept()
+        self.integrity.saved()
         self._voter.updated()
 
     def _send(self, message: object) -> None:
@@ -129,7 +129,7 @@ class Secondary:
                 self._truncate(message)
             elif isinstance(message, SyncNeeded | SyncBegin | SyncData):
                 self.full_sync.received(message)
-            elif not self.full_sync.takes:
+            elif not self.full_sync.is_wanted:
                 self.integrity.recovered()
         except CorruptData as error:
             _log.error("damaged data from the primary: {error}", error=str(error))
@@ -141,7 +141,7 @@ class Secondary:
         self.promised = max(self.promised, message.committed)
         stream = self.stream
         # The state in a full sync must not be older than what clients have seen here.
-        if stream is None or self.full_sync.takes:
+        if stream is None or self.full_sync.is_wanted:
             return
         stream.records(message)
         self._peers.set_in_sync_with(self._peers.primary if stream.in_sync else None)

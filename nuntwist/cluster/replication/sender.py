@@ -41,7 +41,7 @@ PIECE: Final = 1 << 16
 while it appends them."""
 
 
-def common_index(log: IOplog, have: LogSummary) -> int | None:
+def common_index(log: IOplog, summary: LogSummary) -> int | None:
     """Where the log of a secondary diverges from this one.
 
     :return: the last index up to which they are equal; None if this log no longer reaches back to
@@ -50,8 +50,8 @@ def common_index(log: IOplog, have: LogSummary) -> int | None:
     ends, end = {}, log.last.index
     for epoch, first in reversed(log.latest_epochs(log.count + 1)):
         ends[epoch], end = end, first - 1
-    common = have.position.index
-    for epoch, first in reversed(have.epochs):
+    common = summary.position.index
+    for epoch, first in reversed(summary.epochs):
         if epoch in ends and ends[epoch] >= first:
             common = min(common, ends[epoch])
             return common if log.epoch_at(common) == epoch and common >= log.first - 1 else None
@@ -76,14 +76,14 @@ class LogSender:
     :param number: of the epoch.
     :param send: sends a message to the secondary.
     :param seconds: monotonic time, in seconds.
-    :ivar lacks: called when the secondary needs a full sync.
+    :ivar needs_full_sync: called when the secondary needs a full sync.
     :ivar is_streaming: whether the log of the secondary is a prefix of this one, which reaches back
         to its end.
     :ivar answered: when the records were sent that were acknowledged last, in seconds.
     :ivar took: how long their acknowledgement took, in seconds.
-    :ivar applied: where the log of the secondary ends.
+    :ivar appended: where the log of the secondary ends.
     :ivar durable: up to where it is on disk there.
-    :ivar target: where the log ended here when the secondary connected. A learner or a doubtful
+    :ivar target: where the log ended here when the secondary connected. A learner or an incomplete
         member counts when it has that.
     """
 
@@ -98,18 +98,18 @@ class LogSender:
         self._log = log
         self._number = number
         self._send = send
-        self._most = self._window = window
-        self._least_took = float("inf")
+        self._largest_window = self._window = window
+        self._fastest = float("inf")
         self._seconds = seconds
-        self._under_way: deque[tuple[int, int, float]] = deque()
+        self._in_flight: deque[tuple[int, int, float]] = deque()
         self.took = 0.0
         self.answered = float("-inf")
         self._bytes = 0
         self._sent = 0
         self._committed = 0
-        self.lacks: Callable[[], object] = lambda: None
+        self.needs_full_sync: Callable[[], object] = lambda: None
         self.is_streaming = False
-        self.applied = 0
+        self.appended = 0
         self.durable = 0
         self.target: int = log.last.index
 
@@ -117,35 +117,35 @@ class LogSender:
     def lag(self) -> int:
         """How many entries the secondary is behind."""
         last: int = self._log.last.index
-        return last - self.applied
+        return last - self.appended
 
     # -- what the secondary says -------------------------------------------------------------
 
-    def have(self, have: LogSummary) -> None:
+    def start_from(self, summary: LogSummary) -> None:
         """Start again from what the secondary has; earlier records in flight no longer count."""
-        self._under_way.clear()
+        self._in_flight.clear()
         self._bytes = 0
-        common = common_index(self._log, have)
+        common = common_index(self._log, summary)
         if common is None:
-            self._lack()
-        elif common < have.position.index:
+            self._stop_for_full_sync()
+        elif common < summary.position.index:
             self.is_streaming = False
             self._send(Truncate(self._number, common))
         else:
             self.is_streaming = True
-            self._sent = self.applied = common
+            self._sent = self.appended = common
             self.flow()
-            if not self._under_way:
-                self._tell()
+            if not self._in_flight:
+                self._send_commit_index()
 
-    def acknowledged(self, applied: AppendReply) -> None:
+    def acknowledged(self, reply: AppendReply) -> None:
         """The secondary acknowledged records."""
-        if not self.is_streaming or applied.index > self._sent:
+        if not self.is_streaming or reply.index > self._sent:
             return
-        self.applied = max(self.applied, applied.index)
-        self.durable = max(self.durable, min(applied.durable, applied.index))
-        while self._under_way and self._under_way[0][0] <= self.applied:
-            _, size, sent = self._under_way.popleft()
+        self.appended = max(self.appended, reply.index)
+        self.durable = max(self.durable, min(reply.durable, reply.index))
+        while self._in_flight and self._in_flight[0][0] <= self.appended:
+            _, size, sent = self._in_flight.popleft()
             self._bytes -= size
             self.answered, self.took = sent, self._seconds() - sent
             self._adapt(size)
@@ -153,11 +153,11 @@ class LogSender:
 
     def _adapt(self, size: int) -> None:
         """Adapt the window to the time that an acknowledgement took."""
-        self._least_took = min(self._least_took, self.took)
-        if self.took <= max(QUICK, 2 * self._least_took):
-            self._window = min(self._most, self._window + size)
+        self._fastest = min(self._fastest, self.took)
+        if self.took <= max(QUICK, 2 * self._fastest):
+            self._window = min(self._largest_window, self._window + size)
         else:
-            least = min(self._most, LEAST_WINDOW)
+            least = min(self._largest_window, LEAST_WINDOW)
             self._window = max(least, self._window - size // 2)
 
     # -- what happens here -------------------------------------------------------------------
@@ -175,7 +175,7 @@ class LogSender:
         """Send the commit index, with the next records or alone."""
         self._committed = max(self._committed, index)
         if self.is_streaming:
-            self._tell()
+            self._send_commit_index()
 
     def flow(self) -> None:
         """Send what the log has and the secondary lacks, while there is room in the window."""
@@ -186,28 +186,28 @@ class LogSender:
                 data = self._log.records(self._sent, min(PIECE, self._window - self._bytes))
             except ValueError:
                 # The log has dropped these entries.
-                self._lack()
+                self._stop_for_full_sync()
                 return
             if not data:
                 # Accepted but not written yet: ``written`` is called then.
                 return
             self._send_records(last_index(data), data)
 
-    def _lack(self) -> None:
+    def _stop_for_full_sync(self) -> None:
         self.is_streaming = False
-        self.lacks()
+        self.needs_full_sync()
 
     def _fits(self, size: int) -> bool:
-        return not self._under_way or self._bytes + size <= self._window
+        return not self._in_flight or self._bytes + size <= self._window
 
     def _send_records(self, last: int, data: bytes) -> None:
         before = self._position(self._sent)
         self._send(Append(self._number, before, self._committed, data))
-        self._under_way.append((last, len(data), self._seconds()))
+        self._in_flight.append((last, len(data), self._seconds()))
         self._bytes += len(data)
         self._sent = last
 
-    def _tell(self) -> None:
+    def _send_commit_index(self) -> None:
         self._send(Append(self._number, self._position(self._sent), self._committed, b""))
 
     def _position(self, index: int) -> Position:

@@ -43,7 +43,7 @@ from nuntwist.net.web.public import MODULES, module_response, page_response, pub
 from nuntwist.net.web.request import count_client
 from nuntwist.net.web.rest import PREFLIGHT as REST_PREFLIGHT
 from nuntwist.net.web.rest import RestApi
-from nuntwist.sessions.session import Client
+from nuntwist.sessions.session import Session
 
 Headers = Iterable[tuple[bytes, bytes]]
 PLAIN_TEXT: Final = (
@@ -134,7 +134,7 @@ class CommandRequest:
         self._parts: deque[bytes] = deque()
         self._size = 0
         self._done = self._is_running = False
-        self._client = Client(self, MARKED, peer)
+        self._client = Session(self, MARKED, peer)
         self._limiter: RateLimiter = channel.limiter
         self._receive = self._limiter.receiver(pipeline)
         request.notifyFinish().addBoth(self._ended)

@@ -404,7 +404,7 @@ def _has_all(node: SimulatedNode) -> bool:
     if not node.running or node.stopping:
         return False
     standing = node.member.voter.identity.hard_state
-    return standing.formed != 0 and not standing.doubtful
+    return standing.formed != 0 and not standing.incomplete
 
 
 FAULTS: Final = tuple(

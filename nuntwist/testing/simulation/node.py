@@ -173,7 +173,7 @@ class SimulatedNode:
 
     def _make_node(self, identity: Identity) -> None:
         process = self.process
-        afresh = remove_log(self.disk, identity)
+        unfinished_sync = remove_log(self.disk, identity)
         oplog: IOplog = FileOplog(
             self.disk,
             self.node_id,
@@ -200,7 +200,7 @@ class SimulatedNode:
             limits=Limits(arbiter_window=2),
             in_set=True,
         )
-        if afresh:
+        if unfinished_sync:
             start_empty(storage, self.node.snapshots, self.disk)
             return
         failed: list[Failure] = []
