@@ -105,9 +105,13 @@ _making = threading.Lock()
 
 
 def fork_node(
-    arguments: Sequence[str], environment: Mapping[str, str], directory: Path, log: IO[bytes]
+    arguments: Sequence[str],
+    environment: Mapping[str, str],
+    directory: Path,
+    log: IO[bytes],
+    setup: str,
 ) -> Forked:
-    """Start ``twistd`` with arguments, in a directory; what it prints goes to a file."""
+    """Start ``twistd`` with arguments, in a directory, after some Python; it prints to a file."""
     global _server
     with _making:
         if _server is None:
@@ -116,6 +120,7 @@ def fork_node(
         "arguments": ["twistd", *arguments],
         "environment": dict(environment),
         "directory": str(directory),
+        "setup": setup,
     }
     return Forked(_server, _server.ask(request, log.fileno()))
 
@@ -155,6 +160,7 @@ def _become(request: Mapping[str, Any], log: int) -> None:
     os.chdir(request["directory"])
     sys.path[0] = ""
     sys.argv = request["arguments"]
+    exec(request["setup"], {})
 
 
 def main() -> None:

@@ -179,12 +179,8 @@ class Process:
         environment = clean_environment(**given)
         arguments = ["-n", "--pidfile=", "nundb", *self.options]
         with self.log_path.open("wb") as log:
-            if (
-                not self._before
-                and not self.setup
-                and all(name.startswith("NUN_") for name in given)
-            ):
-                self.child = fork_node(arguments, environment, self.directory, log)
+            if not self._before and all(name.startswith("NUN_") for name in given):
+                self.child = fork_node(arguments, environment, self.directory, log, self.setup)
                 return
             self.child = subprocess.Popen(
                 [*self._before, *twistd(self.setup), *arguments],

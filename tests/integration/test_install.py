@@ -60,7 +60,7 @@ def programs(tmp_path_factory: pytest.TempPathFactory) -> Path:
     commands, _ = of_the_page()
     commands = commands.replace("python3 ", f"{sys.executable} ")
     commands = commands.replace("/opt/nuntwist", str(place / "venv"))
-    quiet = "export PIP_QUIET=1 PIP_NO_COMPILE=1 PIP_DISABLE_PIP_VERSION_CHECK=1\n"
+    quiet = "export PIP_QUIET=1 PIP_COMPILE=0 PIP_DISABLE_PIP_VERSION_CHECK=1\n"
     installed = run("sh", "-ec", quiet + commands, cwd=source)
     assert installed.returncode == 0, installed.stderr
     consistent = run(place / "venv/bin/pip", "check", cwd=place)

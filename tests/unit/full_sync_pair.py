@@ -245,8 +245,9 @@ class FullSyncPair:
         self.admin.send("create-db e t newer")
         for name in ("d", "e"):
             self.admin.send(f"use-db {name} t")
-            for number in range(count):
-                self.admin.send(f"set k{number} {'x' * size}{number}")
+            writes = [f"set k{number} {'x' * size}{number}" for number in range(count)]
+            for at in range(0, count, 10):
+                self.admin.send("\n".join(writes[at : at + 10]))
         self.admin.send("remove k1")
         trim(self.primary)
         self.admin.received()

@@ -43,6 +43,7 @@ from nuntwist.language.replies import OK
 from nuntwist.net.tcp import TcpProtocol
 from nuntwist.oplog.segment import Segment
 from nuntwist.sessions.session import Audience
+from nuntwist.testing.simulation.clients.pages import Page
 from nuntwist.testing.simulation.plan import PLANS, Plan
 from nuntwist.testing.simulation.run import Run, simulate
 from nuntwist.values import NO_EPOCH, SET, Epoch, Position
@@ -375,6 +376,18 @@ def show_all_keys(patch: Patch) -> None:
     patch.setattr(Audience, "sees", lambda self, key, is_named: True)
 
 
+def split_a_transaction(patch: Patch) -> None:
+    """Each operation of a transaction is a write of its own."""
+
+    def write(self: Page, method: str, **params: Any) -> None:
+        parts = [{"operations": [one]} for one in params.get("operations", ())]
+        for part in parts or [params]:
+            usual(self, method, **part)
+
+    usual = Page._write
+    patch.setattr(Page, "_write", write)
+
+
 def leave_a_timer(patch: Patch) -> None:
     """Something is scheduled, and never taken back."""
     usual = Run._read_all
@@ -437,6 +450,7 @@ CASES: Final[list[tuple[Callable[[Patch], None], str, Plan]]] = [
     (compare_no_epochs, WRONG_PICTURE, plan("depose", base="pages-primary")),
     (send_a_page_twice, WRONG_PICTURE, PAGES),
     (show_all_keys, "sees other values", PAGES),
+    (split_a_transaction, "a part of a transaction", PAGES),
     (leave_a_timer, "delayed calls are left", QUIET),
 ]
 """The fault, what the simulation says, and a plan that provokes it."""

@@ -85,7 +85,7 @@ def test_a_database_named_twice_is_written_once() -> None:
     storage = DiskStorage(files, threads)
     node = MemoryNode(MemoryOplog(), storage)
     threads.run_all()
-    admin = node.admin("create-db d t", "use-db d t", *(f"set k{n} v" for n in range(5000)))
+    admin = node.admin("create-db d t", "use-db d t", "\n".join(f"set k{n} v" for n in range(5000)))
     admin.send("snapshot true d|d")
     node.settle()
     while threads.calls:

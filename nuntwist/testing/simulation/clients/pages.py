@@ -168,10 +168,10 @@ class Page(Client):
             if before is not None and _index(before[0]) > _index(change["version"]):
                 self._fail(f"was sent {key} {change['version']} after {before[0]}")
             self.picture[key] = change["version"], change["value"]
-        self._arriving.clear()
         self.position = position
         self.checked += 1
         self._check()
+        self._arriving.clear()
 
     def _check(self) -> None:
         content = self._states.at(self.position)
@@ -182,10 +182,10 @@ class Page(Client):
             keys = self.picture.keys() | expected.keys()
             wrong = [key for key in keys if self.picture.get(key) != expected.get(key)]
             self._fail(f"sees other values of {sorted(wrong)} than there are")
-        for key, (_, value) in self.picture.items():
+        for key in (change["key"] for change in self._arriving):
             if key.startswith("pair/"):
-                other = self.picture.get(key[:-1] + "ab"[key.endswith("a")])
-                if other is None or other[1] != value:
+                one, other = (self.picture.get(key[:-1] + end, ("", None))[1] for end in "ab")
+                if one != other:
                     self._fail(f"sees a part of a transaction: {key}")
 
     def _fail(self, what: str) -> None:
