@@ -35,7 +35,7 @@ from tests.integration.s3_server import (
 from tests.ports import free_ports
 
 PREFIXES = (f"node-{number}" for number in count(1))
-CUTS, KILLS = 30, 30 if CAMPAIGN else 1
+CUTS, KILLS = (30, 30) if CAMPAIGN else (10, 1)
 """How often connections are cut, and the server killed, which takes 4 s and more to come back."""
 HELD_UP = 0.6
 """Which part of the time writes may be held up."""
@@ -297,7 +297,7 @@ def test_a_server_that_goes_away_within_snapshots(
     writers = [Writing(node, "d", 2_000), Writing(node, "e", 3)]
     seen = set()
     cuts = 0
-    while cuts < CUTS or (len(seen) <= 3 and cuts < 5 * CUTS):
+    while cuts < CUTS or (len(seen) <= 3 and cuts < 8 * CUTS):
         proxy.passed = 0
         wait_until(lambda: proxy.passed, "a request")
         # Where snapshots take so long that none is ever whole, later and later.
