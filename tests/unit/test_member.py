@@ -292,6 +292,18 @@ def test_an_empty_set_gives_way_to_one_with_data() -> None:
     assert b"d" in nodes.nodes[1].node.catalogue.by_name
 
 
+def test_a_new_node_that_reaches_two_sets_joins_one() -> None:
+    nodes = MemorySet(2)
+    nodes.isolate(2)
+    nodes.run(1.5)
+    nodes.start(3)
+    for me in (1, 2):
+        nodes.nodes[me].admin("create-db d t")
+        nodes.connect(3, me)
+    nodes.run(2.0)
+    assert members_of(nodes, 3) == [1, 3]
+
+
 def test_two_formed_sets_do_not_mix(three: MemorySet) -> None:
     other = MemorySet(2, seed=7)
     other.run(3.0)

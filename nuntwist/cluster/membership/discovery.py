@@ -34,6 +34,7 @@ from nuntwist.cluster.membership.members import (
     Membership,
     decode_members,
     gives_way,
+    standing,
 )
 from nuntwist.cluster.replication.primary import Primary
 from nuntwist.cluster.replication.replica import Replica
@@ -126,7 +127,9 @@ class Discovery:
         peers = self._peers
         if hello.set_id in (0, peers.set_id, self._voter.identity.hard_state.left):
             return
-        is_given_up = gives_way(self.hello(), hello)
+        # A node that joins stands below both sets, and would go back and forth between them.
+        ours = [self.hello(), *(peers.hellos[other] for other in peers.connected)]
+        is_given_up = gives_way(max(ours, key=standing), hello)
         formed = self._voter.identity.hard_state.formed
         if formed and hello.set_id != formed and is_given_up:
             is_given_up = None if hello.formed else False

@@ -185,8 +185,9 @@ def gives_way(mine: Hello, theirs: Hello) -> bool | None:
     """
     if mine.formed and theirs.formed:
         return None
-    return _standing(theirs) > _standing(mine)
+    return standing(theirs) > standing(mine)
 
 
-def _standing(hello: Hello) -> tuple[bool, bool, bool, int, int]:
+def standing(hello: Hello) -> tuple[bool, bool, bool, int, int]:
+    """The order in which sets remain, by what one of their nodes tells."""
     return hello.formed, hello.eligible, hello.holds_data, -hello.since, hello.set_id
