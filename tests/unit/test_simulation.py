@@ -16,6 +16,7 @@ from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from nuntwist.cluster.full_sync.install import MARKER
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.interfaces import Received
 from nuntwist.testing import HeapClock
@@ -24,7 +25,7 @@ from nuntwist.testing.linearizability.history import from_lines
 from nuntwist.testing.linearizability.search import Verdict, check
 from nuntwist.testing.simulation.__main__ import PROGRAM, main
 from nuntwist.testing.simulation.acknowledged_writes import AcknowledgedWrites, Violation
-from nuntwist.testing.simulation.adversary import FAULTS
+from nuntwist.testing.simulation.adversary import FAULTS, Adversary
 from nuntwist.testing.simulation.invariants import WatchOrder
 from nuntwist.testing.simulation.network import CONNECT_SECONDS, Network, SimulatedEndpoint
 from nuntwist.testing.simulation.plan import MIX, PLANS, USUAL_FAULTS, Plan, plan_of
@@ -240,6 +241,16 @@ def test_members_join_leave_and_are_replaced(fault: str, members: int) -> None:
     assert run.run().failure is None
     assert len(run.cluster.living) == members
     assert bool(run.cluster.former) == (fault == "replace")
+
+
+def test_no_disk_is_destroyed_while_another_member_has_lost_its_data() -> None:
+    run = Run(1, SHORT)
+    run._start_nodes()
+    run.clock.advance(1.0)
+    run.cluster.nodes[2].crash()
+    run.cluster.nodes[2].disk.create(MARKER)
+    next(Adversary(run.cluster, random.Random(1), ()).do_replace(), None)
+    assert not run.cluster.former
 
 
 def test_a_first_start_is_in_any_order_amid_faults() -> None:

@@ -6,7 +6,8 @@ ended.
 
 An operator makes one change of the members at a time and waits until it is complete, because no set
 survives the loss of a majority. So a member leaves only if three remain, and a member loses its
-disk only in a set of three or more whose last change is committed.
+disk only in a set of three or more whose last change is committed. A node that is killed while it
+installs a full sync loses its data too, so these two faults do not overlap.
 """
 
 from __future__ import annotations
@@ -325,7 +326,7 @@ class Adversary:
             node.process.run(order)
             life = node.lives
             for _ in range(200):
-                if not node.running or node.lives != life:
+                if not node.running or node.lives != life or self._is_replacing():
                     return
                 if MARKER in node.disk.names() and self._chance.random() < 0.3:
                     self._trace(f"crash {node.place}")
@@ -345,7 +346,7 @@ class Adversary:
 
     def do_replace(self) -> Steps:
         """A member is lost with its disk, and a new node is started at its address."""
-        if not self._is_settled():
+        if not self._is_settled() or any(map(_may_lack_data, self._cluster.living)):
             return
         old = self._chance.choice(self._cluster.members())
         self._trace(f"replace {old.place}")
@@ -381,6 +382,10 @@ class Adversary:
                 node.crash()
             node.gone = True
 
+    def _is_replacing(self) -> bool:
+        members = self._cluster.members()
+        return any(node.generation and node not in members for node in self._cluster.living)
+
     def _is_settled(self) -> bool:
         """Whether a primary has all running nodes as members, and a majority has committed that."""
         primary = self._cluster.primary()
@@ -397,6 +402,10 @@ class Adversary:
 
 def _has_won(node: SimulatedNode) -> bool:
     return node.running and node.machine.state is State.PRIMARY
+
+
+def _may_lack_data(node: SimulatedNode) -> bool:
+    return MARKER in node.disk.names() or node.member.voter.identity.hard_state.incomplete
 
 
 def _has_all(node: SimulatedNode) -> bool:
