@@ -253,6 +253,18 @@ def test_no_disk_is_destroyed_while_another_member_has_lost_its_data() -> None:
     assert not run.cluster.former
 
 
+def test_a_change_is_not_complete_while_the_new_node_has_a_set_of_its_own() -> None:
+    run = Run(1, Plan(spare=1))
+    run._start_nodes()
+    run.cluster.invariants.promises.set_id = run.cluster.nodes[0].set_id
+    for node in run.cluster.nodes:
+        node.crash()
+    steps = Adversary(run.cluster, random.Random(1), ()).do_join()
+    for _ in range(10):
+        run.clock.advance(next(steps))
+    assert run.cluster.members() == run.cluster.nodes[3:]
+
+
 def test_a_first_start_is_in_any_order_amid_faults() -> None:
     plan = replace(PLANS["starts"], seconds=0.5)
     traces = [simulate(seed, plan, traced=True).trace for seed in (1, 2, 3)]

@@ -358,7 +358,9 @@ class Adversary:
     def _add(self, node: SimulatedNode, after: float) -> Steps:
         self._is_changing = True
         yield from self._restart(node, after)
-        while node not in self._cluster.members():
+        # One that reaches no other node is primary of a set of its own for a while.
+        set_id = self._cluster.invariants.promises.set_id
+        while node not in self._cluster.members() or node.set_id != set_id:
             yield 0.5
         self._is_changing = False
 
