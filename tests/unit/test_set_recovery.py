@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from twisted.logger import capturedLogs, formatEvent
+
 from nuntwist.cluster.full_sync.messages import SyncData
 from tests.unit.quiet_set import QuietSet
 
@@ -76,6 +78,18 @@ def test_two_primaries_without_a_quorum_become_one() -> None:
     nodes.network.heal()
     nodes.until(nodes.is_formed)
     assert sum(node.node.counters.tails_cut for node in nodes.running()) == 1
+
+
+def test_empty_nodes_that_have_formed_a_second_set_are_reported() -> None:
+    nodes = QuietSet(5)
+    nodes.network.cut |= {pair for a in (1, 2, 3) for b in (4, 5) for pair in ((a, b), (b, a))}
+    nodes.start()
+    nodes.run(6.0)
+    with capturedLogs() as events:
+        nodes.network.heal()
+        nodes.run(8.0)
+    assert len(nodes.primaries()) == 2
+    assert any("belongs to another replica set" in formatEvent(event) for event in events)
 
 
 def test_a_full_sync_begins_again_at_once_after_missed_heartbeats() -> None:

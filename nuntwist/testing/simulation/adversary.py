@@ -313,7 +313,7 @@ class Adversary:
         """An operator requests a full sync of a secondary, whose process is killed while the new
         state is put in place."""
         node = self._node()
-        if node.running and not node.stopping:
+        if node.running and not node.stopping and not self._is_replacing():
             self._trace(f"full sync {node.place}")
 
             def order() -> None:

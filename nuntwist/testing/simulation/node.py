@@ -144,6 +144,7 @@ class SimulatedNode:
         identity = Identity(self.identity_files, self._chance)
         if self.lives == 1:
             identity.node_id = self.node_id
+            identity.write()
         self._starts = True
         self._make_node(identity)
         self._starts = False
