@@ -17,7 +17,9 @@ To add a command, such as ``getset KEY VALUE``:
 
 1. Add its row to the table: ``_row("getset KEY [VALUE...]", "database w writes", "…", answer=…)``.
 2. Write ``getset(self, client, key, value)`` in the class of its subject, here ``writing.Writing``.
-   The table checks one right, so this handler checks ``client.may(b"r", key)`` itself.
+   The table checks one right, so this handler checks ``client.may(b"r", key)`` itself. It reads
+   through ``common.depends_on``, and refuses ``$$`` keys: their values may be secret, and a write
+   of one may wait for a hash.
 3. Test it in ``tests/unit/test_commands.py``.
 
 Then ``make docs`` writes it into the reference.

@@ -1,4 +1,4 @@
-"""The current batch, and how far the log has come.
+"""The current batch, and how far the log has come. The log itself is :mod:`nuntwist.oplog`.
 
 These indexes are always in this order; those on one line have none::
 

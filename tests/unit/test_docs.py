@@ -118,7 +118,12 @@ def forms(cell: str) -> list[str]:
     """What stands between backticks, as patterns: a word in capitals stands for any text."""
     found = re.findall(r"`(.+?)`", cell)
     return [
-        re.sub(r"\b[A-Z]+\b", "[^ ]+", re.escape(text).replace("TEXT", "(?s:.+)")) for text in found
+        re.sub(
+            r"\b[A-Z]+\b",
+            "[^ ]+",
+            re.escape(text).replace("TEXT", "(?s:.+)").replace("VALUE", ".*"),
+        )
+        for text in found
     ]
 
 
