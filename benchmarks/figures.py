@@ -31,10 +31,10 @@ class Target:
 
 TARGETS = {
     "set-1": Target(Reach.RATIO, 0.45),
-    "set-16": Target(Reach.RATIO, 0.43),
+    "set-16": Target(Reach.RATIO, 0.55),
     "set-100": Target(Reach.RATIO, 0.45),
     "get-1": Target(Reach.RATIO, 0.55),
-    "get-16": Target(Reach.RATIO, 0.42),
+    "get-16": Target(Reach.RATIO, 0.51),
     "get-100": Target(Reach.RATIO, 0.45),
     "ws-1": Target(Reach.RATIO, 0.30),
     "ws-16": Target(Reach.RATIO, 0.30),
