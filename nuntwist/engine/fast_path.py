@@ -64,8 +64,11 @@ def run(pipeline: Core, client: Session, lines: list[bytes], at: int, stop: int)
         return at
     if (client.user is not None or database.permissions) and not client.unrestricted():
         return at
-    if len(lines) == 1 and lines[0][:4] == b"get " and client.direct and not client.dirty:
-        # Of a client that waits for each answer. The loops would cost more than the read.
+    # Of a client that waits for each answer. The loop would cost more than the command.
+    single = len(lines) == 1 and lines[0][:4]
+    if single == b"set ":
+        at = stop = _sets(pipeline, client, database, lines)
+    elif single == b"get " and client.direct and not client.dirty:
         key, journal = lines[0][4:], pipeline.journal
         op = database.shards[hash(key) & MASK].get(key)
         if (

@@ -151,24 +151,26 @@ class Pipeline:
         if client.closed or client.ending:
             return
         lines, plain = chunk
-        started, journal = self.seconds(), self.journal
+        started = self.seconds() if self._until_timed <= 1 else None
         is_ready = not (client.waiting or client.paused or client.backlog)
         # A single get or set is run even if the turn is over: to queue it would cost more.
         if not (
             is_ready and plain and len(lines) == 1 and fast_path.run(self, client, lines, 0, 1)
         ):
-            if not is_ready or started > self.deadline:
+            if not is_ready or self.seconds() > self.deadline:
                 client.backlog.append((lines, 0, plain))
                 self._postpone(client)
                 return
             # Before the commands run, so that their time counts.
             self.open_turn()
             self._run(client, lines, 0, plain)
-        self._until_timed -= 1
-        if not self._until_timed:
+        if started is None:
+            self._until_timed -= 1
+        else:
             self._time(client, started, len(lines))
         dirty = self.delivery.dirty
         if dirty:
+            journal = self.journal
             if self.deadline is _NO_TURN:
                 self.open_turn()
             if not journal.ops or (len(dirty) >= self.limits.early_commit and journal.keeps_up):

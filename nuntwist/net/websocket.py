@@ -13,7 +13,6 @@ until it is whole (or, if it is large, until Autobahn has begun it).
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Sequence
 from itertools import takewhile
 from typing import Any, Final
@@ -63,6 +62,11 @@ def read_small_frames(data: bytes, limit: int = LONGEST_TAKEN) -> tuple[list[byt
     :param limit: bytes of a message; Autobahn refuses longer ones.
     :return: their unmasked payloads, and how many bytes of ``data`` they took.
     """
+    size = len(data) - HEAD
+    if 0 <= size <= LONGEST_SMALL and data[1] == _MASKED + size and data[0] == _FINAL_TEXT:
+        # One frame, of a client that waits for each answer.
+        mask = int.from_bytes((data[2:HEAD] * 32)[:size])
+        return [(int.from_bytes(data[HEAD:]) ^ mask).to_bytes(size)], HEAD + size
     at, end = 0, len(data) if len(data) < AT_ONCE else AT_ONCE
     masks, places = [], []
     while at + HEAD <= end and data[at] == _FINAL_TEXT:
@@ -82,8 +86,6 @@ def read_small_frames(data: bytes, limit: int = LONGEST_TAKEN) -> tuple[list[byt
         places.append((start, stop))
         at = stop
     plain = (int.from_bytes(data[:at]) ^ int.from_bytes(b"".join(masks))).to_bytes(at)
-    if len(places) == 1:
-        return [plain[places[0][0] :]], at
     return [plain[start:stop] for start, stop in places], at
 
 
@@ -152,7 +154,7 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
         vars(self).update(self.factory.options)
         self._policy = self.factory.policy
         self._pending = b""
-        self._parts: deque[bytes] = deque()
+        self._parts: list[bytes] = []
         # Whether input waits here for its turn, and whether a message has ended since the last one
         # that was tracked.
         self._is_feeding = self._has_ended = False
@@ -274,7 +276,7 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
         pipeline = self.factory.pipeline
         for _ in range(FRAMES_A_TURN):
             if self._parts:
-                self._run_split([self._parts.popleft()])
+                self._run_split([self._parts.pop(0)])
             elif not data or self.state == self.STATE_CLOSED:
                 return
             else:
