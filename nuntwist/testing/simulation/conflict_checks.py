@@ -102,7 +102,9 @@ class Decisions:
                 raise Violation(f"{name!r} is in conflict in the end: {key}")
 
 
-def check_decided(node: SimulatedNode, name: str, given: Mapping[bytes, bytes]) -> None:
+def check_decided(
+    node: SimulatedNode, ops: list[Op], name: str, given: Mapping[bytes, bytes]
+) -> None:
     """Check the complete log of a node, and that its state matches it.
 
     :param name: of the database.
@@ -111,10 +113,9 @@ def check_decided(node: SimulatedNode, name: str, given: Mapping[bytes, bytes]) 
     """
     database = node.node.catalogue.by_name[name.encode()]
     decisions = Decisions(given)
-    for ops in node.oplog.read(0):
-        for op in ops:
-            if op[DATABASE_ID] == database.number and op[KIND] != CREATE_DATABASE:
-                decisions.take(op)
+    for op in ops:
+        if op[DATABASE_ID] == database.number and op[KIND] != CREATE_DATABASE:
+            decisions.take(op)
     decisions.end()
     for key, told in decisions.keys.items():
         entry = database.find(key)

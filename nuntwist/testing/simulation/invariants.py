@@ -30,7 +30,7 @@ from nuntwist.oplog.record import split
 from nuntwist.testing.simulation.acknowledged_writes import AcknowledgedWrites, Violation
 from nuntwist.testing.simulation.node import SimulatedNode
 from nuntwist.testing.simulation.states import States
-from nuntwist.values import INDEX, NO_EPOCH, START, Epoch, Position
+from nuntwist.values import INDEX, NO_EPOCH, START, Epoch, Op, Position
 
 _INDEX: Final = itemgetter(0)
 _PIECE: Final = 1 << 20
@@ -66,6 +66,8 @@ class Invariants:
         self._primaries: dict[tuple[int, int], int] = {}
         self._hashes: dict[tuple[Epoch, int], bytes] = {}
         self._seen: dict[int, _Seen] = {}
+        # By its hash, the operations of each record, and the hash of the record before it.
+        self._records: dict[bytes, tuple[Sequence[Op], bytes]] = {}
         self._committed: set[bytes] = set()
         # Each node writes the same bytes, so what they add to a log is worked out once.
         self._additions: dict[tuple[bytes, bytes], list[tuple[int, bytes]]] = {}
@@ -99,7 +101,7 @@ class Invariants:
                 f"on node {node.place}, {journal.visible} is visible, {journal.index} applied,"
                 f" {journal.committed} committed, and {last} the end of the log"
             )
-        # A primary that removes itself commits that and steps down in one event.
+        # A primary may commit and step down in one event.
         led, seen.leads = seen.leads, primary.leads
         if led or primary.leads:
             at = bisect_right(known, primary.committed, key=_INDEX)
@@ -133,6 +135,14 @@ class Invariants:
         known = self._seen[node.place].log
         return known[-1][1] if known else b""
 
+    def operations_of(self, node: SimulatedNode) -> list[Op]:
+        """All operations up to the end of a node's log, with those that it no longer holds."""
+        records, hashed = [], self.end_of(node)
+        while hashed:
+            ops, hashed = self._records[hashed]
+            records.append(ops)
+        return [op for ops in reversed(records) for op in ops]
+
     def written(self, node: SimulatedNode, first: int, data: bytes) -> None:
         """Records were written to the log of a node."""
         known = self._seen[node.place].log
@@ -157,6 +167,7 @@ class Invariants:
                     f"the log of node {node.place} agrees with another one on epoch"
                     f" {record.epoch.number} and index {index}, and not on what is before"
                 )
+            self._records[hashed] = record.ops, before
             added.append((index, hashed))
             self.promises.logged(record, hashed, before)
             self.states.logged(record, hashed, before)

@@ -114,10 +114,8 @@ class Run:
         self._check_lost_writes()
         if self.arbiters:
             given = {value: to for one in self.arbiters for value, to in one.given.items()}
-            node = min(cluster.members(), key=lambda one: one.oplog.first)
-            # In rare runs every node has had a full sync, so no log is complete.
-            if node.oplog.first == 1:
-                check_decided(node, CONFLICT_DATABASE, given)
+            node = cluster.members()[0]
+            check_decided(node, cluster.invariants.operations_of(node), CONFLICT_DATABASE, given)
         self._read_all()
         self._stop()
         if self._unhandled:
