@@ -107,6 +107,7 @@ class FileOplog:
         self._segments: list[Segment] = []
         self._dropping = 0
         self._gap = 0
+        self._overfull: Segment | None = None
         # Each epoch with its first index. One begins with each start and election: they are few.
         self._epochs: list[tuple[Epoch, int]] = []
         self._epoch = NO_EPOCH
@@ -499,9 +500,19 @@ class FileOplog:
         except OSError as error:
             self._fail(error)
         self._flushed = self._written
-        # Without a next one, the full one is used until the next flush.
-        with suppress(StorageUnavailable):
+        try:
             self._add_segment()
+        except StorageUnavailable as error:
+            # The next flush tries again.
+            if self._overfull is not full:
+                self._overfull = full
+                self._log.error(
+                    "the next segment of the log cannot be created, so {name} keeps growing; check"
+                    " the data directory: {error}",
+                    name=full.name,
+                    error=str(error),
+                )
+        else:
             full.close()
 
     def _add_segment(self) -> None:

@@ -468,6 +468,19 @@ def test_at_twice_the_limit_writes_are_refused_until_snapshots_cover_some(
     assert log.refusal is None
 
 
+def test_a_segment_that_cannot_be_created_is_reported_once(
+    files: MemoryFiles, warnings: list[LogEvent], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(name: str) -> None:
+        raise OSError(errno.EACCES, "Permission denied")
+
+    log = filled(files, 1, limit=9_000)
+    monkeypatch.setattr(files, "append_to", refuse)
+    for _ in range(20):
+        log.append(EPOCH, run(log.count + 1, 3))
+    assert (log.segments, [one["error"] for one in warnings]) == (1, ["Permission denied"])
+
+
 def test_a_segment_that_cannot_be_removed_leaves_no_gap(
     files: MemoryFiles, warnings: list[LogEvent]
 ) -> None:
