@@ -70,6 +70,17 @@ def test_a_full_sync_with_room_for_its_marker_only_does_not_end_the_process() ->
     assert (node.node.counters.full_syncs, write(nodes, 2)) == (1, OK)
 
 
+def test_all_members_count_again_after_all_have_lost_power() -> None:
+    nodes = formed()
+    for node in nodes.running():
+        node.crash()
+        node.member.voter.identity.save(boot="an earlier one")
+    nodes.start()
+    assert all(node.member.voter.incomplete for node in nodes.running())
+    nodes.run(5.0)
+    assert not any(node.member.voter.incomplete for node in nodes.running())
+
+
 def test_two_primaries_without_a_quorum_become_one() -> None:
     nodes = formed(2, election_quorum="none")
     nodes.network.cut |= {(1, 2), (2, 1)}
