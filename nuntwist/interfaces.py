@@ -1,6 +1,6 @@
 """The interfaces behind which a part of a node can be replaced.
 
-- :class:`IOplog`: the log.
+- :class:`IOplog`: the copy of the log that one node has.
 - :class:`IStorage`: keeps snapshots; :class:`IStorageKind` makes one, also as a plugin.
 - :class:`IElection`: elects the primary of a set; :class:`IElectionKind` makes one, also as a
   plugin.
@@ -197,12 +197,13 @@ class IOplog(Interface):
             CorruptData or StorageUnavailable, as ``cut`` does.
         """
 
-    def replace(position: Position) -> None:
+    def replace(position: Position, commit: Callable[[], None]) -> None:
         """Remove all operations, and continue after a position.
 
-        If the process ends meanwhile, the log may be the old one, the new one, or not open at all:
-        the caller must make sure that the next start does not use it.
+        If the process ends meanwhile, the log may be the old one, the new one, or not open at all.
 
+        :param commit: called before the first change. It must make sure that the next start does
+            not use the old log; an OSError of it ends the process.
         :raise StorageUnavailable: nothing has changed.
         """
 

@@ -33,6 +33,7 @@ election) and ``Replica`` (the log and the state). Then the folders:
 5. ``forwarding/``: writes on a secondary, executed once by the primary.
 6. ``transport/``: handshake and messages on a connection between two nodes.
 
+- ``log``: all that the state machine sees of this.
 - ``hand_over``: a primary that stops, steps down or cannot write.
 - ``status``: answers the commands for operators; ``waiting_messages`` tells them in the log what a
   node waits for.

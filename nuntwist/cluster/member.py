@@ -20,12 +20,14 @@ from twisted.logger import Logger
 
 from nuntwist.addresses import in_short
 from nuntwist.cluster.election.hard_state import Identity
+from nuntwist.cluster.election.kinds import Unopposed
 from nuntwist.cluster.election.voter import Voter
 from nuntwist.cluster.forwarding.service import ForwardingService
 from nuntwist.cluster.full_sync.install import Installer
 from nuntwist.cluster.full_sync.messages import SyncAck, SyncRequest
 from nuntwist.cluster.full_sync.sender import SyncSender
 from nuntwist.cluster.hand_over import HandOver
+from nuntwist.cluster.log import SetLog
 from nuntwist.cluster.membership.discovery import Discovery
 from nuntwist.cluster.membership.members import Hello, Invitation, SetOptions, decode_members
 from nuntwist.cluster.membership.peers import Link, Peers
@@ -76,13 +78,14 @@ class Member:
         pipeline, catalogue, started = replica.pipeline, replica.catalogue, replica.info.process_id
         self.run = started << _CHANCE_BITS | chance.getrandbits(_CHANCE_BITS)
         self.running = self.withdrawn = False
-        self.replica, self._installer, self._kind = replica, installer, kind
+        self.replica, self._kind = replica, kind
+        is_alone = not (options.has_addresses or identity.hard_state.formed or replica.members)
         self.peers = peers = Peers(
-            identity.node_id, options, clock, decode_members(replica.members)
+            identity.node_id, options, clock, decode_members(replica.members), is_alone
         )
         oplog = pipeline.journal.oplog
         self.voter = voter = Voter(peers, identity, oplog, chance, started, self.update, self._fail)
-        voter.election = kind.make(voter)
+        voter.election = Unopposed(voter) if is_alone else kind.make(voter)
         # The log.
         self.sync_sender = sender = SyncSender(
             catalogue, pipeline, self._own_epoch, peers.send, clock.callLater
@@ -92,12 +95,14 @@ class Member:
         self.secondary = secondary = Secondary(voter, replica, installer)
         self.discovery = Discovery(voter, replica, primary, self._change_set)
         self.hand_over = HandOver(voter, replica, primary)
-        pipeline.on_durable = self._durable
         # For clients.
         self.forwarding = ForwardingService(peers, pipeline, catalogue, secondary.refusal)
         self._arbiters = ArbitersOfSet(peers, arbitration)
         self._read_index = ReadIndex(voter)
-        pipeline.concerns.read_index = self._read_index.read_index
+        forwarder = self.forwarding.forwarder
+        pipeline.journal.log = SetLog(
+            oplog, peers, forwarder, self._read_index, sender, installer, self._durable
+        )
         peers.on_in_sync = self._in_sync_changed
         # For operators.
         self.state_check = StateCheck(peers, replica)
@@ -119,18 +124,19 @@ class Member:
         self.running = True
         self.replica.stand_by(None)
         self.voter.election.start()
-        self._loop.start(self.peers.options.timing.round / 4)
+        if self.running and not self.peers.is_alone:
+            self._loop.start(self.peers.options.timing.round / 4)
 
     def stop(self) -> None:
         """Take part no longer. The connections stay open; their owner closes them."""
+        if self._loop.running:
+            self._loop.stop()
         if self.running:
             self.running = False
-            self._loop.stop()
             self.voter.election.stop()
             self.peers.set_in_sync_with(None)
             self.peers.primary = None
             self._end_role()
-            self._installer.stop()
         self.forwarding.forwarder.stop()
 
     def _fail(self, error: OSError) -> None:

@@ -21,6 +21,7 @@ from nuntwist.engine.replica_set import ReplicaView, SetView
 from nuntwist.errors import CommandError
 from nuntwist.values import DATABASE, INDEX, KEY, KIND, KIND_NAMES, REMOVE, STAMP, Op
 
+ALONE: Final = b"this node is alone: start it with NUN_REPLICATE_ADDR to be in a set"
 MOST_SHOWN: Final = 100
 """How many pending operations are listed."""
 JOIN_SECONDS: Final = 5.0
@@ -166,11 +167,14 @@ class ClusterStatus:
         self.voter.election.step_down()
 
     def step_down(self) -> Deferred[None]:
-        if self.primary.leads and self.primary.successor() is None:
+        if self.voter.peers.is_alone:
+            self.force_election()
+        elif self.primary.leads and self.primary.successor() is None:
             raise CommandError(b"no other member follows this node: nobody could take over")
         return self.hand_over.run(for_good=False)
 
     def full_sync(self) -> None:
+        self._check_not_alone()
         if self.primary.leads:
             raise CommandError(b"this node is the primary: send full-sync to a secondary")
         if self.voter.peers.in_sync_with is None:
@@ -182,6 +186,7 @@ class ClusterStatus:
         if not self.primary.leads:
             raise self._not_primary()
         peers = self.voter.peers
+        self._check_not_alone()
         invited: int | None = None
         until = peers.clock.seconds() + JOIN_SECONDS
         if peers.membership.at(address) is None:
@@ -211,6 +216,7 @@ class ClusterStatus:
         return f"{address} was invited and has not answered yet"
 
     def leave(self, address: str) -> Deferred[None]:
+        self._check_not_alone()
         changes = self.primary.changes
         if changes is None:
             raise self._not_primary()
@@ -226,6 +232,10 @@ class ClusterStatus:
         left = changes.leave(node)
         self.primary.change_members()
         return left
+
+    def _check_not_alone(self) -> None:
+        if self.voter.peers.is_alone:
+            raise CommandError(ALONE)
 
     def _not_primary(self) -> CommandError:
         primary = self.view().primary

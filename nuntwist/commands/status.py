@@ -108,7 +108,7 @@ class Status:
         """Drop the operations from the log that snapshots contain."""
         if keep < 0:
             raise CommandError(b"oplog-clean takes a number of bytes, 0 or more")
-        freed = self.pipeline.journal.forget(self.snapshots.covered(), keep)
+        freed = self.pipeline.journal.log.covered(self.snapshots.covered(), keep)
         return freed.addCallback(lambda size: Reply((b"oplog-clean %d bytes\n" % size,)))
 
     def debug(self, client: Session, word: bytes, form: bytes) -> Outcome:

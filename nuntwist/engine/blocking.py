@@ -19,7 +19,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from twisted.internet.defer import CancelledError, Deferred, succeed
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -137,9 +137,6 @@ class WriteConcerns:
     :param commit: ends the current batch.
     :param call_later: IReactorTime.callLater.
     :ivar default: the concern of the node.
-    :ivar read_index: asks the primary for the index that a linearizable read has to wait for; a
-        Deferred that fires with it, or fails with CommandError, and can be cancelled. On a node
-        alone it fires at once.
     """
 
     def __init__(
@@ -150,7 +147,6 @@ class WriteConcerns:
         self._call_later = call_later
         self._writers: dict[Deferred[None], None] = {}
         self.default = Concern(False, TIMEOUT_MS)
-        self.read_index: Callable[[], Deferred[int]] = lambda: succeed(0)
 
     # -- whose concern rules -----------------------------------------------------------------
 
@@ -239,6 +235,6 @@ class WriteConcerns:
         :return: fires with None; fails with CommandError, whose text is for the reader.
         """
         milliseconds = self.default.milliseconds or TIMEOUT_MS
-        return self._within(self.read_index(), milliseconds, NOT_CONFIRMED).addCallback(
+        return self._within(self._journal.log.confirm(), milliseconds, NOT_CONFIRMED).addCallback(
             lambda index: self._within(self._when_stored(index, True), milliseconds, BEHIND)
         )

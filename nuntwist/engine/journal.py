@@ -5,7 +5,7 @@ These indexes are always in this order; those on one line have none::
     visible <= index            the last operation applied here
     committed, durable <= last  the end of the log
 
-On a primary, or a node alone, ``index`` is the last operation that was decided. It is applied in
+On a primary, ``index`` is the last operation that was decided. It is applied in
 memory at once, and joins the batch that is written at the end of the turn. It is *visible*, that
 is, clients may know of it, when the log has it as durable as configured; where all writes have the
 concern ``majority``, when it is committed. What was decided is never undone in memory: the log does
@@ -22,6 +22,7 @@ from typing import Final
 from twisted.internet.defer import Deferred
 
 from nuntwist.database.database import TOMBSTONE_VERSION, Database
+from nuntwist.engine.replica_set import ReplicatedLog
 from nuntwist.errors import CommandError, StorageUnavailable
 from nuntwist.interfaces import IOplog
 from nuntwist.values import INDEX, NO_EPOCH, REMOVE, Op, StampClock
@@ -33,22 +34,20 @@ class Journal:
     """Makes operations, writes them to the log, and keeps the indexes above.
 
     :param oplog: open.
-    :param in_set: whether the node is a member of a set, which tells what is committed. On a node
-        alone that is what is durable.
+    :ivar log: the log of the set; :mod:`nuntwist.cluster.member` sets it after the recovery.
     :ivar ops: the operations of the current batch; the fast path appends to it directly.
     :ivar majority: whether clients see only committed operations.
     :ivar epoch: in which this node decides.
     :ivar not_primary: why clients may not write here; None on a primary.
     :ivar refusal: the error text with which writes are refused; None while they are taken.
-    :ivar keep_after: returns the index after which the log must keep its operations, even if
-        snapshots contain them; None for no such index.
     :ivar on_reset: called when another state was loaded.
     """
 
-    def __init__(self, oplog: IOplog, stamps: StampClock, in_set: bool) -> None:
+    log: ReplicatedLog
+
+    def __init__(self, oplog: IOplog, stamps: StampClock) -> None:
         self.oplog = oplog
         self.stamps = stamps
-        self.in_set = in_set
         self.majority = False
         self.epoch = NO_EPOCH
         self.index: int = oplog.last.index
@@ -57,7 +56,6 @@ class Journal:
         self.ops: list[Op] = []
         self.not_primary: bytes | None = None
         self.refusal: bytes | None = None
-        self.keep_after: Callable[[], int | None] = lambda: None
         self.on_reset: Callable[[], None] = lambda: None
         self._tombstones: list[tuple[Database, Op]] = []
         self._waiting: list[tuple[Callable[[], bool], Deferred[None]]] = []
@@ -85,7 +83,7 @@ class Journal:
     def write(self) -> None:
         """Write the current batch to the log, and begin a new one."""
         ops, self.ops = self.ops, []
-        self.oplog.append(self.epoch, ops, self.committed if self.in_set else self.index)
+        self.log.append(self.epoch, ops, self.committed)
         self.update()
 
     @property
@@ -115,10 +113,7 @@ class Journal:
         self.refusal = self.not_primary
         if refusal is not None and self.refusal is None:
             self.refusal = b"storage unavailable: " + refusal.encode()
-        durable = oplog.durable
-        if not self.in_set:
-            self.committed = durable
-        reached = self.committed if self.majority else max(durable, self.committed)
+        reached = self.committed if self.majority else max(oplog.durable, self.committed)
         self.visible = max(self.visible, min(reached, self.index))
         if self._tombstones:
             self._purge()
@@ -145,14 +140,6 @@ class Journal:
                 done.errback(StorageUnavailable(REPLACED))
         self.on_reset()
         self.update()
-
-    def forget(self, index: int, keep: int | None = None) -> Deferred[int]:
-        """Let the log drop operations that are no longer needed; see :meth:`IOplog.forget`."""
-        keep_after = self.keep_after()
-        if keep_after is not None:
-            index = min(index, keep_after)
-        forgotten: Deferred[int] = self.oplog.forget(index, keep)
-        return forgotten
 
     # -- waiting -----------------------------------------------------------------------------
 

@@ -36,7 +36,6 @@ from nuntwist.engine.background import Streams
 from nuntwist.engine.blocking import BlockingCommands, WriteConcerns, is_blocking
 from nuntwist.engine.dispatch import Dispatcher
 from nuntwist.engine.journal import Journal
-from nuntwist.engine.replica_set import WriteForwarder
 from nuntwist.interfaces import IOplog
 from nuntwist.language import parser
 from nuntwist.language.commands import Command
@@ -73,7 +72,6 @@ class Pipeline:
     """The state machine of a node, and the way of each command through it.
 
     :param oplog: open.
-    :param in_set: whether the node is a member of a set.
     :param call_later: IReactorTime.callLater.
     :param call_at_end: makes a call at the end of the reactor's round; with None, ``call_later(0,
         ...)`` does.
@@ -85,8 +83,6 @@ class Pipeline:
     :ivar deadline: when the time of the current turn is over; infinite between turns.
     :ivar connections: connects and disconnects sessions.
     :ivar concerns: write concerns of sessions that differ from that of the node.
-    :ivar forwarder: sends writes to the primary of the set.
-    :ivar on_durable: called when more is durable here.
     :ivar on_secure_key: called with a database and an operation on a key that begins with ``$$``.
     """
 
@@ -97,7 +93,6 @@ class Pipeline:
         self,
         *,
         oplog: IOplog,
-        in_set: bool,
         stamps: StampClock,
         call_later: Callable[..., Any],
         seconds: Callable[[], float],
@@ -107,11 +102,10 @@ class Pipeline:
     ) -> None:
         self.limits = limits
         self.counters = counters
-        self.journal = Journal(oplog, stamps, in_set)
+        self.journal = Journal(oplog, stamps)
         self.delivery = Delivery(limits, counters, self.enqueue)
         self.streams = Streams(call_later, self.delivery, self.journal)
         self.dispatcher = Dispatcher(limits.line, self.journal, self._refusal)
-        self.forwarder = WriteForwarder()
         self.subscriptions = Subscriptions(limits, counters, self.delivery)
         self.concerns = WriteConcerns(self.journal, self.commit, call_later)
         self.blocking = BlockingCommands(
@@ -132,7 +126,6 @@ class Pipeline:
             self.notify,
             call_later,
         )
-        self.on_durable: Callable[[], None] = lambda: None
         self.on_secure_key: Callable[[Database, Op], None] = lambda database, op: None
         oplog.progressed = self._log_progressed
         self.seconds = seconds
@@ -198,7 +191,7 @@ class Pipeline:
     def _postpone(self, client: Session) -> None:
         """Leave the backlog of a session to the forwarder, or to a later turn."""
         if client.forwards is not None:
-            self.forwarder.pull(client)
+            self.journal.log.forwarder.pull(client)
             return
         client.connection.pause_reading()
         if not (client.waiting or client.paused):
@@ -235,8 +228,8 @@ class Pipeline:
             self.counters.note_command(INVALID)
             self.answer(client, request)
             return True
-        if self.forwarder.takes(client, request):
-            self.forwarder.take_over(client)
+        if self.journal.log.forwarder.takes(client, request):
+            self.journal.log.forwarder.take_over(client)
             return False
         self.counters.note_command(request.command.word)
         if is_blocking(request) or (client.has_concern and self._waits(client, request)):
@@ -286,7 +279,7 @@ class Pipeline:
     def _refusal(self, command: Command) -> bytes:
         """The error for a write while writes are refused."""
         reason = self.journal.refusal or b""
-        return self.forwarder.refusal(command, reason)
+        return self.journal.log.forwarder.refusal(command, reason)
 
     def tell(self, client: Session, message: bytes, index: int = 0) -> None:
         """Add a message that answers no command to a session's output.
@@ -356,7 +349,7 @@ class Pipeline:
     def _end_turn(self) -> None:
         self.deadline = _NO_TURN
         self.commit()
-        self.forwarder.start()
+        self.journal.log.forwarder.start()
         self.delivery.pump()
         if self._logged_in or self._new or self.delivery.busy:
             self.open_turn()
@@ -385,13 +378,13 @@ class Pipeline:
             self.changes.flush()
         if journal.ops:
             journal.write()
-            self.on_durable()
+            journal.log.acknowledge()
         if self.delivery.dirty:
             self.delivery.send_batch(journal.visible, journal.index)
 
     def _log_progressed(self) -> None:
         self.progress()
-        self.on_durable()
+        self.journal.log.acknowledge()
 
     def progress(self) -> None:
         """More is durable or committed: send the output that waited for it."""
@@ -399,7 +392,7 @@ class Pipeline:
         self.delivery.release(self.journal.visible)
         if self.delivery.busy:
             self.open_turn()
-        self.forwarder.on_visible()
+        self.journal.log.forwarder.on_visible()
 
     # -- a change of the primary -------------------------------------------------------------
 

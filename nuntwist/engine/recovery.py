@@ -12,9 +12,8 @@ database contains are skipped. A crash at any moment leaves only what recovery c
 A node that has never had data may find snapshots all the same, such as those of a lost machine in
 S3. Then its log begins after the last operation in them.
 
-A member of a set applies only what is known to be committed: all that its snapshots contain, and
-the log up to the commit index in its last record. The set may go on without the operations after
-that.
+A node applies only what is known to be committed: all that its snapshots contain, and the log up to
+the commit index in its last record. The set may go on without the operations after that.
 
 Any other state stops the start, because going on would silently lose writes: a log that ends before
 the last operation of a snapshot, a log that begins after the snapshots end, and a missing snapshot.
@@ -26,8 +25,8 @@ from collections.abc import Sequence
 from itertools import chain
 from operator import itemgetter
 
-from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.logger import Logger
+from twisted.python.failure import Failure
 
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.errors import StartError
@@ -59,7 +58,6 @@ class Recovery:
     :param oplog: open.
     :param storage: open.
     :param is_new: whether this node has never had data, so that it may begin with snapshots alone.
-    :param in_set: whether to apply only committed operations.
     :ivar applied: the last operation that the state contains.
     :ivar last_stamp: the highest stamp found.
     """
@@ -72,9 +70,7 @@ class Recovery:
         oplog: IOplog,
         storage: IStorage,
         is_new: bool = False,
-        in_set: bool = False,
     ) -> None:
-        self._in_set = in_set
         self.applied = 0
         self._held_to = 0
         self._catalogue = catalogue
@@ -86,16 +82,20 @@ class Recovery:
         self._reached = oplog.last
         self.last_stamp = oplog.last_stamp
 
-    def run(self) -> Deferred[int]:
-        """Recover.
+    def run(self) -> int:
+        """Recover. After an error nothing on the disk was changed.
 
-        :return: fires with the number of replayed operations; fails with CorruptData or StartError,
-            and then nothing on the disk was changed.
+        :return: the number of replayed operations.
+        :raise CorruptData: a snapshot is damaged.
+        :raise StartError: snapshots and log do not fit, or cannot be read.
         """
-        loaded = maybeDeferred(self._storage.load, self._restore, self._load)
-        return loaded.addCallback(lambda _: self._go_on())
-
-    def _go_on(self) -> int:
+        # The reactor does not run yet, so the storage has to answer at once.
+        outcome: list[Failure | None] = []
+        self._storage.load(self._restore, self._load).addBoth(outcome.append)
+        if not outcome:
+            raise StartError("the storage did not answer.")
+        if isinstance(outcome[0], Failure):
+            outcome[0].raiseException()
         reached = self._reached
         if reached > self._oplog.last:
             if reached.index > self._catalogue.admin.saved_index:
@@ -103,13 +103,25 @@ class Recovery:
                 # missing. So the log of no other node may continue this state.
                 reached = Position(NO_EPOCH, reached.index)
             self._oplog.begin_after(reached)
-        replayed = self._replay()
+        replayed = self._replay(max(0, self._catalogue.admin.saved_index))
         self._check_snapshots()
-        self._catalogue.loaded()
         # If these fail, the next start does them again.
         self._storage.tidy()
         for number in sorted(self._gone):
             self._storage.drop(number)
+        return replayed
+
+    def run_after(self, position: Position) -> int:
+        """Recover without the storage: the catalogue has the state of a full sync.
+
+        :param position: of the last operation in that state.
+        :return: the number of replayed operations.
+        :raise StartError: the log does not continue the state.
+        """
+        if self._oplog.base != position.index:
+            self._oplog.begin_after(position)
+        replayed = self._replay(position.index)
+        self._storage.tidy()
         return replayed
 
     # -- snapshots ---------------------------------------------------------------------------
@@ -182,16 +194,13 @@ class Recovery:
 
     # -- the log -----------------------------------------------------------------------------
 
-    def _replay(self) -> int:
+    def _replay(self, covered: int) -> int:
         catalogue, replayed = self._catalogue, 0
         by_id = catalogue.by_id
-        covered = max(0, catalogue.admin.saved_index)
         self._check_begin(covered)
-        apply, last = catalogue.apply, self._oplog.last.index
-        if self._in_set:
-            known = max(self._held_to, self._oplog.committed)
-            last = min(last, max(known, self._last_drop(known)))
-        self.applied = last
+        known = max(self._held_to, self._oplog.base, self._oplog.committed)
+        self.applied = last = min(self._oplog.last.index, max(known, self._last_drop(known)))
+        apply = catalogue.apply
         for ops in self._oplog.read(covered):
             if ops[0][INDEX] > last:
                 break
@@ -217,6 +226,7 @@ class Recovery:
                     if held is None or held[INDEX] < op[INDEX]:
                         apply(op)
                         replayed += 1
+        catalogue.loaded()
         return replayed
 
     def _last_drop(self, after: int) -> int:

@@ -1,25 +1,22 @@
-"""The replica set, as a node and its commands see it. A node alone is a set of one.
+"""The replica set, as a node sees it. A node alone is a set of one.
 
-The status is returned as plain values, so commands depend neither on the election nor on
-connections.
+The state machine uses :class:`ReplicatedLog`, and knows nothing of members, elections or
+connections. Only the commands for operators use :class:`ReplicaSet`. :mod:`nuntwist.cluster`
+implements both.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Final, Protocol
+from typing import Protocol
 
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred
 
-from nuntwist.counters import NodeInfo
-from nuntwist.engine.journal import Journal
-from nuntwist.errors import CommandError
 from nuntwist.language.commands import Command
 from nuntwist.language.parser import Request
 from nuntwist.sessions.session import Session
-
-ALONE: Final = b"this node is alone: start it with NUN_REPLICATE_ADDR to be in a set"
+from nuntwist.values import Epoch, Op
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,13 +77,11 @@ class SetView:
     replicas: Sequence[ReplicaView]
 
 
-class WriteForwarder:
-    """Forwards the writes of clients to the primary. By itself it forwards none, as in a set of
-    one."""
+class WriteForwarder(Protocol):
+    """Forwards the writes of clients to the primary."""
 
     def takes(self, client: Session, request: Request) -> bool:
         """Whether a command must be forwarded; then call :meth:`take_over`."""
-        return False
 
     def take_over(self, client: Session) -> None:
         """The next command in the backlog of a session must be forwarded."""
@@ -97,7 +92,6 @@ class WriteForwarder:
 
     def refusal(self, command: Command, reason: bytes) -> bytes:
         """The error for a write that is refused here and not forwarded."""
-        return reason
 
     def start(self) -> None:
         """Send queued commands; called at the end of each reactor turn."""
@@ -106,9 +100,36 @@ class WriteForwarder:
         """More of the log is visible here, and applied."""
 
 
+class ReplicatedLog(Protocol):
+    """The log of the set. Entries are read from the copy of this node, ``Journal.oplog``.
+
+    It calls back when entries have arrived (``StateMachine.apply``), when the commit index has
+    advanced (``Pipeline.progress``), when another node decides (``Journal.refuse``), and when it
+    begins anew (``Pipeline.replace_state``).
+    """
+
+    forwarder: WriteForwarder
+
+    def append(self, epoch: Epoch, ops: Sequence[Op], committed: int) -> None:
+        """Append a batch on all members; as :meth:`IOplog.append`. It does not call back."""
+
+    def acknowledge(self) -> None:
+        """Count what is durable on this node towards the commit index."""
+
+    def confirm(self) -> Deferred[int]:
+        """Begin a linearizable read.
+
+        :return: fires with the index that it must wait for; fails with CommandError if there is no
+            primary. It can be cancelled.
+        """
+
+    def covered(self, index: int, keep: int | None = None) -> Deferred[int]:
+        """Final snapshots cover the log up to an index: remove what no full sync needs of it. The
+        rest is as for :meth:`IOplog.forget`."""
+
+
 class ReplicaSet(Protocol):
-    """The operations and the status of the set that commands use. The defaults are those of a set
-    without secondaries."""
+    """The status of the set, and the changes that operators ask for."""
 
     def view(self) -> SetView:
         """The current status."""
@@ -120,23 +141,18 @@ class ReplicaSet(Protocol):
     def behind(self) -> int | None:
         """How many committed operations are missing here; None on the primary, and if no primary is
         followed."""
-        return None
 
     def elections(self) -> Sequence[str]:
         """The last state changes of the election on this node, one line each."""
-        return ()
 
     def pending(self) -> Sequence[str]:
         """Operations that some replica does not have, one line each, the oldest first."""
-        return ()
 
     def pending_count(self) -> int:
         """How many such operations there are."""
-        return 0
 
     def replication_time(self) -> float:
         """Moving average of the time until a replica has acknowledged an operation, in ms."""
-        return 0.0
 
     def force_election(self) -> None:
         """Hold an election."""
@@ -169,57 +185,3 @@ class ReplicaSet(Protocol):
         :return: fires with None when the change is committed; fails with CommandError.
         :raise CommandError: there is no such member, or this node is not the primary.
         """
-
-
-class SetOfOne(ReplicaSet):
-    """A node alone, as a replica set.
-
-    :param begin_epoch: makes this node the primary of a new epoch.
-    """
-
-    def __init__(self, info: NodeInfo, journal: Journal, begin_epoch: Callable[[], None]) -> None:
-        self._info = info
-        self._journal = journal
-        self._begin_epoch = begin_epoch
-
-    def view(self) -> SetView:
-        """The current status."""
-        journal, info = self._journal, self._info
-        last = journal.oplog.last.index
-        alone = ReplicaView(info.address, info.role, True, True, True, last, journal.visible)
-        return SetView(
-            "0" * 16,
-            False,
-            journal.epoch.number,
-            info.address if info.role == "Primary" else None,
-            "alone",
-            journal.visible,
-            last,
-            None,
-            (alone,),
-        )
-
-    def not_serving(self) -> str | None:
-        """Why clients should use another node; None once this one has started."""
-        return None if self._info.role == "Primary" else "this node is starting"
-
-    def force_election(self) -> None:
-        """Begin a new epoch."""
-        self._begin_epoch()
-
-    def step_down(self) -> Deferred[None]:
-        """Begin a new epoch, because no other member could take over."""
-        self._begin_epoch()
-        return succeed(None)
-
-    def full_sync(self) -> None:
-        """Refused, as are all changes of the members."""
-        raise CommandError(ALONE)
-
-    def join(self, address: str) -> Deferred[None]:
-        """Refused."""
-        raise CommandError(ALONE)
-
-    def leave(self, address: str) -> Deferred[None]:
-        """Refused."""
-        raise CommandError(ALONE)

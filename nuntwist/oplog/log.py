@@ -233,7 +233,7 @@ class FileOplog:
             )
         self._closed = False
         self.base = base.index
-        self.committed = max(base.index, *(segment.committed for segment in self._segments))
+        self.committed = max(segment.committed for segment in self._segments)
 
     def _scan(self, segments: list[Segment]) -> None:
         for before, segment in zip([None, *segments], segments, strict=False):
@@ -273,7 +273,7 @@ class FileOplog:
         """
         old, segment = self._segments, Segment(self._files, position.index + 1)
         self._segments = [segment]
-        self.base = self.committed = position.index
+        self.base, self.committed = position.index, 0
         self._epochs, self._epoch = [], NO_EPOCH
         self._add_epoch(position.epoch, position.index)
         for one in old:
@@ -641,7 +641,7 @@ class FileOplog:
         copied = self._in_thread(copy_tail, self._files, segments, index, kept_as)
         return copied.addCallbacks(lambda _: number, _not_copied)
 
-    def replace(self, position: Position) -> None:
+    def replace(self, position: Position, commit: Callable[[], None]) -> None:
         """Replace all files with an empty log after a position; the old files are removed on
         return. Waiting records are never written.
         """
@@ -650,6 +650,7 @@ class FileOplog:
             raise StorageUnavailable("the log is being shortened")
         self._waiting, self._waiting_bytes = [], 0
         try:
+            commit()
             self._replace_all(position)
         except OSError as error:
             self._fail(error)

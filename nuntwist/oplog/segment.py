@@ -222,13 +222,15 @@ def segments_in(files: Files) -> list[Segment]:
     return [Segment(files, int(match[1])) for match in map(_NAME.fullmatch, files.names()) if match]
 
 
-def remove_segments(files: Files) -> None:
+def remove_log(files: Files) -> None:
     """Remove a whole log, the newest segment first.
 
     :raise OSError: it could not be removed; what remains is the beginning of the log.
     """
     for segment in reversed(segments_in(files)):
         files.remove(segment.name)
+    for name in sorted({BASE, UNFLUSHED}.intersection(files.names())):
+        files.remove(name)
 
 
 def copy_tail(files: Files, segments: Sequence[Segment], index: int, name: str) -> int:

@@ -10,11 +10,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from nuntwist.archives.restore import Restore
 from nuntwist.archives.transfers import Transfers
+from nuntwist.cluster.full_sync import state_file
 from nuntwist.commands import handlers
 from nuntwist.commands.archives import Archives
 from nuntwist.commands.cluster import Cluster
@@ -38,7 +38,8 @@ from nuntwist.engine.dispatch import Handler
 from nuntwist.engine.expiry import Expiry
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.engine.recovery import Recovery
-from nuntwist.engine.replica_set import ReplicaSet, SetOfOne
+from nuntwist.engine.replica_set import ReplicaSet
+from nuntwist.files import Files
 from nuntwist.interfaces import IOplog, IStorage
 from nuntwist.jsonrpc import fast_path, parser, reading, writing
 from nuntwist.jsonrpc.changes import Changes
@@ -56,18 +57,17 @@ class Node:
     :param info: its identity.
     :param oplog: open.
     :param storage: open.
-    :param next_epoch: makes a new epoch durable, for a node alone.
     :param wall: wall time in seconds since 1970; it dates operations, and decides nothing.
     :param call_later: IReactorTime.callLater.
     :param seconds: monotonic time, in seconds.
     :param call_at_end: as for the pipeline.
     :param is_new: as for the recovery.
-    :param in_set: whether it is a member of a set.
-    :ivar replica_set: the set it is in; a node alone is a set of one.
+    :ivar replica_set: the set it is in; :mod:`nuntwist.server.replicas` sets it after the recovery.
     :ivar arbitration: sends conflicts to arbiters.
     """
 
     _log = Logger()
+    replica_set: ReplicaSet
 
     def __init__(
         self,
@@ -76,17 +76,15 @@ class Node:
         oplog: IOplog,
         storage: IStorage,
         secrets: ScryptSecrets,
-        next_epoch: Callable[[], Epoch],
         wall: Callable[[], float],
         call_later: Callable[..., Any],
         seconds: Callable[[], float],
         limits: Limits | None = None,
         call_at_end: Callable[[Callable[[], None]], object] | None = None,
         is_new: bool = False,
-        in_set: bool = False,
     ) -> None:
         self.info, self.oplog, self.storage, self.secrets = info, oplog, storage, secrets
-        self._next_epoch, self.wall, self._is_new = next_epoch, wall, is_new
+        self.wall, self._is_new = wall, is_new
         # The state, and the way of each command through it.
         self.limits = limits or Limits()
         self.counters = Counters()
@@ -95,7 +93,6 @@ class Node:
         self.foreign_stamps = ForeignStamps(self.stamps, self.counters)
         self.pipeline = Pipeline(
             oplog=oplog,
-            in_set=in_set,
             stamps=self.stamps,
             call_later=call_later,
             seconds=seconds,
@@ -111,7 +108,6 @@ class Node:
         self.snapshots = Snapshotter(catalogue, storage, pipeline, call_later)
         self.state.on_dropped = self.snapshots.drop
         self.expiry = Expiry(pipeline, catalogue, wall, call_later)
-        self.replica_set: ReplicaSet = SetOfOne(info, pipeline.journal, self.start)
         # The commands, in both dialects.
         self.login_throttle = LoginThrottle(self.limits.failed_logins, seconds)
         self.archives = Archives(
@@ -185,25 +181,27 @@ class Node:
 
     # -- the start ---------------------------------------------------------------------------
 
-    def recover(self) -> Deferred[int]:
+    def recover(self, files: Files) -> int:
         """Load the snapshots, then replay the log after them.
 
-        :return: fires with the number of replayed operations; fails with CorruptData or StartError.
+        :param files: the data directory, which may have the snapshot of a full sync.
+        :return: the number of replayed operations.
+        :raise CorruptData: a file is damaged.
+        :raise StartError: the node cannot start for another reason.
         """
-        journal = self.pipeline.journal
-        recovery = Recovery(self.catalogue, self.oplog, self.storage, self._is_new, journal.in_set)
-
-        def recovered(replayed: int) -> int:
-            journal.reset(recovery.applied, recovery.applied)
-            self.stamps.observe(recovery.last_stamp)
+        recovery = Recovery(self.catalogue, self.oplog, self.storage, self._is_new)
+        received = state_file.load(files, self.catalogue)
+        if received is None:
+            replayed, committed = recovery.run(), recovery.applied
             self.snapshots.after_recovery()
-            return replayed
-
-        return recovery.run().addCallback(recovered)
-
-    def start(self) -> None:
-        """Become primary at once, as a node alone."""
-        self.lead(self._next_epoch())
+        else:
+            # The primary may have sent more than what is committed.
+            replayed, committed = recovery.run_after(received.position), self.oplog.committed
+            self.stamps.observe(received.stamp)
+            self.snapshots.run_exclusively(self.snapshots.discard_all)
+        self.pipeline.journal.reset(recovery.applied, committed)
+        self.stamps.observe(recovery.last_stamp)
+        return replayed
 
     def stop(self) -> None:
         """Remove no more keys that end, and wait for no commits."""

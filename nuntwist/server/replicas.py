@@ -1,6 +1,4 @@
-"""Builds the kind of log that a node has: its own (:class:`Alone`), or that of a replica set
-(:class:`Replicas`) if it was configured with other members or has been in a set before.
-"""
+"""Makes a recovered node a member of its set. A node alone is a set of one, built the same way."""
 
 from __future__ import annotations
 
@@ -9,8 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from twisted.internet.defer import Deferred, succeed
-from twisted.internet.protocol import Protocol
+from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from nuntwist.cluster.election.hard_state import Identity
@@ -23,8 +20,7 @@ from nuntwist.cluster.membership.members import CHECK_SECONDS, SetOptions
 from nuntwist.cluster.replication.replica import Replica
 from nuntwist.cluster.transport.handshake import Peer, peer_key
 from nuntwist.config import NodeConfig
-from nuntwist.database.database import MEMBERS_KEY
-from nuntwist.files import Files
+from nuntwist.files import Files, InThread
 from nuntwist.language.parser import TIMEOUT_MS, Concern
 from nuntwist.net.peer_connections import PeerConnections, peer_endpoint
 from nuntwist.server.node import Node
@@ -44,6 +40,7 @@ class World:
     :ivar endpoint: gives the endpoint for connections to an address.
     :ivar boot: the id of the current boot of the machine.
     :ivar key: made from the secret of the set.
+    :ivar in_thread: runs a function in a thread that writes files.
     :ivar check_every: seconds between two comparisons of the state.
     """
 
@@ -51,16 +48,18 @@ class World:
     endpoint: Callable[[str], Any]
     boot: str
     key: bytes
+    in_thread: InThread
     check_every: float = CHECK_SECONDS
 
 
-def real_world(config: NodeConfig, reactor: Any) -> World:
+def real_world(config: NodeConfig, reactor: Any, in_thread: InThread) -> World:
     """The environment of a real process."""
     return World(
         random.SystemRandom(),
         lambda address: peer_endpoint(reactor, address, CONNECT_SECONDS),
         _boot_id(),
         peer_key(config.peer_secret),
+        in_thread,
     )
 
 
@@ -76,46 +75,18 @@ def replica_of(node: Node) -> Replica:
     )
 
 
-def installer_of(node: Node, files: Files, clock: Any) -> Installer:
+def installer_of(node: Node, files: Files, in_thread: InThread) -> Installer:
     """Installs full syncs in a node and its data directory."""
     swap = StateSwap(node.catalogue, node.pipeline, node.foreign_stamps, node.access)
-    return Installer(swap, node.pipeline, node.snapshots, files, clock.callLater)
+    return Installer(swap, node.pipeline, node.snapshots, files, in_thread)
 
 
-class Alone:
-    """The life cycle of a set of one: the node is primary at once, and has no peers.
-
-    :ivar accept_peer: makes the protocol for a connection from another node; None to refuse all.
-    """
-
-    def __init__(self, node: Node) -> None:
-        self._node = node
-        self.accept_peer: Callable[[], Protocol | None] | None = None
-
-    def start(self) -> None:
-        """Take part in the set; before the node listens."""
-        self._node.start()
-
-    def connect(self) -> None:
-        """Connect to the other members; when the node listens."""
-
-    def hand_over(self) -> Deferred[None]:
-        """Let another member become primary; fires with None when this node may stop."""
-        return succeed(None)
-
-    def stop(self) -> Deferred[None]:
-        """Take part no longer; fires with None when the connections to other nodes are closed."""
-        return succeed(None)
-
-    def record_stopped(self) -> None:
-        """Record that the node was stopped in order, after the log was closed."""
-
-
-class Replicas(Alone):
+class Replicas:
     """The life cycle of a member of a replica set, with its connections to the others.
 
     :param node: recovered.
     :param files: the data directory.
+    :ivar accept_peer: makes the protocol for a connection from another node; None to refuse all.
     """
 
     _log = Logger()
@@ -129,7 +100,6 @@ class Replicas(Alone):
         reactor: Any,
         world: World,
     ) -> None:
-        super().__init__(node)
         identity.record_start(world.boot, config.durability == "disk")
         address, timing = node.info.address, Timing(config.election_timeout_ms / 1000.0)
         options = SetOptions(
@@ -140,11 +110,12 @@ class Replicas(Alone):
             timing,
             world.key,
             world.check_every,
+            bool(config.replicate_addresses),
         )
         self.member = member = Member(
             identity,
             replica_of(node),
-            installer_of(node, files, reactor),
+            installer_of(node, files, world.in_thread),
             node.arbitration,
             options,
             find_election("fixed" if config.fixed_primary else config.election),
@@ -166,26 +137,32 @@ class Replicas(Alone):
             2 * timing.suspicion,
             LoginThrottle(node.limits.failed_logins, reactor.seconds),
         )
-        self.accept_peer = connections.accept
+        # A set that has its address by mistake would replace the data of a node alone.
+        self.accept_peer = None if member.peers.is_alone else connections.accept
         member.discovery.on_addresses = self.connect
         member.discovery.unlinked_peer = connections.unlinked_peer
         member.discovery.is_alias = connections.is_listed
 
     def start(self) -> None:
+        """Take part in the set; before the node listens."""
         self.member.start()
 
     def connect(self) -> None:
+        """Connect to the other members; when the node listens."""
         member = self.member
         self._connections.set_addresses(() if member.withdrawn else member.discovery.addresses())
 
     def hand_over(self) -> Deferred[None]:
+        """Let another member become primary; fires with None when this node may stop."""
         return self.member.hand_over.run()
 
     def stop(self) -> Deferred[None]:
+        """Take part no longer; fires with None when the connections to other nodes are closed."""
         self.member.stop()
         return self._connections.stop()
 
     def record_stopped(self) -> None:
+        """Record that the node was stopped in order, after the log was closed."""
         try:
             self.member.voter.identity.save(clean=True, reached=self.member.replica.durable)
         except OSError as error:
@@ -193,16 +170,6 @@ class Replicas(Alone):
                 "the orderly stop could not be recorded in the data directory: {error}",
                 error=str(error),
             )
-
-
-def make_replicas(
-    config: NodeConfig, node: Node, identity: Identity, files: Files, reactor: Any
-) -> Alone:
-    """Choose the kind of log for a recovered node."""
-    if not node.pipeline.journal.in_set and node.catalogue.admin.value(MEMBERS_KEY) is None:
-        return Alone(node)
-    node.pipeline.journal.in_set = True
-    return Replicas(config, node, identity, files, reactor, real_world(config, reactor))
 
 
 def _boot_id() -> str:

@@ -3,8 +3,8 @@
 ``twistd nundb``, .tac files, the command line and the integration tests all use
 :func:`make_node_service`. The service has these steps:
 
-- ``privilegedStartService`` opens the data directory, recovers, becomes primary (or takes part in
-  its replica set), and listens. Whatever prevents that is one sentence in a StartError.
+- ``privilegedStartService`` opens the data directory, recovers, takes part in its replica set,
+  and listens. Whatever prevents that is one sentence in a StartError.
 - ``startService`` starts the timers, and handles SIGTERM and SIGINT, so that the process ends with
   status 0 after an orderly stop.
 - ``stopService`` hands over to another member, stops listening, finishes the answers, closes
@@ -28,14 +28,13 @@ from twisted.internet.defer import Deferred, inlineCallbacks
 from twisted.internet.task import LoopingCall, deferLater
 from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
-from twisted.python.failure import Failure
 from twisted.python.threadpool import ThreadPool
 from zope.interface import implementer
 
 from nuntwist import __version__
 from nuntwist.addresses import listening_name
 from nuntwist.cluster.election.hard_state import Identity
-from nuntwist.cluster.full_sync.install import remove_log, start_empty
+from nuntwist.cluster.full_sync import state_file
 from nuntwist.config import NodeConfig
 from nuntwist.counters import NodeInfo
 from nuntwist.database.limits import OUTPUT_LIMIT, Limits, Quota
@@ -57,7 +56,7 @@ from nuntwist.security import ScryptSecrets
 from nuntwist.server import notify
 from nuntwist.server.deleted_files import DeletedFiles
 from nuntwist.server.node import Node
-from nuntwist.server.replicas import make_replicas
+from nuntwist.server.replicas import Replicas, real_world
 from nuntwist.sessions.audit import Audit
 from nuntwist.snapshots.schedule import Schedule
 from nuntwist.snapshots.storage.kinds import StorageSetup, make_storage
@@ -157,13 +156,14 @@ class NodeService(Service):
         files.lock()
         self._closing.callback(files.unlock)
         identity = Identity(files, random.SystemRandom())
-        self._starts_empty = remove_log(files, identity)
+        state_file.clean_up(files)
+        self._writing = self._threads("writing")
         self._oplog = self._make_log(files, identity)
         self._storage = make_storage(
             StorageSetup(
                 config,
                 files,
-                self._threads("writing"),
+                self._writing,
                 is_new=identity.epoch == NO_EPOCH,
             )
         )
@@ -189,14 +189,12 @@ class NodeService(Service):
                 sealing=config.peer_secret,
                 threads=THREADS,
             ),
-            next_epoch=identity.next_epoch,
             wall=time.time,
             call_later=reactor.callLater,
             seconds=time.monotonic,
             call_at_end=None if self._fast_loop is None else self._fast_loop.call_at_end,
             limits=_limits(config),
             is_new=identity.epoch == NO_EPOCH,
-            in_set=bool(config.replicate_addresses) or identity.hard_state.formed != 0,
         )
 
     def _make_log(self, files: DiskFiles, identity: Identity) -> FileOplog:
@@ -236,22 +234,10 @@ class NodeService(Service):
 
     def _recover(self) -> None:
         began = time.monotonic()
-        if self._starts_empty:
-            start_empty(self._storage, self.node.snapshots, self._files)
-            return
-        has_run = self._identity.epoch != NO_EPOCH
-        if has_run and self._oplog.last.index == 0 and self._identity.hard_state.formed:
-            # The log is missing.
-            self._identity.save(incomplete=True)
-        outcome: list[int | Failure] = []
-        self.node.recover().addBoth(outcome.append)
-        replayed = outcome[0] if outcome else Failure(StartError("the storage did not answer."))
-        if isinstance(replayed, Failure):
-            if isinstance(replayed.value, CorruptData):
-                raise damaged_file(replayed.value, self.config.dbs_dir) from None
-            if isinstance(replayed.value, StartError):
-                raise replayed.value from None
-            replayed.raiseException()
+        try:
+            replayed = self.node.recover(self._files)
+        except CorruptData as error:
+            raise damaged_file(error, self.config.dbs_dir) from None
         tune_heap()
         catalogue = self.node.catalogue
         databases = [d for d in catalogue.by_id.values() if d is not catalogue.admin]
@@ -275,8 +261,9 @@ class NodeService(Service):
         known = [header.epoch for header in self._storage.held.values()]
         try:
             self._identity.raise_epoch(max([self._oplog.last.epoch, *known]))
-            self._replicas = make_replicas(
-                self.config, self.node, self._identity, self._files, self._reactor
+            world = real_world(self.config, self._reactor, self._writing)
+            self._replicas = Replicas(
+                self.config, self.node, self._identity, self._files, self._reactor, world
             )
         except OSError as error:
             raise StartError(
@@ -421,9 +408,12 @@ class NodeService(Service):
         self._rest.finish_all()
         yield self._clients_gone()
         self._policy.stop()
-        yield self._replicas.stop()
         self.node.archives.close()
         self.node.stop()
+        # The last snapshot needs its entries committed, and only a running member commits.
+        self.node.pipeline.commit()
+        yield self._oplog.sync()
+        yield self._replicas.stop()
         yield self._schedule.stop()
         # A failure is logged there; the log has all data.
         with self._closing, contextlib.suppress(CommandError):

@@ -141,15 +141,13 @@ class Snapshotter:
             database.saved_index = -1
 
     @inlineCallbacks
-    def replace_all(self) -> Generator[Deferred[Any], Any, None]:
-        """Take a snapshot of every database after a full sync, and remove those of databases that
-        no longer exist. This is for :meth:`run_exclusively`.
-
-        :return: fires with None when all are on the disk; fails with StorageUnavailable.
+    def discard_all(self) -> Generator[Deferred[Any], Any, None]:
+        """Remove all snapshots, because a full sync has replaced their state, and make a round due.
+        This is for :meth:`run_exclusively`; it fires with None.
         """
-        yield Deferred.fromCoroutine(self._take_all([self._catalogue.admin], False))
-        for number in sorted(set(self._storage.held) - set(self._catalogue.by_id)):
+        for number in sorted(self._storage.held):
             yield self._storage.drop(number)
+        self._taken_at = -self._pipeline.limits.replay
 
     def after_recovery(self) -> None:
         """Count the part of the log that the snapshots do not cover as new. Otherwise a node that
@@ -235,7 +233,7 @@ class Snapshotter:
         if admin in databases:
             await self._take_one(admin, admin in named, start, names)
             await self._next_turn()
-            await journal.forget(self.covered())
+            await journal.log.covered(self.covered())
 
     async def _take_one(
         self,
@@ -291,8 +289,9 @@ class Snapshotter:
             if changed is None or changed:
                 await work(write_partitions(writer, database, header.partitions, changed))
             self._pipeline.commit()
-            await self._committed(journal.index)
+            end = journal.index
             await journal.oplog.sync()
+            await self._committed(end)
         except Exception:
             writer.abort()
             raise
@@ -300,13 +299,8 @@ class Snapshotter:
 
     def _committed(self, index: int) -> Deferred[None]:
         """Wait until the set cannot lose an operation any more, but no longer than the timeout."""
-        journal = self._pipeline.journal
-        if index <= journal.oplog.base:
-            # It came with a full sync, and is in no log that could be truncated. If the set loses
-            # it, this node needs another full sync anyway.
-            return succeed(None)
-        settled = journal.when_committed(index)
-        if not journal.in_set or settled.called:
+        settled = self._pipeline.journal.when_committed(index)
+        if settled.called:
             return settled
 
         def expire() -> None:

@@ -26,7 +26,8 @@ from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 
 from nuntwist.cluster.election.hard_state import Identity
-from nuntwist.cluster.full_sync.install import start_empty
+from nuntwist.cluster.full_sync import state_file
+from nuntwist.config import NodeConfig
 from nuntwist.counters import NodeInfo
 from nuntwist.database.limits import Limits
 from nuntwist.files import Files, MemoryFiles
@@ -42,6 +43,7 @@ from nuntwist.oplog.log import FileOplog
 from nuntwist.oplog.record import HEAD_SIZE
 from nuntwist.security import ScryptSecrets
 from nuntwist.server.node import Node
+from nuntwist.server.replicas import Replicas, World
 from nuntwist.snapshots.storage.disk import DiskStorage
 from nuntwist.testing.clock import HeapClock as HeapClock
 from nuntwist.testing.clock import Timer
@@ -275,9 +277,8 @@ class MemoryNode:
     :param storage: the storage of snapshots; by default one in memory.
     :param limits: by default those of a real node.
     :param clock: to share it with other nodes; by default the node has its own.
-    :param in_set: as for the node.
-    :param unfinished_sync: the data directory with an unfinished full sync, to complete it as
-        :func:`nuntwist.cluster.full_sync.install.start_empty` does.
+    :param in_set: whether it waits for the test to put it into a set; otherwise it is alone.
+    :param files: the data directory for full syncs; by default an empty one.
     :param policy: limits and timeouts for clients, other than the defaults.
     :ivar policy: shared by the transports.
     :ivar monitoring: answers ``/metrics`` and the health checks.
@@ -292,12 +293,14 @@ class MemoryNode:
         password: str = PASSWORD,
         clock: HeapClock | None = None,
         in_set: bool = False,
-        unfinished_sync: Files | None = None,
+        files: Files | None = None,
         policy: PolicySettings | None = None,
     ) -> None:
         self.clock = clock or HeapClock()
         self.oplog = oplog or MemoryOplog()
         self.storage = storage or memory_storage()
+        files = files or MemoryFiles()
+        state_file.clean_up(files)
         self.oplog.open()
         self.storage.open()
         chance = random.Random(1)
@@ -306,24 +309,18 @@ class MemoryNode:
             oplog=self.oplog,
             storage=self.storage,
             secrets=ScryptSecrets(execute, chance.randbytes, log_n=1, sealing=password.encode()),
-            next_epoch=Identity(MemoryFiles(), chance).next_epoch,
             wall=lambda: EPOCH_2026 + self.clock.seconds(),
             call_later=self.clock.callLater,
             seconds=self.clock.seconds,
             limits=limits,
-            in_set=in_set,
         )
-        failed: list[Failure] = []
-        if unfinished_sync is None:
-            self.node.recover().addErrback(failed.append)
-        else:
-            start_empty(self.storage, self.node.snapshots, unfinished_sync).addErrback(
-                failed.append
-            )
-        if failed:
-            failed[0].raiseException()
+        self.node.recover(files)
+        config = NodeConfig(replicate_addresses=(self.node.info.address,) if in_set else ())
+        identity = Identity(MemoryFiles(), chance)
+        world = World(chance, lambda address: None, "", b"", execute)
+        self.member = Replicas(config, self.node, identity, files, self.clock, world).member
         if not in_set:
-            self.node.start()
+            self.member.start()
         pipeline = self.node.pipeline
         clock = self.clock
         self.policy = ConnectionPolicy(self.node.counters, clock.callLater, clock.seconds, policy)

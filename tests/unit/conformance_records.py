@@ -315,7 +315,7 @@ class RecordsConformance(OplogConformance):
         log = self.filled(run(1, 3), run(4, 2), run(6, 1))
         settled(log.append(LATER, run(7, 1)))
         position = Position(Epoch(9, 9), index)
-        log.replace(position)
+        log.replace(position, lambda: None)
         assert log.last_stamp == 0
         for _ in range(2):
             assert (log.last, log.count, log.first) == (position, 0, index + 1)
@@ -339,12 +339,12 @@ class RecordsConformance(OplogConformance):
 
     def test_its_size_is_as_of_a_new_one(self) -> None:
         log, other = self.filled(run(1, 3)), self.opened()
-        log.replace(Position(LATER, 9))
+        log.replace(Position(LATER, 9), lambda: None)
         assert log.size == other.size
 
     def test_a_closed_log_is_not_replaced(self) -> None:
         log = self.filled(run(1, 1))
         log.close()
         with pytest.raises(StorageUnavailable, match="closed"):
-            log.replace(Position(LATER, 9))
+            log.replace(Position(LATER, 9), lambda: None)
         assert all_of(self.again(log)) == run(1, 1)

@@ -19,6 +19,8 @@ from nuntwist.cluster.full_sync.messages import (
 )
 from nuntwist.cluster.full_sync.receiver import SyncReceiver
 from nuntwist.cluster.full_sync.sender import WINDOW, SyncSender
+from nuntwist.cluster.full_sync.state_file import NAME
+from nuntwist.cluster.log import SetLog
 from nuntwist.cluster.replication.messages import (
     Append,
     AppendReply,
@@ -32,6 +34,7 @@ from nuntwist.files import MemoryFiles
 from nuntwist.interfaces import IOplog
 from nuntwist.oplog.log import FileOplog
 from nuntwist.server.replicas import replica_of
+from nuntwist.snapshots.schedule import Schedule
 from nuntwist.snapshots.storage.disk import DiskStorage
 from nuntwist.testing import HeapClock, MemoryNode
 from nuntwist.values import INDEX, VALUE, Epoch, Op
@@ -66,7 +69,7 @@ def trim(node: MemoryNode) -> None:
     node.node.snapshots.take_changed().addBoth(done.append)
     node.settle()
     assert done == [None]
-    node.node.pipeline.journal.forget(node.node.snapshots.covered(), 0)
+    node.node.pipeline.journal.log.covered(node.node.snapshots.covered(), 0)
 
 
 def small_pieces(monkeypatch: pytest.MonkeyPatch, window: int = WINDOW) -> None:
@@ -100,7 +103,7 @@ class FullSyncPair:
     :ivar seen: all of them.
     :ivar commits: whether what both have is committed.
     :ivar ended: why the log of the secondary has ended its process.
-    :ivar placed: how often a copy was put in place, and ``kept`` how often all of one was kept.
+    :ivar placed: how often a copy was put in place.
     """
 
     def __init__(self) -> None:
@@ -114,7 +117,7 @@ class FullSyncPair:
         self.messages = 0
         self.cut_at: int | None = None
         self.seen: list[Message] = []
-        self.placed = self.kept = 0
+        self.placed = 0
         self.on_placed: Callable[[], object] = lambda: None
         self.commits = True
         self.ended: list[str] = []
@@ -123,6 +126,8 @@ class FullSyncPair:
         self.sender = SyncSender(
             node.catalogue, node.pipeline, lambda: NUMBER, self._to_secondary, self.clock.callLater
         )
+        assert isinstance(node.pipeline.journal.log, SetLog)
+        node.pipeline.journal.log.sync_sender = self.sender
         self.primary.oplog.written = self._written
         self.start()
 
@@ -133,33 +138,36 @@ class FullSyncPair:
         """The log of the secondary."""
         return FileOplog(self.files, 2, maybeDeferred, fatal=self.ended.append)
 
-    def start(self, unfinished_sync: bool = False) -> None:
+    def start(self) -> None:
         """Begin the secondary with what its files hold."""
         self.secondary = MemoryNode(
             self.make_log(),
             DiskStorage(self.files, maybeDeferred),
             clock=self.clock,
             in_set=True,
-            unfinished_sync=self.files if unfinished_sync else None,
+            files=self.files,
         )
         self.following = replica_of(self.secondary.node)
         self.following.stand_by("there")
         node = self.secondary.node
         self.installing = Installer(
-            swap_of(self.secondary), node.pipeline, node.snapshots, self.files, self.clock.callLater
+            swap_of(self.secondary), node.pipeline, node.snapshots, self.files, maybeDeferred
         )
-        self.installing.on_saved = self._note_kept
+        self.schedule = Schedule(node.snapshots, self.clock, 3600.0)
+        self.schedule.start()
         self.receiver = SyncReceiver(
             node.pipeline,
-            self.installing.install,
+            self.installing,
             self._to_primary,
             self._note_placed,
             self.clock.callLater,
         )
         self.incoming: LogReceiver | None = None
 
-    def _note_kept(self) -> None:
-        self.kept += 1
+    @property
+    def kept(self) -> bool:
+        """Whether the secondary has snapshots of its own of a full sync."""
+        return bool(self.placed) and NAME not in self.files.contents
 
     def _note_placed(self) -> None:
         self.placed += 1

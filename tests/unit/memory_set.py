@@ -128,6 +128,7 @@ class MemorySet:
             self.limits,
             clock=self.clock,
             in_set=True,
+            files=disk,
         )
         identity = Identity(files, self.chance)
         identity.node_id = me
@@ -137,7 +138,7 @@ class MemorySet:
         member = self.members[me] = Member(
             identity,
             replica_of(node.node),
-            installer_of(node.node, disk, self.clock),
+            installer_of(node.node, disk, threads),
             node.node.arbitration,
             SetOptions(
                 f"node-{me}:3014", others, "auto", self.fixed, self.timing, KEY, self.check_every

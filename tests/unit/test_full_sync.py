@@ -9,11 +9,11 @@ from collections.abc import Callable
 import pytest
 
 from nuntwist.archives.format import DatabaseHead, Head, Writer
-from nuntwist.cluster.full_sync.install import MARKER
 from nuntwist.cluster.full_sync.messages import SyncBegin, SyncData, SyncNeeded, SyncRequest
-from nuntwist.cluster.full_sync.receiver import RETRY_SECONDS, StagedState
+from nuntwist.cluster.full_sync.receiver import RETRY_SECONDS
 from nuntwist.cluster.full_sync.sender import TIMEOUT
-from nuntwist.database.limits import UNLIMITED
+from nuntwist.cluster.full_sync.state_file import NAME, StateLoader
+from nuntwist.database.catalogue import Catalogue
 from nuntwist.errors import CorruptData
 from nuntwist.values import CREATE_DATABASE, Epoch, Position
 from tests.cases import one_measured, sample, seeds
@@ -121,7 +121,7 @@ def test_clients_go_on_at_both_ends_and_the_link_is_cut(
     assert pair.secondary.oplog.last == pair.primary.oplog.last
     assert pair.placed >= 1
     assert pair.same()
-    assert MARKER not in pair.files.contents
+    assert NAME not in pair.files.contents
 
 
 def test_a_restore_that_is_under_way_is_copied(pair: FullSyncPair) -> None:
@@ -212,7 +212,7 @@ def test_a_primary_that_ends_leaves_the_secondary_as_it_was(pair: FullSyncPair) 
     pair.receiver.end()
     pair.run()
     assert whole(pair.secondary) == before
-    assert MARKER not in pair.files.contents
+    assert NAME not in pair.files.contents
     assert all(not one.scans for one in pair.primary.node.catalogue.by_id.values())
     assert pair.sender.keep_after() is None
 
@@ -256,7 +256,7 @@ def test_a_damaged_state_is_not_installed(pair: FullSyncPair) -> None:
 
 def test_a_state_of_other_databases_than_it_says_is_refused() -> None:
     position = Position(Epoch(1, 1), 5)
-    staged = StagedState(SyncBegin(NUMBER, position, 0, ((0, 1), (3, 4))), UNLIMITED)
+    staged = StateLoader(SyncBegin(NUMBER, position, 0, ((0, 1), (3, 4))), Catalogue())
     with pytest.raises(CorruptData, match="other databases"):
         staged.feed(Writer().begin(Head("", 5, "", (DatabaseHead(b"$admin", b"newer"),))))
 
@@ -267,17 +267,14 @@ def test_a_state_of_other_databases_than_it_says_is_refused() -> None:
 def test_where_it_cannot_be_put_in_place_it_is_tried_again(pair: FullSyncPair) -> None:
     own_writes(pair)
     before = whole(pair.secondary)
-
-    def before_install() -> None:
-        raise OSError(28, "No space left on device")
-
-    pair.installing.before_install = before_install
+    pair.files.room = 10_000
     pair.connect()
     pair.run(RETRY_SECONDS - 1)
     assert pair.placed == 0
     assert whole(pair.secondary) == before
-    assert MARKER not in pair.files.contents
-    pair.installing.before_install = lambda: None
+    assert NAME not in pair.files.contents
+    assert pair.files.room == 10_000
+    pair.files.room = None
     pair.run(RETRY_SECONDS + 2)
     assert pair.same()
 

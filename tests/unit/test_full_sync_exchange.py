@@ -7,9 +7,9 @@ import pytest
 from nuntwist.archives.backup import Backup
 from nuntwist.cluster.full_sync.exchange import differ, is_same
 from nuntwist.cluster.full_sync.messages import SyncBegin
-from nuntwist.cluster.full_sync.receiver import StagedState
+from nuntwist.cluster.full_sync.state_file import StateLoader
+from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import Database
-from nuntwist.database.limits import UNLIMITED
 from nuntwist.testing import MemoryNode
 from nuntwist.values import ADMIN_ID, REMOVE, SET, Op
 from tests.unit.full_sync_pair import swap_of
@@ -74,12 +74,12 @@ def test_another_name_or_none_is_another_database() -> None:
     assert not is_same(admin, admin, old, None)
 
 
-def copy_of(node: MemoryNode) -> StagedState:
+def copy_of(node: MemoryNode) -> StateLoader:
     """The whole state, staged."""
     journal, databases = node.node.pipeline.journal, list(node.node.catalogue.by_id.values())
     backup = Backup(node.node.catalogue, journal, databases, for_member=True)
     ends = tuple((database.number, database.last_index) for database in databases)
-    staged = StagedState(SyncBegin(1, journal.oplog.last, journal.stamps.last, ends), UNLIMITED)
+    staged = StateLoader(SyncBegin(1, journal.oplog.last, journal.stamps.last, ends), Catalogue())
     while data := backup.read():
         staged.feed(data)
     assert staged.complete
@@ -101,7 +101,7 @@ def test_what_stays_is_the_same_object_and_who_watches_is_told_afterwards() -> N
     database = catalogue.by_name[b"d"]
     here.settle()
     coming = copy_of(there)
-    here.oplog.replace(coming.position)
+    here.oplog.replace(coming.begin.position, lambda: None)
     assert swap_of(here).run(coming) == 2
     assert catalogue.by_name.keys() == there.node.catalogue.by_name.keys()
     assert b"lost" not in catalogue.by_name
@@ -126,7 +126,7 @@ def test_watches_of_patterns_and_of_pages_end() -> None:
     page.call("watch", patterns=["card1"])
     page.changes()
     coming = copy_of(there)
-    here.oplog.replace(coming.position)
+    here.oplog.replace(coming.begin.position, lambda: None)
     swap_of(here).run(coming)
     here.settle()
     assert lines.received() == "error the node got a full sync: connect and watch again \n"
@@ -140,7 +140,7 @@ def synced() -> MemoryNode:
     there, here = MemoryNode(), MemoryNode()
     there.admin("create-db d t arbiter", "use-db d t", "set-safe k 5 old")
     coming = copy_of(there)
-    here.oplog.replace(coming.position)
+    here.oplog.replace(coming.begin.position, lambda: None)
     swap_of(here).run(coming)
     return here
 

@@ -4,19 +4,18 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import random
 
 import pytest
 from twisted.internet.defer import fail
 
-from nuntwist.cluster.election.hard_state import Identity
-from nuntwist.cluster.full_sync.install import MARKER, RETRY_SECONDS, remove_log
 from nuntwist.cluster.full_sync.receiver import RETRY_SECONDS as AGAIN
-from nuntwist.errors import StorageUnavailable
-from nuntwist.files import MemoryFiles, Stopped
+from nuntwist.cluster.full_sync.state_file import NAME
+from nuntwist.errors import StartError, StorageUnavailable
+from nuntwist.files import Stopped
 from nuntwist.interfaces import IOplog
 from nuntwist.oplog.log import FileOplog
 from nuntwist.oplog.segment import SEGMENT_HEAD
+from nuntwist.snapshots.schedule import RETRY_SECONDS
 from nuntwist.testing import LineConnection
 from nuntwist.values import Epoch
 from tests.unit.full_sync_pair import FullSyncPair, own_writes, trim, whole
@@ -131,10 +130,12 @@ def test_another_database_of_the_same_id_and_name_is_another_one() -> None:
     trim(pair.primary)
     pair.following.lead(Epoch(3, 2))
     admin = pair.secondary.admin()
-    pair.secondary.oplog.replace(pair.primary.oplog.last)
+    pair.secondary.oplog.replace(pair.primary.oplog.last, lambda: None)
     number = pair.primary.node.catalogue.by_name[b"d"].number
     pair.secondary.node.pipeline.journal.reset(number - 1, 0)
-    pair.secondary.oplog.replace(pair.secondary.oplog.last.__class__(Epoch(2, 2), number - 1))
+    pair.secondary.oplog.replace(
+        pair.secondary.oplog.last.__class__(Epoch(2, 2), number - 1), lambda: None
+    )
     pair.run(0.5)
     admin.send("create-db d other")
     assert pair.secondary.node.catalogue.by_name[b"d"].number == number
@@ -286,20 +287,18 @@ def test_by_commit_nothing_is_told_before_a_majority_has_it() -> None:
 def restarted(pair: FullSyncPair, power_lost: bool) -> bool:
     """A new process on what the files hold.
 
-    :return: whether it starts empty.
+    :return: whether it starts from the file of a full sync.
     """
     pair.disconnect()
     pair.files.restart(power_lost=power_lost)
-    identity = Identity(MemoryFiles(), random.Random(1))
-    unfinished_sync = remove_log(pair.files, identity)
-    assert identity.hard_state.incomplete == unfinished_sync
-    pair.start(unfinished_sync)
-    return unfinished_sync
+    pair.schedule.stop()
+    pair.start()
+    return NAME in pair.files.contents
 
 
 @pytest.mark.many_cases
 @pytest.mark.parametrize("power_lost", [False, True])
-def test_whatever_step_it_ends_in_it_is_all_or_nothing(power_lost: bool) -> None:
+def test_whatever_step_it_ends_in_it_has_the_old_state_or_the_new_one(power_lost: bool) -> None:
     outcomes: list[str] = []
     for stop_at in range(200):
         pair = FullSyncPair()
@@ -313,17 +312,12 @@ def test_whatever_step_it_ends_in_it_is_all_or_nothing(power_lost: bool) -> None
             pair.connect()
             pair.run(1.0)
         ended = pair.files.steps > pair.files.stop_at
-        unfinished_sync = restarted(pair, power_lost)
-        if unfinished_sync:
-            outcomes.append("nothing")
-            assert set(whole(pair.secondary)) == {0}
-            assert pair.secondary.oplog.last.index == 0
-            pair.run(0.1)
-            assert MARKER not in pair.files.contents
-        elif pair.secondary.oplog.last == before:
+        from_file = restarted(pair, power_lost)
+        assert NAME + ".new" not in pair.files.contents
+        if pair.secondary.oplog.last == before:
             outcomes.append("old")
         else:
-            outcomes.append("new")
+            outcomes.append("file" if from_file else "new")
             assert pair.same_after_a_restart()
         if outcomes[-1] != "old":
             # What only this node had was kept before anything went.
@@ -338,8 +332,8 @@ def test_whatever_step_it_ends_in_it_is_all_or_nothing(power_lost: bool) -> None
         if not ended:
             break
     assert not ended
-    assert outcomes == sorted(outcomes, key=["old", "nothing", "new"].index)
-    assert set(outcomes) == {"old", "nothing", "new"}
+    assert outcomes == sorted(outcomes, key=["old", "file", "new"].index)
+    assert set(outcomes) == {"old", "file", "new"}
 
 
 @pytest.mark.parametrize("step", ["open", "write", "sync", "rename", "remove", "truncate"])
@@ -352,15 +346,58 @@ def test_a_disk_that_fails_leaves_the_old_state_or_a_log_that_says_so(
     pair.run(2.0)
     if pair.placed == 0:
         assert whole(pair.secondary) == before
-    if pair.ended or pair.placed > pair.kept:
-        assert MARKER in pair.files.contents
     pair.files.failing.clear()
     if pair.ended:
-        assert restarted(pair, False)
+        restarted(pair, False)
         pair.connect()
     pair.run(AGAIN + RETRY_SECONDS)
     assert pair.same()
-    assert (pair.placed, pair.kept) == (1, 1)
+    assert not restarted(pair, True)
+    assert pair.same_after_a_restart()
+
+
+def without_snapshots(pair: FullSyncPair) -> None:
+    pair.schedule.stop()
+    pair.connect()
+    pair.run(1.0)
+    assert (pair.placed, pair.kept) == (1, 0)
+
+
+def test_a_start_replays_the_log_after_the_file(pair: FullSyncPair) -> None:
+    without_snapshots(pair)
+    for command in ("drop-db e", "use-db d t", "remove k2", "create-db e t", "set k3 later"):
+        pair.admin.send(command)
+    pair.run(1.0)
+    assert restarted(pair, False)
+    assert pair.same()
+    pair.run(1.0)
+    assert not restarted(pair, True)
+    assert pair.same_after_a_restart()
+
+
+def test_a_start_does_not_take_the_file_for_committed(pair: FullSyncPair) -> None:
+    pair.commits = False
+    without_snapshots(pair)
+    assert restarted(pair, False)
+    assert pair.secondary.node.pipeline.journal.committed == 0
+    pair.run(60.0)
+    assert not pair.secondary.storage.held
+
+
+def test_the_log_stays_as_long_as_the_file(pair: FullSyncPair) -> None:
+    without_snapshots(pair)
+    base = pair.secondary.oplog.base
+    assert pair.installing.release(base - 1) == base
+    pair.files.failing["remove"] = errno.EIO
+    assert pair.installing.release(base + 5) == base
+
+
+@pytest.mark.parametrize("lost", [slice(20, 21), slice(400, 401), slice(-3, None), slice(None)])
+def test_a_damaged_file_stops_the_start(pair: FullSyncPair, lost: slice) -> None:
+    without_snapshots(pair)
+    del pair.files.contents[NAME][lost]
+    with pytest.raises(StartError, match=r"full-sync .* move the data directory away"):
+        restarted(pair, False)
 
 
 def test_snapshots_that_fail_are_tried_again_while_it_follows(pair: FullSyncPair) -> None:
@@ -368,7 +405,6 @@ def test_snapshots_that_fail_are_tried_again_while_it_follows(pair: FullSyncPair
     pair.connect()
     pair.run(1.0)
     assert (pair.placed, pair.kept) == (1, 0)
-    assert not pair.installing.is_saved
     pair.admin.send("use-db d t")
     pair.admin.send("set k1 later")
     pair.run(1.0)
@@ -376,7 +412,6 @@ def test_snapshots_that_fail_are_tried_again_while_it_follows(pair: FullSyncPair
     pair.files.failing.clear()
     pair.run(RETRY_SECONDS)
     assert pair.kept == 1
-    assert pair.installing.is_saved
     assert not restarted(pair, True)
     assert pair.same_after_a_restart()
 
@@ -435,7 +470,7 @@ def test_snapshots_under_way_end_first(pair: FullSyncPair) -> None:
     pair.connect()
     pair.run(1.0)
     assert pair.receiver._installs
-    assert MARKER not in pair.files.contents
+    assert NAME not in pair.files.contents
     held.hold = False
     while held.busy:
         held.run_one()

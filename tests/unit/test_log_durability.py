@@ -238,7 +238,7 @@ def test_a_log_is_replaced_on_a_full_disk() -> None:
     log = Log("os")
     log.append()
     log.files.room = 0
-    log.log.replace(Position(LATER, 7))
+    log.log.replace(Position(LATER, 7), lambda: None)
     assert (log.failed, log.restart().log.last) == ([], Position(LATER, 7))
 
 
@@ -357,8 +357,8 @@ def test_the_log_tells_what_was_committed() -> None:
     log.log.append(EPOCH, run(1, 3), 0)
     log.log.append(EPOCH, run(4, 2), 3)
     assert log.restart().log.committed == 3
-    log.log.replace(Position(Epoch(9, 1), 7))
-    assert log.restart().log.committed == 7
+    log.log.replace(Position(Epoch(9, 1), 7), lambda: None)
+    assert log.restart().log.committed == 0
 
 
 def theirs() -> list[Received]:

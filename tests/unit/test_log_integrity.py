@@ -60,27 +60,8 @@ def test_what_is_cut_off_is_not_missed() -> None:
         assert node.identity.hard_state.reached == reached
 
 
-def test_it_is_whole_when_its_primary_says_so_and_all_is_kept() -> None:
+def test_it_is_whole_when_its_primary_says_so() -> None:
     node = Node()
-    node.integrity.begin()
-    assert node.is_incomplete
-    node.integrity.is_saved = lambda: False
+    node.identity.save(incomplete=True)
     node.integrity.recovered()
-    assert node.is_incomplete
-    node.integrity.is_saved = lambda: True
-    node.integrity.saved()
     assert not node.is_incomplete
-
-
-def test_what_was_told_before_it_doubts_or_by_an_earlier_primary_does_not_count() -> None:
-    node = Node()
-    node.integrity.recovered()
-    node.integrity.begin()
-    node.integrity.saved()
-    assert node.is_incomplete
-    node.integrity.is_saved = lambda: False
-    node.integrity.recovered()
-    node.integrity.primary_changed()
-    node.integrity.is_saved = lambda: True
-    node.integrity.saved()
-    assert node.is_incomplete

@@ -187,7 +187,7 @@ def test_a_node_is_not_ready_before_it_has_a_full_sync(monkeypatch: pytest.Monke
         node = set_.nodes[place].node
         node.snapshots.take_changed()
         set_.run(1.0)
-        node.pipeline.journal.forget(node.snapshots.covered(), 0)
+        node.pipeline.journal.log.covered(node.snapshots.covered(), 0)
         set_.run(1.0)
         set_.network.delays[place, 3] = (0.1, 0.2)
     set_.start(3)

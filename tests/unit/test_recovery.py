@@ -12,7 +12,6 @@ from hypothesis import strategies as st
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.python.failure import Failure
 
-from nuntwist.cluster.election.hard_state import Identity
 from nuntwist.counters import NodeInfo
 from nuntwist.database.limits import Limits
 from nuntwist.errors import StartError, StorageUnavailable
@@ -59,13 +58,12 @@ def recover(files: MemoryFiles) -> list[int | Failure]:
         oplog=oplog,
         storage=storage,
         secrets=ScryptSecrets(maybeDeferred, chance.randbytes, log_n=1),
-        next_epoch=Identity(MemoryFiles(), chance).next_epoch,
         wall=lambda: 1.8e9,
         call_later=lambda *_: None,
         seconds=lambda: 0.0,
     )
     outcome: list[int | Failure] = []
-    node.recover().addBoth(outcome.append)
+    maybeDeferred(node.recover, files).addBoth(outcome.append)
     return outcome
 
 
@@ -296,8 +294,8 @@ def test_a_log_that_begins_too_late_stops_the_start() -> None:
     log.open()
     # The next segment begins when a full one was flushed.
     log.sync()
-    log.append(log.last.epoch, [(b"v", 0, 22, log.last_stamp + 1, SET, 1, b"late")])
-    log.append(log.last.epoch, [(b"v", 0, 23, log.last_stamp + 1, SET, 1, b"later")])
+    log.append(log.last.epoch, [(b"v", 0, 22, log.last_stamp + 1, SET, 1, b"late")], 22)
+    log.append(log.last.epoch, [(b"v", 0, 23, log.last_stamp + 1, SET, 1, b"later")], 23)
     log.forget(21, keep=0)
     log.close()
     assert recover(killed(left)) == [2]

@@ -430,7 +430,7 @@ def test_an_election_is_held_during_a_copy_of_all(
         node = set_.nodes[place].node
         node.snapshots.take_changed()
         set_.run(1.0)
-        node.pipeline.journal.forget(node.snapshots.covered(), 0)
+        node.pipeline.journal.log.covered(node.snapshots.covered(), 0)
         set_.run(1.0)
         assert node.oplog.first > 100
     for place in (1, 2):

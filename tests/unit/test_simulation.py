@@ -16,7 +16,6 @@ from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from nuntwist.cluster.full_sync.install import MARKER
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.interfaces import Received
 from nuntwist.testing import HeapClock
@@ -248,7 +247,7 @@ def test_no_disk_is_destroyed_while_another_member_has_lost_its_data() -> None:
     run._start_nodes()
     run.clock.advance(1.0)
     run.cluster.nodes[2].crash()
-    run.cluster.nodes[2].disk.create(MARKER)
+    run.cluster.nodes[2].member.voter.identity.save(incomplete=True)
     next(Adversary(run.cluster, random.Random(1), ()).do_replace(), None)
     assert not run.cluster.former
 

@@ -197,7 +197,7 @@ def apply_all_at_the_start(patch: Patch) -> None:
 
     def init(self: Recovery, *arguments: Any) -> None:
         usual(self, *arguments)
-        self._in_set = False
+        self._held_to = self._oplog.last.index
 
     usual = Recovery.__init__
     patch.setattr(Recovery, "__init__", init)
@@ -205,7 +205,7 @@ def apply_all_at_the_start(patch: Patch) -> None:
 
 def trust_half_a_full_sync(patch: Patch) -> None:
     """A start does not see that a full sync was being put in place."""
-    patch.setattr("nuntwist.testing.simulation.node.remove_log", lambda files, identity: False)
+    patch.setattr("nuntwist.cluster.full_sync.state_file.load", lambda files, catalogue: None)
 
 
 # -- clients ---------------------------------------------------------------------------------------

@@ -154,7 +154,7 @@ def test_what_a_lone_node_has_in_a_snapshot_is_replaced_by_a_copy() -> None:
     nodes.isolate(1)
     nodes.nodes[1].admin("use-db d t", "set a 2")
     journal = nodes.nodes[1].node.pipeline.journal
-    journal.in_set = False
+    journal.committed = journal.index
     journal.update()
     assert take(nodes, 1) == [None]
     nodes.kill(1)

@@ -110,17 +110,6 @@ class Identity:
         if epoch > self.epoch:
             self._change(epoch, self._changed(reached=reached) if reached else self.hard_state)
 
-    def next_epoch(self) -> Epoch:
-        """Begin an epoch without an election, on a node alone.
-
-        :raise StartError: it could not be written.
-        """
-        try:
-            self.raise_epoch(Epoch(self.epoch.number + 1, self.node_id))
-        except OSError as error:
-            raise StartError(f"The epoch cannot be kept: {error.strerror}.") from None
-        return self.epoch
-
     def save(self, **changes: int | bool | str) -> None:
         """Change fields of the hard state; they are on disk on return.
 

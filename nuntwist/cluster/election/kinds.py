@@ -10,7 +10,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger, LogLevel
 from zope.interface import implementer
@@ -201,6 +201,36 @@ class BullyElection:
 def _words(rank: Rank) -> str:
     epoch, index = rank.position.epoch.number, rank.position.index
     return f"log ends at {epoch}:{index}, runs since {-rank.seniority / 1000.0:.3f}"
+
+
+@implementer(IElection)
+class Unopposed:
+    """The election of a node alone: it is primary at once."""
+
+    eligible = True
+
+    def __init__(self, voter: Voter) -> None:
+        self._voter = voter
+        self.number = 0
+        self.primary: int | None = None
+
+    def start(self) -> None:
+        """Begin the next epoch."""
+        epoch = Epoch(self._voter.epoch.number + 1, self._voter.peers.me)
+        if self._voter.save_epoch(epoch):
+            self.number, self.primary = epoch
+            self._voter.updated()
+
+    def stop(self) -> None:
+        """There is nothing to release."""
+
+    def step_down(self, successor: int = 0) -> None:
+        """Begin the next epoch, because no other node could."""
+        self.start()
+
+    def confirm(self) -> Deferred[None]:
+        """Fires at once."""
+        return succeed(None)
 
 
 @implementer(IElectionKind)

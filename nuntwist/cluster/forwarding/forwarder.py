@@ -109,7 +109,6 @@ class _Open:
 class Forwarder(WriteForwarder):
     """Forwards the writes of a node's clients.
 
-    :param pipeline: of the node; its ``forwarder`` is set.
     :param call_later: IReactorTime.callLater.
     :param seconds: monotonic time, in seconds.
     :param wait: how long a command waits without a primary, in seconds.
@@ -140,7 +139,6 @@ class Forwarder(WriteForwarder):
         self._is_opening = False
         self._count = self._size = 0
         self._without_room: dict[Session, None] = {}
-        pipeline.forwarder = self
 
     @property
     def pending(self) -> int:

@@ -27,7 +27,6 @@ NO_PART: Final = b"this node takes no part in its replica set: its log says why"
 class ForwardingService:
     """Forwarding on one node.
 
-    :param pipeline: its forwarder is set.
     :param trouble: gives the reason why the log here takes nothing new.
     """
 

@@ -8,14 +8,14 @@ operator can order it with the command ``full-sync``::
                        ◀───────      SyncNeeded: its log does not reach back so far
     SyncRequest        ───────▶      a view of all databases at one index
                        ◀───────      SyncBegin: that index
-    staged aside       ◀───────      SyncData: an archive, as of a backup, in pieces
+    written to a file  ◀───────      SyncData: an archive, as of a backup, in pieces
                        ───────▶      SyncAck, for each piece
-    install: state, log, snapshots
+    install: one rename
     follows the log after that index
 
 Clients read the old state until the new one is installed. The primary keeps its log after that
 index until the secondary follows again. If the connection is lost, the full sync begins again.
 
-Reading order: ``sender`` (the primary), ``receiver`` (the secondary), ``install`` (on disk, safe
-against a crash at any point), ``exchange`` (in memory).
+Reading order: ``sender`` (the primary), ``receiver`` (the secondary), ``install``, which uses
+``state_file`` (on disk, safe against a crash at any point) and ``exchange`` (in memory).
 """

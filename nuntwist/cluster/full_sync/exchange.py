@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from itertools import chain
 
-from nuntwist.cluster.full_sync.receiver import StagedState
+from nuntwist.cluster.full_sync.state_file import StateLoader
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.clock_skew import ForeignStamps
 from nuntwist.database.database import CONNECTIONS_KEY, Database
@@ -41,7 +41,7 @@ class StateSwap:
         self._foreign_stamps = foreign_stamps
         self._access = access
 
-    def run(self, staged: StagedState) -> int:
+    def run(self, staged: StateLoader) -> int:
         """Exchange the states, and send events to watchers of keys whose value differs from what
         they were told.
 
@@ -64,7 +64,7 @@ class StateSwap:
 
         return self._pipeline.replace_state(replace)
 
-    def _replace(self, staged: StagedState) -> list[tuple[Database, Database]]:
+    def _replace(self, staged: StateLoader) -> list[tuple[Database, Database]]:
         """Exchange the states.
 
         :return: the databases that remain, each with one that has its old content.
@@ -93,10 +93,10 @@ class StateSwap:
         for database in gone:
             replaced = database.name in catalogue.by_name
             self._pipeline.connections.database_gone(database, replaced)
-        self._foreign_stamps.observe(staged.stamp)
+        self._foreign_stamps.observe(staged.begin.stamp)
         # The primary may have sent more than what is committed.
         journal = self._pipeline.journal
-        journal.reset(staged.position.index, journal.committed)
+        journal.reset(staged.begin.position.index, journal.committed)
         left = [*gone, *(content for _, content in pairs)]
         self._pipeline.streams.work(chain.from_iterable(one.free() for one in left))
         return pairs

@@ -1,48 +1,33 @@
-"""Installs a received state in place of the old one, and recovers from a crash meanwhile.
+"""Installs a received state in place of the old one.
 
-The steps on disk, while no other snapshots are taken:
+1. Its file is flushed (:mod:`nuntwist.cluster.full_sync.state_file`).
+2. The last entries of the old log that other nodes may not have are copied to a file.
+3. In one reactor turn the file is renamed, the log starts again after it, and the state in memory
+   is exchanged (:mod:`nuntwist.cluster.full_sync.exchange`).
+4. The old snapshots are removed, and the next round writes new ones. Then the file is removed.
 
-1. The last entries of the old log that other nodes may not have are copied to a file. This comes
-   first, because nothing of them may be lost, and nothing has changed yet.
-2. A marker, the file ``copying``, is made durable. From here on the old log and snapshots are
-   invalid: a start that finds the marker uses neither, because many files cannot be replaced in one
-   step. The primary still has everything.
-3. The log starts again after the position of the new state. In the same reactor turn the state in
-   memory is exchanged (:mod:`nuntwist.cluster.full_sync.exchange`), so log and state always match.
-   New entries are appended as usual from then on.
-4. A usual round writes snapshots of all databases, and the others are deleted. All must exist
-   before the marker is removed, because the log has none of their entries.
-5. The marker is removed: from here on a restart finds the new state.
-
-A crash between 2 and 5 can leave the node without data, so its acknowledgements must not count
-meanwhile: ``before_install`` is called before 2, and ``on_saved`` after 5.
+The node votes throughout, because either state has all committed entries that it acknowledged.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from twisted.internet.defer import Deferred, DeferredList, inlineCallbacks
-from twisted.internet.interfaces import IDelayedCall
+from twisted.internet.defer import Deferred, inlineCallbacks
 from twisted.logger import Logger
 
-from nuntwist.cluster.election.hard_state import Identity
 from nuntwist.cluster.full_sync.exchange import StateSwap
-from nuntwist.cluster.full_sync.receiver import StagedState
+from nuntwist.cluster.full_sync.messages import SyncBegin
+from nuntwist.cluster.full_sync.state_file import NAME, StagedState
+from nuntwist.database.catalogue import Catalogue
 from nuntwist.engine.pipeline import Pipeline
-from nuntwist.errors import StartError, StorageUnavailable
-from nuntwist.files import Files, replace_durably
-from nuntwist.interfaces import IStorage
-from nuntwist.oplog.segment import BASE, UNFLUSHED, remove_segments
+from nuntwist.errors import StorageUnavailable
+from nuntwist.files import Files, InThread
 from nuntwist.snapshots.snapshotter import Snapshotter
 from nuntwist.values import NO_EPOCH
-
-MARKER = "copying"
-"""The file that exists while neither the old state nor the new one is complete on disk."""
-RETRY_SECONDS = 10.0
-"""Seconds until snapshots that could not be written are tried again."""
 
 _log = Logger()
 
@@ -52,9 +37,6 @@ class Installer:
 
     :param exchange: exchanges the state in memory.
     :param files: the data directory.
-    :param call_later: IReactorTime.callLater.
-    :ivar before_install: called before the old state is discarded; an OSError prevents that.
-    :ivar on_saved: called when the new state is on disk.
     """
 
     def __init__(
@@ -63,57 +45,59 @@ class Installer:
         pipeline: Pipeline,
         snapshots: Snapshotter,
         files: Files,
-        call_later: Callable[..., IDelayedCall],
+        in_thread: InThread,
     ) -> None:
         self._exchange = exchange
         self._pipeline = pipeline
         self._snapshots = snapshots
         self._files = files
-        self._call_later = call_later
-        self._retry: IDelayedCall | None = None
-        self.before_install: Callable[[], None] = lambda: None
-        self.on_saved: Callable[[], None] = lambda: None
+        self._in_thread = in_thread
 
-    @property
-    def is_saved(self) -> bool:
-        """Whether the state of this node is on disk, so that a restart finds it."""
-        return MARKER not in self._files.names()
+    def stage(self, begin: SyncBegin) -> StagedState:
+        """Begin a new state.
 
-    def stop(self) -> None:
-        """The node stops."""
-        if self._retry is not None and self._retry.active():
-            self._retry.cancel()
+        :raise OSError: its file cannot be created.
+        """
+        catalogue = Catalogue(self._pipeline.limits.quota)
+        return StagedState(begin, catalogue, self._files, self._in_thread)
 
-    def install(self, staged: StagedState, common: int | None = None) -> Deferred[None]:
+    def install(
+        self, staged: StagedState, common: int | None, on_installed: Callable[[], None]
+    ) -> Deferred[None]:
         """Install a complete state, when no snapshots are being taken.
 
         :param common: the last index at which the log here equals the primary's; None if it is
             not known.
-        :return: fires with None when the state is in use, and the log starts after it; fails with
-            StorageUnavailable if nothing has changed.
+        :param on_installed: called in the turn in which the states are exchanged; not at all if
+            the state was discarded before.
+        :return: fires with None; fails with StorageUnavailable or OSError if nothing has changed.
         """
-        placed: Deferred[None] = Deferred()
-        self._snapshots.run_exclusively(partial(self._work, staged, common, placed))
-        return placed
+        work = partial(self._install, staged, common, on_installed)
+        return staged.flush().addCallback(lambda _: self._snapshots.run_exclusively(work))
 
     @inlineCallbacks
-    def _work(
-        self, staged: StagedState, common: int | None, placed: Deferred[None]
+    def _install(
+        self, staged: StagedState, common: int | None, on_installed: Callable[[], None]
     ) -> Generator[Deferred[Any], Any, None]:
-        try:
-            lost = yield self._keep_end(common)
-            if staged.abandoned:
-                raise StorageUnavailable("it is no longer wanted")
-            self._replace(staged)
-        except StorageUnavailable as error:
-            placed.errback(error)
+        lost = 0 if staged.discarded else (yield self._keep_end(common))
+        if staged.discarded:
             return
+        position, counters = staged.begin.position, self._pipeline.counters
+        self._pipeline.journal.oplog.replace(position, staged.put_in_place)
+        told = self._exchange.run(staged)
+        counters.full_syncs += 1
+        counters.full_sync_changed_watches += told
         if lost and common is not None:
-            self._pipeline.counters.tails_cut += 1
-            self._pipeline.counters.operations_cut += lost
-        self.stop()
-        placed.callback(None)
-        yield self._save()
+            counters.tails_cut += 1
+            counters.operations_cut += lost
+        _log.info(
+            "full sync installed, up to operation {index}; {told} watched keys had another value"
+            " before",
+            index=position.index,
+            told=told,
+        )
+        on_installed()
+        yield self._snapshots.discard_all()
 
     @inlineCallbacks
     def _keep_end(self, common: int | None) -> Generator[Deferred[Any], Any, int]:
@@ -145,100 +129,24 @@ class Installer:
             return count
         raise StorageUnavailable(f"the end of the log cannot be copied to a file: {reason}")
 
-    def _replace(self, staged: StagedState) -> None:
-        """Exchange log and state, in one reactor turn.
+    def release(self, covered: int) -> int | None:
+        """Remove the file of the last full sync, if snapshots cover it.
 
-        :raise StorageUnavailable: nothing has changed.
+        :param covered: the index up to which they cover the log.
+        :return: the index after which the file still needs the log; None if there is no file.
         """
-        position = staged.position
-        text = f"{position.epoch.number}:{position.index}\n".encode()
+        base: int = self._pipeline.journal.oplog.base
+        if covered < base:
+            return base
         try:
-            self.before_install()
-            replace_durably(self._files, MARKER, text)
-        except OSError as error:
-            raise StorageUnavailable(error.strerror or str(error)) from None
-        self._pipeline.journal.oplog.replace(position)
-        told = self._exchange.run(staged)
-        counters = self._pipeline.counters
-        counters.full_syncs += 1
-        counters.full_sync_changed_watches += told
-        _log.info(
-            "full sync installed, up to operation {index}; {told} watched keys had another value"
-            " before",
-            index=position.index,
-            told=told,
-        )
-
-    @inlineCallbacks
-    def _save(self) -> Generator[Deferred[Any], Any, None]:
-        """Write snapshots of all databases, then remove the marker."""
-        try:
-            yield self._snapshots.replace_all()
-            # Make the new directory entries of the log durable, and the removal of the old ones.
-            self._files.sync_names()
-            self._files.remove(MARKER)
-        except (StorageUnavailable, OSError) as error:
-            _log.error(
-                "the snapshots after a full sync could not be written; next attempt in"
-                " {seconds:g} s. If the node is restarted before that, it needs another full sync:"
-                " {error}",
-                seconds=RETRY_SECONDS,
-                error=str(error),
-            )
-            run_exclusively = self._snapshots.run_exclusively
-            self._retry = self._call_later(RETRY_SECONDS, run_exclusively, self._save)
-            return
-        self.on_saved()
-
-
-# -- a start after a crash meanwhile ---------------------------------------------------------------
-
-
-def remove_log(files: Files, identity: Identity) -> bool:
-    """Remove the log if the marker exists; call this before the log is opened. The node loses
-    entries that it acknowledged, so it does not vote or count until its primary has sent it
-    everything.
-
-    :return: whether the marker existed; then call :func:`start_empty` instead of a recovery.
-    :raise StartError: the log could not be removed.
-    """
-    names = files.names()
-    if MARKER not in names:
-        return False
-    try:
-        identity.save(incomplete=True)
-        remove_segments(files)
-        for name in {BASE, UNFLUSHED} & set(names):
-            files.remove(name)
-    except OSError as error:
-        raise StartError(
-            f"The files of an unfinished full sync cannot be removed: {error.strerror}."
-        ) from None
-    return True
-
-
-def start_empty(storage: IStorage, snapshots: Snapshotter, files: Files) -> Deferred[None]:
-    """Start without data. Meanwhile no snapshots are taken, and no state is installed.
-
-    :return: fires with None when the snapshots and, last, the marker are removed. If the marker
-        cannot be removed, the next start repeats all this.
-    """
-    _log.warn(
-        "the last process ended while it installed a full sync: this node starts without data, and"
-        " gets everything from its primary"
-    )
-
-    def remove_marker(_: object) -> None:
-        try:
-            files.remove(MARKER)
+            with suppress(FileNotFoundError):
+                self._files.remove(NAME)
         except OSError as error:
             _log.error(
-                "the file {name} cannot be removed: {error}", name=MARKER, error=error.strerror
+                "the file {name} cannot be removed, so the log keeps growing; check the data"
+                " directory: {error}",
+                name=NAME,
+                error=error.strerror,
             )
-
-    def work() -> Deferred[None]:
-        gone = [storage.drop(number) for number in sorted(storage.held)]
-        done = DeferredList(gone).addCallback(lambda _: storage.tidy())
-        return done.addCallback(remove_marker)
-
-    return snapshots.run_exclusively(work)
+            return base
+        return None

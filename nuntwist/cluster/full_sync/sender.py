@@ -96,7 +96,6 @@ class SyncSender:
         self._call_later = call_later
         self._transfers: dict[int, _Transfer] = {}
         self.on_sent: Callable[[int], None] = lambda node: None
-        pipeline.journal.keep_after = self.keep_after
 
     @property
     def count(self) -> int:

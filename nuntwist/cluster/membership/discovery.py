@@ -14,7 +14,7 @@ the set disappears before the node has taken over any of its state, the node ret
 Among several nodes without a set, the one with the most complete log creates it, then the one that
 was started first; the others join. None is created while a configured address accepts connections
 but has no link with this node: that process hangs or refuses it, and may belong to a set. A member
-that has lost its state, as by a crash in a full sync, waits for the set that it was in.
+that has lost its log and snapshots waits for the set that it was in.
 """
 
 from __future__ import annotations
@@ -243,7 +243,7 @@ class Discovery:
     def _settle(self) -> None:
         """Create a set, or ask to join one."""
         peers, now = self._peers, self._peers.clock.seconds()
-        if peers.set_id:
+        if peers.set_id or peers.members:
             self._due = now + ASK_SECONDS
             if not peers.is_member or peers.primary is None:
                 self._ask()

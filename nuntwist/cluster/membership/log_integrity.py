@@ -4,8 +4,8 @@ member is *incomplete*.
 An incomplete member does not count: its vote counts only if all members vote, and its
 acknowledgements do not move the commit index (:mod:`nuntwist.cluster.replication.primary`)::
 
-              the machine lost power, the log is shorter than it was, the data directory
-              was copied, or a full sync is about to replace the state
+              the machine lost power, the log is shorter than it was,
+              or the data directory was copied
     complete ───────────────────────────────────────────────────────────────────────▶ incomplete
       ▲                                                                                  │
       └── the primary says that it has all entries again, and they are on disk; ─────────┘
@@ -33,7 +33,6 @@ class LogIntegrity:
     :param identity: keeps it.
     :param save: changes fields of the hard state. If they cannot be written, the node leaves its
         set.
-    :ivar is_saved: whether the state is on disk, and not only in memory after a full sync.
     """
 
     _log = Logger()
@@ -42,8 +41,6 @@ class LogIntegrity:
         self._identity = identity
         self._replica = replica
         self._save = save
-        self._has_all = False
-        self.is_saved: Callable[[], bool] = lambda: True
 
     def check_log(self) -> None:
         """At a start, compare the log with the hard state. If entries are missing, the node is
@@ -75,15 +72,6 @@ class LogIntegrity:
         if self._replica.last.index < self._identity.hard_state.reached:
             self._save(reached=self._replica.durable)
 
-    def begin(self) -> None:
-        """Become incomplete, before acknowledged entries are discarded. Only a ``LogRecovered``
-        that comes after this ends it.
-
-        :raise OSError: the hard state cannot be written, so nothing may be discarded.
-        """
-        self._has_all = False
-        self._identity.save(incomplete=True)
-
     def shortened(self, position: Position) -> None:
         """Another node remembers that this one has acknowledged more than its log has."""
         last = self._replica.last
@@ -97,20 +85,8 @@ class LogIntegrity:
             last=last.index,
             had=position.index,
         )
-        self._has_all = False
         self._save(incomplete=True)
-
-    def primary_changed(self) -> None:
-        """The primary has changed: what the last one said does not count."""
-        self._has_all = False
 
     def recovered(self) -> None:
         """The primary says that this node has all entries again."""
-        self._has_all = True
-        self.saved()
-
-    def saved(self) -> None:
-        """A full sync is on disk: if the primary said that it is complete, the node
-        counts again."""
-        if self._has_all and self.is_saved():
-            self._save(incomplete=False)
+        self._save(incomplete=False)

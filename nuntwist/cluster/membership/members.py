@@ -113,6 +113,7 @@ class SetOptions:
     :ivar fixed: the address of the only node that may be primary, for the election ``fixed``.
     :ivar key: made from the secret of the set.
     :ivar check_every: seconds between two comparisons of the states.
+    :ivar has_addresses: whether any address of a member is configured, perhaps only its own.
     """
 
     address: str
@@ -122,6 +123,7 @@ class SetOptions:
     timing: Timing = field(default_factory=Timing)
     key: bytes = field(default=b"", repr=False)
     check_every: float = CHECK_SECONDS
+    has_addresses: bool = True
 
     @property
     def size(self) -> int:

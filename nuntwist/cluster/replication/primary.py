@@ -84,7 +84,7 @@ class Primary:
         if peers.failed is not None:
             return
         try:
-            self._begins = replica.lead(Epoch(peers.number, peers.me))
+            self._begins = replica.lead(Epoch(peers.number, peers.me), peers.is_alone)
         except StorageUnavailable as error:
             # The others would wait for this primary, so another one must be elected.
             _log.error("this node cannot lead: {error}", error=str(error))

@@ -72,42 +72,42 @@ class ReadIndex:
         elif primary is not None and primary in peers.links:
             peers.send(primary, ReadIndexRequest(peers.number, question))
         else:
-            self._answered(question, 0)
+            self._answered(question, None)
         return done
 
     def fail_all(self) -> None:
         """The primary has changed, or is disconnected: no answer will come."""
         for number in tuple(self._asked):
-            self._answered(number, 0)
+            self._answered(number, None)
 
     # -- as the primary ----------------------------------------------------------------------
 
     def _confirm(self, sender: int, message: ReadIndexRequest) -> None:
         number = message.number
 
-        def answer(index: int) -> None:
-            self._peers.send(sender, ReadIndexReply(number, message.question, index))
+        def answer(index: int | None) -> None:
+            self._peers.send(sender, ReadIndexReply(number, message.question, index or 0))
 
         if number == self._peers.number:
             self._ask(answer)
         else:
-            answer(0)
+            answer(None)
 
-    def _ask(self, answer: Callable[[int], None]) -> None:
+    def _ask(self, answer: Callable[[int | None], None]) -> None:
         last = self._voter.last.index
         confirmed = self._voter.election.confirm()
-        confirmed.addCallbacks(lambda _: answer(last), lambda _: answer(0))
+        confirmed.addCallbacks(lambda _: answer(last), lambda _: answer(None))
 
     # -- as the node that reads --------------------------------------------------------------
 
     def _confirmed(self, sender: int, message: ReadIndexReply) -> None:
-        self._answered(message.question, message.index)
+        self._answered(message.question, message.index or None)
 
-    def _answered(self, question: int, index: int) -> None:
+    def _answered(self, question: int, index: int | None) -> None:
         done = self._asked.pop(question, None)
         if done is None:
             return
-        if index:
+        if index is not None:
             done.callback(index)
         else:
             done.errback(CommandError(NO_PRIMARY))

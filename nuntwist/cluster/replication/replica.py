@@ -107,24 +107,26 @@ class Replica:
 
     # -- as the primary ----------------------------------------------------------------------
 
-    def lead(self, epoch: Epoch) -> int:
+    def lead(self, epoch: Epoch, is_alone: bool = False) -> int:
         """Become primary: apply the whole log, log the first entry of the epoch, then accept
         writes.
 
-        :return: the index of that entry.
+        :param is_alone: whether no other node can be elected. Then that entry is not needed, so
+            the node also starts on a full disk.
+        :return: the index of that entry; 0 for none.
         :raise StorageUnavailable: the log takes nothing new now.
         """
         journal = self._journal
         self.pipeline.commit()
         refusal = journal.oplog.refusal
-        if refusal is not None:
+        if refusal is not None and not is_alone:
             raise StorageUnavailable(refusal)
         self._apply(self.last.index)
         if journal.index != self.last.index:
             raise StorageUnavailable("the log is not written to the disk yet")
         journal.refuse(None)
         self._on_lead(epoch)
-        index = journal.add(BEGIN_EPOCH, ADMIN_ID, b"", b"")[INDEX]
+        index = 0 if is_alone else journal.add(BEGIN_EPOCH, ADMIN_ID, b"", b"")[INDEX]
         self.pipeline.commit()
         return index
 

@@ -51,10 +51,8 @@ class Secondary:
         self.trouble: str | None = None
         self.integrity = integrity = LogIntegrity(voter.identity, replica, voter.save)
         integrity.check_log()
-        integrity.is_saved = lambda: installer.is_saved
-        installer.before_install, installer.on_saved = integrity.begin, self._saved
         self.full_sync = SyncReceiver(
-            replica.pipeline, installer.install, self._send, self._installed, peers.clock.callLater
+            replica.pipeline, installer, self._send, self._installed, peers.clock.callLater
         )
         peers.handlers[LogShortened] = lambda _, message: integrity.shortened(message.position)
         for kind in (Append, Truncate, LogRecovered, SyncNeeded, SyncBegin, SyncData):
@@ -63,7 +61,6 @@ class Secondary:
     def primary_changed(self) -> None:
         """Stop following the last primary; the next :meth:`update` follows the new one."""
         self.stream, self.promised, self._follow_at = None, 0, -_NEVER
-        self.integrity.primary_changed()
         self.full_sync.end()
         if self._peers.primary == self._peers.me:
             self.trouble = None
@@ -92,12 +89,7 @@ class Secondary:
         return self._voter.oplog.refusal if self._peers.primary is None else self.trouble
 
     def order_full_sync(self) -> None:
-        """Request a full sync for an operator. Until it is installed, this node may not count."""
-        try:
-            self.integrity.begin()
-        except OSError as error:
-            self._voter.on_failed(error)
-            return
+        """Request a full sync for an operator."""
         self._pause(_NEVER)
         self._request_full_sync(self._replica.last.index, "requested by the command full-sync")
 
@@ -108,10 +100,6 @@ class Secondary:
     def _installed(self) -> None:
         self.integrity.mark_truncated()
         self._pause(0.0)
-        self._voter.updated()
-
-    def _saved(self) -> None:
-        self.integrity.saved()
         self._voter.updated()
 
     def _send(self, message: object) -> None:

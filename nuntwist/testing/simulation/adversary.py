@@ -6,8 +6,7 @@ ended.
 
 An operator makes one change of the members at a time and waits until it is complete, because no set
 survives the loss of a majority. So a member leaves only if three remain, and a member loses its
-disk only in a set of three or more whose last change is committed. A node that is killed while it
-installs a full sync loses its data too, so these two faults do not overlap.
+disk only in a set of three or more whose last change is committed.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from contextlib import suppress
 from typing import Final, TypeAlias
 
 from nuntwist.cluster.election.states import State
-from nuntwist.cluster.full_sync.install import MARKER
+from nuntwist.cluster.full_sync import state_file
 from nuntwist.errors import CommandError
 from nuntwist.testing import PASSWORD, USER
 from nuntwist.testing.simulation.clients.client import Request
@@ -313,22 +312,22 @@ class Adversary:
         """An operator requests a full sync of a secondary, whose process is killed while the new
         state is put in place."""
         node = self._node()
-        if node.running and not node.stopping and not self._is_replacing():
+        if node.running and not node.stopping:
             self._trace(f"full sync {node.place}")
 
             def order() -> None:
-                replica_set = node.node.replica_set
-                assert replica_set is not None
                 # It may follow no primary.
                 with suppress(CommandError):
-                    replica_set.full_sync()
+                    node.node.replica_set.full_sync()
 
             node.process.run(order)
-            life = node.lives
-            for _ in range(200):
-                if not node.running or node.lives != life or self._is_replacing():
+            # Soon, or while the first snapshots are written.
+            life, rate = node.lives, self._chance.choice((0.3, 0.005))
+            for _ in range(400):
+                if not node.running or node.lives != life:
                     return
-                if MARKER in node.disk.names() and self._chance.random() < 0.3:
+                has_file = any(name.startswith(state_file.NAME) for name in node.disk.contents)
+                if has_file and self._chance.random() < rate:
                     self._trace(f"crash {node.place}")
                     node.crash()
                     self._follow(self._restart(node, self._up_to(1.0)))
@@ -384,10 +383,6 @@ class Adversary:
                 node.crash()
             node.gone = True
 
-    def _is_replacing(self) -> bool:
-        members = self._cluster.members()
-        return any(node.generation and node not in members for node in self._cluster.living)
-
     def _is_settled(self) -> bool:
         """Whether a primary has all running nodes as members, and a majority has committed that."""
         primary = self._cluster.primary()
@@ -407,7 +402,7 @@ def _has_won(node: SimulatedNode) -> bool:
 
 
 def _may_lack_data(node: SimulatedNode) -> bool:
-    return MARKER in node.disk.names() or node.member.voter.identity.hard_state.incomplete
+    return node.member.voter.identity.hard_state.incomplete
 
 
 def _has_all(node: SimulatedNode) -> bool:

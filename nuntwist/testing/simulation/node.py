@@ -11,12 +11,11 @@ from collections.abc import Callable
 from typing import Any
 
 from twisted.internet.defer import Deferred, execute
-from twisted.python.failure import Failure
 
 from nuntwist.cluster.election.bully import Bully
 from nuntwist.cluster.election.hard_state import Identity
 from nuntwist.cluster.election.kinds import BullyElection
-from nuntwist.cluster.full_sync.install import remove_log, start_empty
+from nuntwist.cluster.full_sync import state_file
 from nuntwist.config import NodeConfig
 from nuntwist.counters import NodeInfo
 from nuntwist.database.limits import Limits
@@ -146,7 +145,7 @@ class SimulatedNode:
             identity.node_id = self.node_id
             identity.write()
         self._starts = True
-        self._make_node(identity)
+        self._make_node()
         self._starts = False
         self._make_replicas(identity)
         self.running = True
@@ -170,11 +169,12 @@ class SimulatedNode:
     def _tick(self) -> None:
         if self.running:
             self.oplog.tick()
+            self.node.snapshots.take_if_due().addErrback(lambda reason: reason.trap(CommandError))
             self.process.callLater(TICK_SECONDS, self._tick)
 
-    def _make_node(self, identity: Identity) -> None:
+    def _make_node(self) -> None:
         process = self.process
-        unfinished_sync = remove_log(self.disk, identity)
+        state_file.clean_up(self.disk)
         oplog: IOplog = FileOplog(
             self.disk,
             self.node_id,
@@ -194,20 +194,12 @@ class SimulatedNode:
             oplog=oplog,
             storage=storage,
             secrets=ScryptSecrets(execute, random.Random(self.place).randbytes, log_n=1),
-            next_epoch=identity.next_epoch,
             wall=self.wall,
             call_later=process.callLater,
             seconds=process.seconds,
             limits=Limits(arbiter_window=2),
-            in_set=True,
         )
-        if unfinished_sync:
-            start_empty(storage, self.node.snapshots, self.disk)
-            return
-        failed: list[Failure] = []
-        self.node.recover().addErrback(failed.append)
-        if failed:
-            failed[0].raiseException()
+        self.node.recover(self.disk)
 
     def _make_replicas(self, identity: Identity) -> None:
         process = self.process
@@ -222,6 +214,7 @@ class SimulatedNode:
                 lambda address: SimulatedEndpoint(self._network, self.place, process, address),
                 f"boot {self._boots}",
                 _KEY,
+                self._in_thread,
                 CHECK_SECONDS,
             ),
         )
@@ -296,7 +289,7 @@ class SimulatedNode:
         """Take snapshots, and remove the part of the log that they cover, as an operator may do."""
         node = self.node
         taken = node.snapshots.take_changed()
-        taken.addCallback(lambda _: node.pipeline.journal.forget(node.snapshots.covered(), 0))
+        taken.addCallback(lambda _: node.pipeline.journal.log.covered(node.snapshots.covered(), 0))
         taken.addErrback(lambda reason: reason.trap(CommandError))
 
 

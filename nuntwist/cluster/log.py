@@ -1,0 +1,45 @@
+"""The log of a set, as the state machine of one member uses it.
+
+This is the only way from :mod:`nuntwist.engine` into the cluster. The way back is
+:class:`nuntwist.cluster.replication.replica.Replica`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+from twisted.internet.defer import Deferred
+
+from nuntwist.cluster.full_sync.install import Installer
+from nuntwist.cluster.full_sync.sender import SyncSender
+from nuntwist.cluster.membership.peers import Peers
+from nuntwist.cluster.replication.read_index import ReadIndex
+from nuntwist.engine.replica_set import WriteForwarder
+from nuntwist.interfaces import IOplog
+from nuntwist.values import INDEX, Epoch, Op
+
+
+@dataclass(eq=False)
+class SetLog:
+    """:class:`nuntwist.engine.replica_set.ReplicatedLog` describes the methods."""
+
+    oplog: IOplog
+    peers: Peers
+    forwarder: WriteForwarder
+    read_index: ReadIndex
+    sync_sender: SyncSender
+    installer: Installer
+    acknowledge: Callable[[], None]
+
+    def append(self, epoch: Epoch, ops: Sequence[Op], committed: int) -> None:
+        # Without other nodes a record is committed by being there, so a start applies it.
+        self.oplog.append(epoch, ops, ops[-1][INDEX] if self.peers.is_alone else committed)
+
+    def confirm(self) -> Deferred[int]:
+        return self.read_index.read_index()
+
+    def covered(self, index: int, keep: int | None = None) -> Deferred[int]:
+        needed = index, self.sync_sender.keep_after(), self.installer.release(index)
+        freed: Deferred[int] = self.oplog.forget(min(n for n in needed if n is not None), keep)
+        return freed
