@@ -12,6 +12,7 @@ begin with ``$``.
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import chain
@@ -104,7 +105,9 @@ class Database:
         closed.
     :ivar on_lifetime: called with this database, a key and its new lifetime.
     :ivar lifetimes: the keys that end by themselves.
-    :ivar sessions: the keys with answers to numbered requests; those used last at the end.
+    :ivar sessions: the keys with answers to numbered requests, and the bytes of each; those used
+        last at the end. A plain dictionary would search for its first key after removals.
+    :ivar session_bytes: the sum of these.
     :ivar usage: its size, if there is a quota.
     :ivar scans: open views, which are notified before an entry changes.
     :ivar last_index: the index of the last operation on it.
@@ -132,7 +135,8 @@ class Database:
     on_conflicts: Callable[[Database, bytes, bytes], None] = lambda *about: None
     on_lifetime: Callable[[Database, bytes, Lifetime], None] = lambda *about: None
     lifetimes: Lifetimes = field(default_factory=Lifetimes)
-    sessions: dict[bytes, None] = field(default_factory=dict)
+    sessions: OrderedDict[bytes, int] = field(default_factory=OrderedDict)
+    session_bytes: int = 0
     scans: list[OpenView] = field(default_factory=list)
     usage: Usage | None = None
     last_index: int = 0
@@ -265,7 +269,8 @@ class Database:
 
     def sort_by_age(self) -> None:
         """Sort sessions and open conflicts, because a snapshot does not keep their order."""
-        self.sessions = dict.fromkeys(sorted(self.sessions, key=self._age))
+        for key in sorted(self.sessions, key=self._age):
+            self.sessions.move_to_end(key)
         for pending in self.conflicts.values():
             pending.sort(key=self._age)
         in_order = sorted(self.conflicts.items(), key=lambda item: self._age(item[1][0]))
@@ -286,9 +291,9 @@ class Database:
             if lifetime is not None:
                 self.on_lifetime(self, about, lifetime)
         elif key.startswith(SESSION_PREFIX):
-            self.sessions.pop(key, None)
+            self.session_bytes += len(value or b"") - self.sessions.pop(key, 0)
             if value is not None:
-                self.sessions[key] = None
+                self.sessions[key] = len(value)
 
     def _index_permissions(self, user: bytes, value: bytes | None) -> None:
         self.permissions.pop(user, None)

@@ -22,10 +22,14 @@ from nuntwist.engine.pipeline import Pipeline
 from nuntwist.language.replies import Reply
 from nuntwist.values import REMOVE, SET, STAMP, stamp_milliseconds
 
-MOST: Final = 10_000
+MOST: Final = 100_000
 """Sessions that a database keeps; those that were used last stay."""
 PAGE_BYTES: Final = 64 << 10
 """Bytes of the answers kept for a page; above it the earliest are dropped."""
+TABLE_BYTES: Final = 64 << 20
+"""Bytes of a table above which a page keeps only ``FEW_BYTES``. The table is outside the quota of
+its database, and every visitor can open sessions."""
+FEW_BYTES: Final = 1 << 10
 Answers = tuple[Reply, ...]
 
 
@@ -88,7 +92,8 @@ class Retries:
         """Store what is known of a session, in the batch with the changes of its requests."""
         change, database = self._pipeline.change, self._database
         value = json.encode(kept)
-        while isinstance(session, bytes) and len(value) > PAGE_BYTES and len(kept.answers) > 1:
+        limit = PAGE_BYTES if database.session_bytes < TABLE_BYTES else FEW_BYTES
+        while isinstance(session, bytes) and len(value) > limit and kept.answers:
             first = min(kept.answers)
             del kept.answers[first]
             kept.lowest = max(kept.lowest, first + 1)

@@ -379,6 +379,20 @@ def test_a_first_write_of_a_dropped_session_is_not_repeated(
     assert node.page("board", session="d").call("increment", **repeated)["value"] == 4
 
 
+def test_a_large_table_keeps_only_short_answers(
+    node: MemoryNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(retries, "TABLE_BYTES", 1_000)
+    long = {"operations": [{"op": "increment", "key": f"n{at}"} for at in range(600)], "once": 1}
+    first, second = (node.page("board", session=name) for name in "ab")
+    assert first.call("transaction", **long) == first.call("transaction", **long)
+    assert "version" in second.call("transaction", **long)
+    assert kind(second.call("transaction", **long)) == "outcome_unknown"
+    assert [second.call("increment", key="n0", once=2)["value"] for _ in "12"] == [3, 3]
+    first.call("set", key="k", value=1, once=2, answered=1)
+    assert node.node.catalogue.by_name[b"board"].session_bytes < 200
+
+
 def test_sessions_and_lifetimes_use_no_quota() -> None:
     node = MemoryNode(limits=Limits(quota=Quota(keys=4)))
     node.admin("create-db board tok")
