@@ -53,7 +53,7 @@ class ClusterStatus:
             peers.number,
             None if peers.primary is None else peers.address_of(peers.primary),
             "primary" if self.primary.leads else state,
-            self.replica.committed,
+            self.replica.pipeline.journal.committed,
             self.replica.last.index,
             peers.failed or self.secondary.trouble,
             sorted(self._replicas(), key=lambda replica: replica.address),

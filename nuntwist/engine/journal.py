@@ -83,7 +83,7 @@ class Journal:
     def write(self) -> None:
         """Write the current batch to the log, and begin a new one."""
         ops, self.ops = self.ops, []
-        self.log.append(self.epoch, ops, self.committed)
+        self.committed = self.log.append(self.epoch, ops, self.committed)
         self.update()
 
     @property

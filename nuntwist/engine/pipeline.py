@@ -374,12 +374,15 @@ class Pipeline:
     def commit(self) -> None:
         """Write the batch to the log, then send the output that depends on it."""
         journal = self.journal
-        if self.subscriptions.noted:
-            self.changes.flush()
         if journal.ops:
             journal.write()
-            journal.log.acknowledge()
+            if journal.committed < journal.index:
+                journal.log.acknowledge()
+        # Answers first, so that a writer does not wait for a thousand pages.
         if self.delivery.dirty:
+            self.delivery.send_batch(journal.visible, journal.index)
+        if self.subscriptions.noted:
+            self.changes.flush()
             self.delivery.send_batch(journal.visible, journal.index)
 
     def _log_progressed(self) -> None:

@@ -110,8 +110,11 @@ class ReplicatedLog(Protocol):
 
     forwarder: WriteForwarder
 
-    def append(self, epoch: Epoch, ops: Sequence[Op], committed: int) -> None:
-        """Append a batch on all members; as :meth:`IOplog.append`. It does not call back."""
+    def append(self, epoch: Epoch, ops: Sequence[Op], committed: int) -> int:
+        """Append a batch on all members; as :meth:`IOplog.append`. It does not call back.
+
+        :return: the commit index.
+        """
 
     def acknowledge(self) -> None:
         """Count what is durable on this node towards the commit index."""

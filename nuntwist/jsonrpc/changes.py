@@ -140,7 +140,9 @@ class Changes:
             group[2][op[KEY]] = op
         groups = list(by_watch.values())
         if len(groups) == 1:
-            self._send_live(*groups[0])
+            journal, most = self._pipeline.journal, self._pipeline.limits.sends
+            at_once = journal.visible == journal.index and len(groups[0][1]) <= most
+            self._send_live(*groups[0], at_once)
             return
         # A session gets one message for all its watches; those with the same watches share it.
         watched: dict[Session, list[int]] = {}
@@ -154,18 +156,25 @@ class Changes:
             changed = {key: op for number in numbers for key, op in groups[number][2].items()}
             self._send_live(groups[numbers[0]][0], clients, changed)
 
-    def _send_live(self, audience: Audience, clients: Clients, changed: dict[bytes, Op]) -> None:
-        slow: Collection[Session] = tuple(clients)
-        if sum(len(key) + len(op[VALUE] or b"") for key, op in changed.items()) <= LONGEST_LIVE:
-            slow = [c for c in clients if not c.direct and (c.paused or c.unsent > BEHIND)]
-            if self._behind:
-                fewer, more = sorted((clients.keys(), self._behind.keys()), key=len)
-                slow = dict.fromkeys([*slow, *(c for c in fewer if c in more)])
-            if len(slow) < len(clients):
-                live = dict(clients) if slow else clients
-                for client in slow:
-                    del live[client]
-                self._write(live, self._message(audience, map(encode_entry, changed.values())))
+    def _send_live(
+        self, audience: Audience, clients: Clients, changed: dict[bytes, Op], at_once: bool = False
+    ) -> None:
+        if sum(len(key) + len(op[VALUE] or b"") for key, op in changed.items()) > LONGEST_LIVE:
+            slow, clients = list(clients), {}
+        else:
+            fewer, more = sorted((clients.keys(), self._behind.keys()), key=len)
+            slow = [c for c in fewer if c in more]
+            if slow:
+                clients = {c: None for c in clients if c not in self._behind}
+        if clients:
+            message = self._message(audience, map(encode_entry, changed.values()))
+            if at_once:
+                clients = self._pipeline.delivery.send_event(clients, message)
+            live: list[Session] = []
+            for client in clients:
+                (slow if client.paused or client.unsent > BEHIND else live).append(client)
+            if live:
+                self._write(live, message)
         if slow:
             keys = {key: op[VERSION] == EXPIRED for key, op in changed.items()}
             for client in slow:

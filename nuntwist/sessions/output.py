@@ -68,6 +68,25 @@ class Delivery:
                 client.dirty = True
                 dirty.append(client)
 
+    def send_event(self, clients: Iterable[Session], data: bytes) -> dict[Session, None]:
+        """Send a message about visible operations at once, without a batch.
+
+        :return: the sessions that did not get it, because other output is ahead of it.
+        """
+        others: dict[Session, None] = {}
+        size = len(data)
+        for client in tuple(clients):
+            if client.dirty or not client.direct:
+                others[client] = None
+                continue
+            try:
+                taken = client.send(data)
+            except OSError:
+                taken = 0
+            if taken < size:
+                client.write(data[taken:])
+        return others
+
     def send_batch(self, visible: int, last: int) -> None:
         """Send the output of a batch, or keep it until its operations are visible.
 

@@ -188,8 +188,9 @@ class Primary:
         progress.stream, progress.learns = None, False
 
     def _written(self, first: int, last: int, data: bytes) -> None:
-        for stream in self.streams.values():
-            stream.written(first, last, data)
+        for progress in self._peers.progress.values():
+            if progress.stream is not None:
+                progress.stream.written(first, last, data)
 
     def _acknowledged(self, node: int, reply: AppendReply) -> None:
         stream = self._peers.progress[node].stream
