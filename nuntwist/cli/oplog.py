@@ -26,6 +26,7 @@ from nuntwist.cli.client import RemoteNode, batches, first_line
 from nuntwist.cli.exec import parts_of
 from nuntwist.cli.output import CliError, complain, flush, interruptible, say, shown
 from nuntwist.cluster.election.hard_state import FILE_NAME, Identity
+from nuntwist.cluster.full_sync import state_file
 from nuntwist.database.database import is_secret
 from nuntwist.errors import CorruptData, counted
 from nuntwist.files import DiskFiles, Files
@@ -279,6 +280,11 @@ def _held(files: Files) -> Held:
 
 
 def _repair(files: Files, yes: bool) -> int:
+    if state_file.NAME in files.names():
+        return complain(
+            "This node was stopped in a full sync; nothing was changed. If it does not start, move"
+            " the data directory away: it gets everything from its primary."
+        )
     try:
         held = _held(files)
     except CorruptData as damage:

@@ -79,13 +79,12 @@ class Member:
         self.run = started << _CHANCE_BITS | chance.getrandbits(_CHANCE_BITS)
         self.running = self.withdrawn = False
         self.replica, self._kind = replica, kind
-        is_alone = not (options.has_addresses or identity.hard_state.formed or replica.members)
         self.peers = peers = Peers(
-            identity.node_id, options, clock, decode_members(replica.members), is_alone
+            identity.node_id, options, clock, decode_members(replica.members)
         )
         oplog = pipeline.journal.oplog
         self.voter = voter = Voter(peers, identity, oplog, chance, started, self.update, self._fail)
-        voter.election = Unopposed(voter) if is_alone else kind.make(voter)
+        voter.election = Unopposed(voter) if peers.is_alone else kind.make(voter)
         # The log.
         self.sync_sender = sender = SyncSender(
             catalogue, pipeline, self._own_epoch, peers.send, clock.callLater

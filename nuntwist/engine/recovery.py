@@ -179,7 +179,7 @@ class Recovery:
         :raise StartError: it does.
         """
         first = self._oplog.first
-        if first > covered + 1 and first != self._oplog.base + 1:
+        if first > covered + 1 and not (self._held_to and first == self._oplog.base + 1):
             way = (
                 ". Without a backup, move the oplog-*.seg files to another place and run `nun-db"
                 " oplog repair`: the node then starts with what the snapshots hold, and loses"

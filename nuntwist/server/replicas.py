@@ -20,6 +20,7 @@ from nuntwist.cluster.membership.members import CHECK_SECONDS, SetOptions
 from nuntwist.cluster.replication.replica import Replica
 from nuntwist.cluster.transport.handshake import Peer, peer_key
 from nuntwist.config import NodeConfig
+from nuntwist.errors import StartError
 from nuntwist.files import Files, InThread
 from nuntwist.language.parser import TIMEOUT_MS, Concern
 from nuntwist.net.peer_connections import PeerConnections, peer_endpoint
@@ -39,7 +40,7 @@ class World:
     :ivar chance: for nonces, delays and ids.
     :ivar endpoint: gives the endpoint for connections to an address.
     :ivar boot: the id of the current boot of the machine.
-    :ivar key: made from the secret of the set.
+    :ivar key: makes the key from the secret of the set, which takes 50 ms and 16 MiB.
     :ivar in_thread: runs a function in a thread that writes files.
     :ivar check_every: seconds between two comparisons of the state.
     """
@@ -47,7 +48,7 @@ class World:
     chance: random.Random
     endpoint: Callable[[str], Any]
     boot: str
-    key: bytes
+    key: Callable[[], bytes]
     in_thread: InThread
     check_every: float = CHECK_SECONDS
 
@@ -58,7 +59,7 @@ def real_world(config: NodeConfig, reactor: Any, in_thread: InThread) -> World:
         random.SystemRandom(),
         lambda address: peer_endpoint(reactor, address, CONNECT_SECONDS),
         _boot_id(),
-        peer_key(config.peer_secret),
+        lambda: peer_key(config.peer_secret),
         in_thread,
     )
 
@@ -101,6 +102,14 @@ class Replicas:
         world: World,
     ) -> None:
         identity.record_start(world.boot, config.durability == "disk")
+        journal = node.pipeline.journal
+        journal.majority = config.write_concern == "majority"
+        # The state of a full sync may not be committed, and must not be visible then.
+        journal.reset(journal.index, journal.committed)
+        node.pipeline.concerns.default = Concern(journal.majority, TIMEOUT_MS)
+        replica = replica_of(node)
+        is_alone = not (config.replicate_addresses or identity.hard_state.formed or replica.members)
+        key = b"" if is_alone else world.key()
         address, timing = node.info.address, Timing(config.election_timeout_ms / 1000.0)
         options = SetOptions(
             address,
@@ -108,13 +117,13 @@ class Replicas:
             config.election_quorum,
             config.fixed_primary or None,
             timing,
-            world.key,
+            key,
             world.check_every,
-            bool(config.replicate_addresses),
+            is_alone,
         )
         self.member = member = Member(
             identity,
-            replica_of(node),
+            replica,
             installer_of(node, files, world.in_thread),
             node.arbitration,
             options,
@@ -123,11 +132,9 @@ class Replicas:
             world.chance,
         )
         node.replica_set = member.status
-        node.pipeline.journal.majority = majority = config.write_concern == "majority"
-        node.pipeline.concerns.default = Concern(majority, TIMEOUT_MS)
         self._connections = connections = PeerConnections(
             Peer(identity.node_id, address, member.run),
-            world.key,
+            key,
             member,
             member.peers.links,
             world.endpoint,
@@ -138,14 +145,19 @@ class Replicas:
             LoginThrottle(node.limits.failed_logins, reactor.seconds),
         )
         # A set that has its address by mistake would replace the data of a node alone.
-        self.accept_peer = None if member.peers.is_alone else connections.accept
+        self.accept_peer = None if is_alone else connections.accept
         member.discovery.on_addresses = self.connect
         member.discovery.unlinked_peer = connections.unlinked_peer
         member.discovery.is_alias = connections.is_listed
 
     def start(self) -> None:
-        """Take part in the set; before the node listens."""
+        """Take part in the set; before the node listens.
+
+        :raise StartError: its epoch cannot be written.
+        """
         self.member.start()
+        if self.member.peers.failed is not None:
+            raise StartError(f"The epoch cannot be kept: {self.member.peers.failed}.")
 
     def connect(self) -> None:
         """Connect to the other members; when the node listens."""
@@ -155,6 +167,13 @@ class Replicas:
     def hand_over(self) -> Deferred[None]:
         """Let another member become primary; fires with None when this node may stop."""
         return self.member.hand_over.run()
+
+    def flush(self) -> Deferred[None]:
+        """Commit what this node can commit by itself, for the last snapshot; fires with None."""
+        pipeline = self.member.replica.pipeline
+        pipeline.commit()
+        flushed: Deferred[None] = pipeline.journal.oplog.sync()
+        return flushed.addCallback(lambda _: pipeline.journal.log.acknowledge())
 
     def stop(self) -> Deferred[None]:
         """Take part no longer; fires with None when the connections to other nodes are closed."""

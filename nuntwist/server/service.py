@@ -410,15 +410,14 @@ class NodeService(Service):
         self._policy.stop()
         self.node.archives.close()
         self.node.stop()
-        # The last snapshot needs its entries committed, and only a running member commits.
-        self.node.pipeline.commit()
-        yield self._oplog.sync()
+        yield self._replicas.flush()
         yield self._replicas.stop()
         yield self._schedule.stop()
         # A failure is logged there; the log has all data.
         with self._closing, contextlib.suppress(CommandError):
             yield self.node.snapshots.take_changed()
-        self._replicas.record_stopped()
+        if self._oplog.failed is None:
+            self._replicas.record_stopped()
         self._log.info("stopped")
 
     @inlineCallbacks

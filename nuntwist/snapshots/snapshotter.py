@@ -216,6 +216,9 @@ class Snapshotter:
         start = journal.replayed_after
         names = tuple((d.number, d.name) for d in self._catalogue.by_id.values() if d is not admin)
         named = frozenset(databases) if whole else frozenset()
+        if max(0, admin.saved_index) < journal.oplog.base:
+            # After a full sync a part of the databases must not replace the complete copy in S3.
+            databases = [*databases, admin]
         if admin in databases:
             self._taken_at = journal.oplog.appended
             databases = [*databases, *self._changed()]

@@ -317,10 +317,10 @@ class MemoryNode:
         self.node.recover(files)
         config = NodeConfig(replicate_addresses=(self.node.info.address,) if in_set else ())
         identity = Identity(MemoryFiles(), chance)
-        world = World(chance, lambda address: None, "", b"", execute)
-        self.member = Replicas(config, self.node, identity, files, self.clock, world).member
+        world = World(chance, lambda address: None, "", bytes, execute)
+        self.replicas = Replicas(config, self.node, identity, files, self.clock, world)
         if not in_set:
-            self.member.start()
+            self.replicas.start()
         pipeline = self.node.pipeline
         clock = self.clock
         self.policy = ConnectionPolicy(self.node.counters, clock.callLater, clock.seconds, policy)

@@ -8,6 +8,7 @@ import errno
 import pytest
 from twisted.internet.defer import fail
 
+from nuntwist.cli.oplog import _repair
 from nuntwist.cluster.full_sync.receiver import RETRY_SECONDS as AGAIN
 from nuntwist.cluster.full_sync.state_file import NAME
 from nuntwist.errors import StartError, StorageUnavailable
@@ -16,6 +17,7 @@ from nuntwist.interfaces import IOplog
 from nuntwist.oplog.log import FileOplog
 from nuntwist.oplog.segment import SEGMENT_HEAD
 from nuntwist.snapshots.schedule import RETRY_SECONDS
+from nuntwist.snapshots.storage.manifest import manifest_name
 from nuntwist.testing import LineConnection
 from nuntwist.values import Epoch
 from tests.unit.full_sync_pair import FullSyncPair, own_writes, trim, whole
@@ -398,6 +400,43 @@ def test_a_damaged_file_stops_the_start(pair: FullSyncPair, lost: slice) -> None
     del pair.files.contents[NAME][lost]
     with pytest.raises(StartError, match=r"full-sync .* move the data directory away"):
         restarted(pair, False)
+
+
+def test_a_missing_file_stops_the_start(pair: FullSyncPair) -> None:
+    without_snapshots(pair)
+    del pair.files.contents[NAME]
+    with pytest.raises(StartError, match="a snapshot or the beginning of the log is missing"):
+        restarted(pair, False)
+
+
+def test_a_repair_leaves_the_log_after_the_file_alone(pair: FullSyncPair) -> None:
+    without_snapshots(pair)
+    del pair.files.contents["oplog.base"][3]
+    before = pair.files.copy().contents
+    assert _repair(pair.files, yes=True) == 1
+    assert pair.files.contents == before
+
+
+def test_the_first_round_after_it_has_all_databases(pair: FullSyncPair) -> None:
+    without_snapshots(pair)
+    pair.secondary.admin("snapshot false d")
+    pair.run(1.0)
+    assert set(pair.secondary.storage.held) == set(pair.primary.node.catalogue.by_id)
+
+
+def test_an_old_snapshot_that_could_not_be_removed_does_not_return(pair: FullSyncPair) -> None:
+    pair.following.commit(pair.secondary.oplog.last.index)
+    pair.secondary.node.snapshots.take_changed()
+    pair.run(0.1)
+    mine = manifest_name(pair.secondary.node.catalogue.by_name[b"mine"].number)
+    pair.on_placed = lambda: pair.files.failing.update(remove=errno.EIO)
+    pair.connect()
+    pair.run(1.0)
+    assert mine in pair.files.contents
+    pair.files.failing.clear()
+    pair.run(RETRY_SECONDS)
+    assert pair.kept
+    assert mine not in pair.files.contents
 
 
 def test_snapshots_that_fail_are_tried_again_while_it_follows(pair: FullSyncPair) -> None:

@@ -113,7 +113,8 @@ class SetOptions:
     :ivar fixed: the address of the only node that may be primary, for the election ``fixed``.
     :ivar key: made from the secret of the set.
     :ivar check_every: seconds between two comparisons of the states.
-    :ivar has_addresses: whether any address of a member is configured, perhaps only its own.
+    :ivar is_alone: whether the node was never in a set with others, and knows of none. Its set has
+        no id then and is not logged, so a new machine can start from its snapshots.
     """
 
     address: str
@@ -123,7 +124,7 @@ class SetOptions:
     timing: Timing = field(default_factory=Timing)
     key: bytes = field(default=b"", repr=False)
     check_every: float = CHECK_SECONDS
-    has_addresses: bool = True
+    is_alone: bool = False
 
     @property
     def size(self) -> int:

@@ -113,8 +113,6 @@ class Peers:
     :param options: the settings of the operator.
     :param clock: IReactorTime.
     :param membership: the members; its ``set_id`` is 0 while there is no set.
-    :param is_alone: whether the node was never in a set with others, and knows of none. It is the
-        only member then. Its set has no id and is not logged, so its data fits any other node.
     :ivar is_logged: whether the log has that list. A node that joins a set, or creates one, has
         not logged it yet.
     :ivar links: the connections, by node id.
@@ -129,19 +127,12 @@ class Peers:
     :ivar on_in_sync: called when ``in_sync_with`` has changed.
     """
 
-    def __init__(
-        self,
-        me: int,
-        options: SetOptions,
-        clock: Any,
-        membership: Membership,
-        is_alone: bool = False,
-    ) -> None:
+    def __init__(self, me: int, options: SetOptions, clock: Any, membership: Membership) -> None:
         self.me = me
         self.options = options
         self.clock = clock
-        self.is_alone = is_alone
-        self.membership = membership.joined(me, options.address) if is_alone else membership
+        self.is_alone = options.is_alone
+        self.membership = membership.joined(me, options.address) if self.is_alone else membership
         self.is_logged = True
         self.links = LinkTable(me, clock.seconds)
         self.hellos: dict[int, Hello] = {}

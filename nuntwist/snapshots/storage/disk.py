@@ -53,6 +53,7 @@ class DiskStorage:
     :param copy: a copy in S3; None for none.
     :param chance: makes names of files.
     :ivar snapshots: by the id of the database.
+    :ivar dropped: manifests of dropped snapshots that may still exist.
     :ivar changing: held while a manifest is replaced or removed.
     """
 
@@ -70,6 +71,7 @@ class DiskStorage:
         self._copy = copy
         self.snapshots: dict[int, Snapshot] = {}
         self.held: dict[int, SnapshotHeader] = {}
+        self.dropped: set[str] = set()
         self.changing = DeferredLock()
         self._chance = random.SystemRandom() if chance is None else chance
 
@@ -179,7 +181,20 @@ class DiskStorage:
     def _drop(self, number: int) -> Deferred[None]:
         self.held.pop(number, None)
         gone = self.snapshots.pop(number, None)
-        return succeed(None) if gone is None else self.remove(gone.files)
+        if gone is None:
+            return succeed(None)
+        self.dropped.add(manifest_name(number))
+        return self.remove(gone.files)
+
+    def replace_manifest(self, new: str, number: int) -> None:
+        """Make a file the manifest of a database; this blocks. Dropped ones must be gone first:
+        after a full sync a start could not tell that they are of another state.
+
+        :raise OSError: it failed.
+        """
+        self._remove_all(sorted(self.dropped))
+        self.dropped.clear()
+        self.files.rename(new, manifest_name(number))
 
     def remove(self, names: Sequence[str]) -> Deferred[None]:
         """Remove files of an old snapshot, in a thread; a failure is logged."""
@@ -279,7 +294,7 @@ class _DiskWriter:
         # From here on the manifest may be replaced even if an error is reported, so the partitions
         # stay. If no manifest names them, the next start removes them.
         self._written = {}
-        yield storage.in_thread(storage.files.rename, self._name + ".new", manifest_name(number))
+        yield storage.in_thread(storage.replace_manifest, self._name + ".new", number)
         storage.snapshots[number], storage.held[number] = self._new, self._new.header
         if self._before is not None:
             yield storage.remove(sorted({*self._before.files} - {*self._new.files}))

@@ -213,7 +213,7 @@ class SimulatedNode:
                 self._chance,
                 lambda address: SimulatedEndpoint(self._network, self.place, process, address),
                 f"boot {self._boots}",
-                _KEY,
+                lambda: _KEY,
                 self._in_thread,
                 CHECK_SECONDS,
             ),

@@ -1,0 +1,51 @@
+"""A node alone is a member like any other, and its users notice nothing of that."""
+
+from __future__ import annotations
+
+import errno
+import random
+
+import pytest
+from twisted.internet.defer import execute
+
+from nuntwist.cluster.election.hard_state import Identity
+from nuntwist.config import NodeConfig
+from nuntwist.errors import StartError
+from nuntwist.files import MemoryFiles
+from nuntwist.oplog.log import FileOplog
+from nuntwist.server.replicas import Replicas, World
+from nuntwist.testing import MemoryNode
+from tests.unit.lost import Threads
+
+
+def test_it_is_primary_at_once_logs_nothing_and_accepts_no_peers() -> None:
+    node = MemoryNode()
+    assert node.node.replica_set.not_serving() is None
+    assert (node.oplog.count, node.timers(), node.replicas.accept_peer) == (0, [], None)
+
+
+def test_a_linearizable_read_of_an_empty_log_is_answered() -> None:
+    admin = MemoryNode().admin("use-db $admin nun-pwd", "read-concern linearizable")
+    assert admin.ask("get k") == "value <Empty>\nok \n"
+
+
+def test_it_does_not_start_without_its_epoch_on_disk() -> None:
+    node, files, chance = MemoryNode(in_set=True), MemoryFiles(), random.Random(1)
+    world = World(chance, lambda address: None, "", bytes, execute)
+    replicas = Replicas(NodeConfig(), node.node, Identity(files, chance), files, node.clock, world)
+    files.failing["sync"] = errno.EIO
+    with pytest.raises(StartError, match=r"^The epoch cannot be kept: Input/output error\.$"):
+        replicas.start()
+
+
+def test_writes_that_wait_for_a_flush_are_committed_before_it_stops() -> None:
+    threads = Threads()
+    node = MemoryNode(FileOplog(MemoryFiles(), 1, threads, durability="disk"))
+    admin = node.admin("create-db d t", "use-db d t")
+    threads.hold = True
+    admin.send("set a 1")
+    admin.send("set b 1")
+    node.replicas.flush().addCallback(lambda _: node.replicas.stop())
+    while threads.busy:
+        threads.run_one()
+    assert node.node.pipeline.journal.committed == node.oplog.last.index == 3
