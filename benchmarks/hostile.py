@@ -161,7 +161,7 @@ def _measure(
     client, (writer,) = _Client(good), node.connect(1)
     most, changes, sent = node.memory(), 0, 0
     begin = looked = time.monotonic()
-    seconds = bench.settings.seconds * 10
+    seconds = max(bench.settings.seconds * 10, 2 * ARRIVAL)
     while (now := time.monotonic()) < begin + seconds:
         client.go_on(0.001)
         if changes < (now - begin) * CHANGES:
