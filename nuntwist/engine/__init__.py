@@ -11,7 +11,7 @@ The way of ``set k v`` from a socket to the log and to the watchers of ``k``:
    (``journal``), and is applied to the database in memory. The event ``changed`` is added to the
    output of each session that watches ``k``, and ``ok`` to that of the writer.
 4. At the end of the *turn*, one round of the reactor, ``Pipeline.commit`` appends the batch to the
-   log, as one record.
+   log of the set (``replica_set``), as one record.
 5. ``Delivery`` (:mod:`nuntwist.sessions.output`) sends each session its output with one write, as
    soon as the operations that the output depends on are *visible*.
 

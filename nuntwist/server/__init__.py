@@ -7,8 +7,8 @@ Life cycle of a node (:class:`~nuntwist.server.service.NodeService`):
 
 1. Lock the data directory; check the log; open the storage of snapshots.
 2. Recover: load the snapshots and replay the log.
-3. A node alone becomes primary. A member of a replica set takes part in it
-   (:mod:`nuntwist.server.replicas`).
+3. Take part in the replica set (:mod:`nuntwist.server.replicas`); a set of one has its primary at
+   once.
 4. Listen for clients, and connect to the other members.
 5. Run: take snapshots, flush the log, check that no files were deleted
    (:mod:`nuntwist.server.deleted_files`).

@@ -7,6 +7,7 @@ import random
 
 import pytest
 from twisted.internet.defer import execute
+from twisted.logger import capturedLogs
 
 from nuntwist.cluster.election.hard_state import Identity
 from nuntwist.config import NodeConfig
@@ -16,6 +17,7 @@ from nuntwist.oplog.log import FileOplog
 from nuntwist.server.replicas import Replicas, World
 from nuntwist.testing import MemoryNode
 from tests.unit.lost import Threads
+from tests.unit.quiet_set import QuietSet
 
 
 def test_it_is_primary_at_once_logs_nothing_and_accepts_no_peers() -> None:
@@ -49,3 +51,24 @@ def test_writes_that_wait_for_a_flush_are_committed_before_it_stops() -> None:
     while threads.busy:
         threads.run_one()
     assert node.node.pipeline.journal.committed == node.oplog.last.index == 3
+
+
+def test_its_data_survives_if_the_empty_nodes_of_its_new_set_start_first() -> None:
+    nodes = QuietSet()
+    alone = MemoryNode(FileOplog(nodes.nodes[1].disk, 1))
+    alone.admin("create-db d t", "use-db d t", "set k kept")
+    Identity(nodes.nodes[1].identity_files, random.Random(1)).raise_epoch(alone.oplog.last.epoch)
+    nodes.start(2, 3)
+    nodes.run(5.0)
+    with capturedLogs() as events:
+        nodes.start(1)
+        nodes.run(5.0)
+        nodes.ask(2, "create-db d t")
+        nodes.run(2.0)
+    assert sum("so it does not join" in event["log_format"] for event in events) == 1
+    for place in (2, 3):
+        nodes.nodes[place].crash()
+        nodes.nodes[place].disk, nodes.nodes[place].identity_files = MemoryFiles(), MemoryFiles()
+    nodes.start(2, 3)
+    nodes.until(nodes.is_formed)
+    assert nodes.ask(3, "use-db d t", "get k")[-1] == "value kept\nok \n"

@@ -77,6 +77,7 @@ class Discovery:
         self._since = voter.started
         self._changed_at = 0
         self._foreign: set[int] = set()
+        self._empty: set[int] = set()
         waits = not peers.set_id and peers.options.others
         self._due = peers.clock.seconds() + (peers.options.timing.round if waits else 0.0)
         peers.handlers[JoinRequest] = self._join_requested
@@ -133,7 +134,7 @@ class Discovery:
         formed = self._voter.identity.hard_state.formed
         if formed and hello.set_id != formed and is_given_up:
             is_given_up = None if hello.formed else False
-        if is_given_up:
+        if is_given_up and not self._keeps_its_data(node, hello):
             self._join(hello)
         elif is_given_up is None and node not in self._foreign:
             self._foreign.add(node)
@@ -143,6 +144,21 @@ class Discovery:
                 " again",
                 address=peers.names(node),
             )
+
+    def _keeps_its_data(self, node: int, hello: Hello) -> bool:
+        """Whether this node refuses a set because that was empty, and would replace the data here.
+        The refusal lasts: clients may soon create their databases in that set again."""
+        has_more = self._replica.holds_data and not hello.holds_data
+        # Only the primary speaks for the set: a secondary may not have its data yet.
+        if has_more and hello.serves and hello.set_id not in self._empty:
+            self._empty.add(hello.set_id)
+            self._log.error(
+                "this node has databases, and the replica set of {address} has none, so it does not"
+                " join. To keep this data, stop the other nodes, move their data directories away"
+                " and start them again; to discard it, do that with this node",
+                address=self._peers.names(node),
+            )
+        return has_more or hello.set_id in self._empty
 
     def unlinked(self) -> None:
         """The set that this node wanted to join may have disappeared."""
