@@ -148,7 +148,7 @@ class Discovery:
     def _keeps_its_data(self, node: int, hello: Hello) -> bool:
         """Whether this node refuses a set because that was empty, and would replace the data here.
         The refusal lasts: clients may soon create their databases in that set again."""
-        has_more = self._replica.holds_data and not hello.holds_data
+        has_more = hello.formed and self._replica.holds_data and not hello.holds_data
         # Only the primary speaks for the set: a secondary may not have its data yet.
         if has_more and hello.serves and hello.set_id not in self._empty:
             self._empty.add(hello.set_id)
