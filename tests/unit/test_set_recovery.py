@@ -127,3 +127,21 @@ def test_a_full_sync_begins_again_at_once_after_missed_heartbeats() -> None:
     for link, message in held:
         received(link, message)
     nodes.until(nodes.is_formed, 5.0)
+
+
+def test_a_node_whose_admission_a_failover_has_cut_off_joins_again() -> None:
+    nodes = QuietSet(4)
+    nodes.start(1)
+    nodes.until(nodes.primaries)
+    nodes.start(2, 3)
+    nodes.run(3.0)
+    nodes.network.cut |= {(1, 2), (1, 3)}
+    nodes.start(4)
+    nodes.until(lambda: nodes.nodes[4].member.peers.is_member)
+    nodes.nodes[1].crash()
+    while not nodes.nodes[4].node.counters.tails_cut:
+        assert nodes.clock.seconds() < 20.0
+        nodes.run(0.0001)
+    assert not nodes.nodes[4].member.voter.identity.hard_state.left
+    nodes.run(5.0)
+    assert 4 in nodes.nodes[2].member.peers.members

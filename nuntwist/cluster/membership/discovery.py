@@ -72,7 +72,7 @@ class Discovery:
         self.on_addresses: Callable[[], None] = lambda: None
         self.unlinked_peer: Callable[[], str | None] = lambda: None
         self.is_alias: Callable[[str], bool] = lambda address: False
-        self._seen_members = replica.members
+        self._seen_members, self._seen_index = replica.members, replica.members_index
         self._sent_fields: tuple[Any, ...] = ()
         self._since = voter.started
         self._changed_at = 0
@@ -229,7 +229,9 @@ class Discovery:
 
     def _read_members(self) -> None:
         peers = self._peers
-        self._seen_members = self._replica.members
+        # An earlier list counts again if a failover has cut off the later one. That is no removal.
+        is_later = self._replica.members_index > self._seen_index
+        self._seen_members, self._seen_index = self._replica.members, self._replica.members_index
         told, was_member = decode_members(self._seen_members), peers.is_member
         peers.is_logged = told.set_id == peers.set_id
         if not peers.is_logged:
@@ -239,7 +241,7 @@ class Discovery:
         self.on_addresses()
         if peers.is_member:
             self._voter.save(left=0)
-        elif was_member:
+        elif was_member and is_later:
             self._log.warn("this node was removed from its replica set")
             self._voter.save(left=peers.set_id, formed=0)
 

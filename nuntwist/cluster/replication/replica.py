@@ -156,9 +156,19 @@ class Replica:
         It counts before it is committed. Otherwise two nodes could be elected in one epoch, by
         majorities of different lists (Ongaro, 2014, section 4.1).
         """
+        entry = self._members_entry()
+        return None if entry is None else entry[VALUE]
+
+    @property
+    def members_index(self) -> int:
+        """The index of that list; 0 if there is none."""
+        entry = self._members_entry()
+        return 0 if entry is None else entry[INDEX]
+
+    def _members_entry(self) -> Op | None:
         if self._members and self._members[-1][INDEX] > self._journal.index:
-            return self._members[-1][VALUE]
-        return self.catalogue.admin.value(MEMBERS_KEY)
+            return self._members[-1]
+        return self.catalogue.admin.find(MEMBERS_KEY)
 
     @property
     def holds_data(self) -> bool:
