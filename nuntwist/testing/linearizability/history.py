@@ -23,7 +23,6 @@ import math
 from collections.abc import Callable, Iterable
 from dataclasses import asdict, dataclass
 from enum import StrEnum
-from itertools import count
 from typing import Any, Final, NamedTuple
 
 SET: Final = "set"
@@ -133,7 +132,8 @@ class History:
     """
 
     def __init__(self, order: Callable[[], float] | None = None) -> None:
-        self._order: Callable[[], float] = order or count(1).__next__
+        # A history is sent between processes, and Python 3.14 cannot pickle itertools.count.
+        self._order: Callable[[], float] = order or iter(range(1, 1 << 62)).__next__
         self.operations: list[Operation] = []
 
     def call(
