@@ -16,6 +16,7 @@ import struct
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from io import BytesIO
+from itertools import repeat
 from typing import Final
 from zlib import crc32
 
@@ -23,7 +24,7 @@ from nuntwist.errors import CorruptData
 from nuntwist.values import KEY, SET, VALUE, Op
 
 MAGIC: Final = b"NUNDATA\n"
-FORMAT: Final = 1
+FORMAT: Final = 2
 LARGEST_BLOCK: Final = 1 << 27
 """A greater length of a block can only be damage."""
 
@@ -39,8 +40,10 @@ _START = struct.Struct("<BI")
 """Kind, and length of the body."""
 _HEAD_SIZE: Final = 9
 """The head of a block: kind, length, and the CRC-32 of both and the body."""
-_ENTRY = struct.Struct("<IIqQQ")
-"""Key length, value length, version, index, stamp."""
+_COLUMNS: Final = "<{0}I{0}I{0}q{0}Q{0}Q"
+"""Of some entries: the lengths of their keys and of their values, their versions, indexes and
+stamps. Columns are written and read without a loop in Python."""
+_ENTRY_SIZE: Final = struct.calcsize(_COLUMNS.format(1))
 _END = struct.Struct("<QI")
 """The number of entries, and the checksum of the archive."""
 
@@ -111,17 +114,16 @@ class Writer:
         return self._block(DATABASE_BLOCK, database.name)
 
     def entries(self, ops: Sequence[Op]) -> bytes:
-        """Some entries of the current database."""
-        parts: list[bytes] = []
-        add = parts.append
-        pack = _ENTRY.pack
-        for value, version, index, stamp, _, _, key in ops:
-            kept = value or b""
-            add(pack(len(key), len(kept), version, index, stamp))
-            add(key)
-            add(kept)
-        self._count += len(ops)
-        return self._block(ENTRY_BLOCK, b"".join(parts))
+        """Some entries of the current database; each must have a value."""
+        if not ops:
+            return b""
+        values, versions, indexes, stamps, _, _, keys = zip(*ops, strict=True)
+        texts, count = keys + values, len(ops)
+        numbers = struct.pack(
+            _COLUMNS.format(count), *map(len, texts), *versions, *indexes, *stamps
+        )
+        self._count += count
+        return self._block(ENTRY_BLOCK, b"".join((count.to_bytes(4, "little"), numbers, *texts)))
 
     def end(self) -> bytes:
         """The last bytes."""
@@ -250,7 +252,7 @@ class Reader:
         try:
             fields = json.loads(body)
             if fields["format"] != FORMAT:
-                raise self._damaged("a newer release wrote it")
+                raise self._damaged("another release wrote it")
             databases = tuple(
                 DatabaseHead(name.encode(), strategy.encode())
                 for name, strategy in fields["databases"]
@@ -261,18 +263,24 @@ class Reader:
         return Head(str(made), index, str(release), databases)
 
     def _entries(self, body: bytes) -> list[Op]:
-        ops: list[Op] = []
-        read, stamps = BytesIO(body).read, self._stamps
-        shared = stamps.setdefault if len(stamps) < _SHARED_STAMPS else stamps.get
-        unpack, size, database = _ENTRY.unpack, _ENTRY.size, self.database
-        while len(head := read(size)) == size:
-            key_size, value_size, version, index, stamp = unpack(head)
-            key, value = read(key_size), read(value_size)
-            ops.append((value, version, index, shared(stamp, stamp), SET, database, key))
-        if head or (ops and len(key) + len(value) != key_size + value_size):
-            raise self._damaged("a block ends within an entry")
-        self._count += len(ops)
-        return ops
+        read = BytesIO(body).read
+        count = int.from_bytes(read(4), "little")
+        text_size = len(body) - 4 - count * _ENTRY_SIZE
+        if not count or text_size < 0:
+            raise self._damaged("a block has a wrong number of entries")
+        numbers = struct.unpack(_COLUMNS.format(count), read(count * _ENTRY_SIZE))
+        key_sizes, value_sizes, versions, indexes, stamps = (
+            numbers[at : at + count] for at in range(0, len(numbers), count)
+        )
+        if sum(key_sizes) + sum(value_sizes) != text_size:
+            raise self._damaged("a block is not as long as its entries")
+        self._count += count
+        known = self._stamps
+        shared = map(known.setdefault if len(known) < _SHARED_STAMPS else known.get, stamps, stamps)
+        keys, values = list(map(read, key_sizes)), map(read, value_sizes)
+        return list(
+            zip(values, versions, indexes, shared, repeat(SET), repeat(self.database), keys)
+        )
 
     def _damaged(self, reason: str) -> CorruptData:
         return CorruptData(self._name, self._offset, reason)

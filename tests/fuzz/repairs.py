@@ -63,16 +63,6 @@ def peer_frames(data: bytes, lengths: bool) -> bytes:
     return b"".join([*parts, data[at:]])
 
 
-def _count(body: bytes) -> int:
-    """Entries of a block."""
-    at = count = 0
-    while len(body) - at >= 32:
-        key, value = struct.unpack_from("<II", body, at)
-        at += 32 + key + value
-        count += 1
-    return count
-
-
 def archive(data: bytes, lengths: bool) -> bytes:
     """An archive; its end counts what it holds."""
     at, parts, count, whole = 8, [data[:8]], 0, 0
@@ -88,7 +78,7 @@ def archive(data: bytes, lengths: bool) -> bytes:
         start = struct.pack("<BI", kind, length)
         head = start + struct.pack("<I", zlib.crc32(body, zlib.crc32(start)))
         parts.append(head + body)
-        count += _count(body) if kind == 3 else 0
+        count += int.from_bytes(body[:4], "little") if kind == 3 else 0
         whole = zlib.crc32(head, whole)
     return b"".join([*parts, data[at:]])
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import struct
 import time
 import zlib
 from collections.abc import Iterator
@@ -128,14 +129,29 @@ def test_lost_doubled_and_swapped_blocks_are_seen() -> None:
                 read(MAGIC + b"".join(one))
 
 
+COLUMNS = struct.pack("<I2I2I2q2Q2Q", 2, 1, 2, 3, 0, -2, 7, 10, 11, 20, 21) + b"abcone"
+
+
+def test_entries_are_in_the_columns_of_the_reference() -> None:
+    ops: list[Op] = [(b"one", -2, 10, 20, 1, 0, b"a"), (b"", 7, 11, 21, 1, 0, b"bc")]
+    assert Writer().entries(ops) == block_of(3, COLUMNS)
+    assert list(Reader("x").feed(b"".join([MAGIC, *blocks()[:2], block_of(3, COLUMNS)])))[2] == ops
+
+
+@pytest.mark.parametrize("body", [b"", bytes(4), b"\xff" * 99, COLUMNS[:-1], COLUMNS + b"x"])
+def test_columns_must_fill_their_block(body: bytes) -> None:
+    with pytest.raises(CorruptData, match=r"a block .* entries"):
+        list(Reader("x").feed(b"".join([MAGIC, *blocks()[:2], block_of(3, body)])))
+
+
 def test_a_newer_format_is_said() -> None:
-    with pytest.raises(CorruptData, match="newer release"):
+    with pytest.raises(CorruptData, match="another release"):
         list(Reader("x").feed(MAGIC + newer()))
 
 
 def newer() -> bytes:
-    """A head of format 2, its checksum right."""
-    return block_of(1, b'{"format": 2}')
+    """A head of format 3, its checksum right."""
+    return block_of(1, b'{"format": 3}')
 
 
 def block_of(kind: int, body: bytes) -> bytes:

@@ -127,19 +127,19 @@ def test_the_bytes_are_those_of_the_page() -> None:
     assert b'"index": 4386' in data
     assert data.partition(b"]]}")[2].hex() == (
         "02040000006ca19bc173686f70"
-        "0328000000682db8ba"
+        "032c000000390077a501000000"
         "03000000050000000300000000000000211100000000000008070605040302016b657976616c7565"
-        "032100000035f7b4b6"
+        "032500000084d8c03001000000"
         "0100000000000000feffffffffffffff201100000000000007070605040302016b"
-        "040c000000c1b4f954"
-        "020000000000000091467446"
+        "040c00000075ace425"
+        "020000000000000094fd1edc"
     )
     assert files.contents[MANIFEST].decode().splitlines()[1] == json.dumps(
         {
             **{"id": 7, "name": "shop", "strategy": "newer", "index": 0x1122, "epoch": [3, 0xABC]},
             **{
                 "stamp": 9,
-                "parts": [{"name": name, "checksum": 0x46744691}],
+                "parts": [{"name": name, "checksum": 0xDC1EFD94}],
                 "databases": [[8, "e"]],
             },
         }
