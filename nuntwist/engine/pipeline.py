@@ -349,7 +349,8 @@ class Pipeline:
     def _end_turn(self) -> None:
         self.deadline = _NO_TURN
         self.commit()
-        self.journal.log.forwarder.start()
+        if self.journal.log.forwarder.pending:
+            self.journal.log.forwarder.start()
         self.delivery.pump()
         if self._logged_in or self._new or self.delivery.busy:
             self.open_turn()

@@ -78,7 +78,12 @@ class SetView:
 
 
 class WriteForwarder(Protocol):
-    """Forwards the writes of clients to the primary."""
+    """Forwards the writes of clients to the primary.
+
+    :ivar pending: how many forwarded commands are not answered.
+    """
+
+    pending: int
 
     def takes(self, client: Session, request: Request) -> bool:
         """Whether a command must be forwarded; then call :meth:`take_over`."""
@@ -94,7 +99,7 @@ class WriteForwarder(Protocol):
         """The error for a write that is refused here and not forwarded."""
 
     def start(self) -> None:
-        """Send queued commands; called at the end of each reactor turn."""
+        """Send queued commands; called at the end of a turn."""
 
     def on_visible(self) -> None:
         """More of the log is visible here, and applied."""

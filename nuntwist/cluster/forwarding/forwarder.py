@@ -137,13 +137,8 @@ class Forwarder(WriteForwarder):
         self._session = self._last = 0
         self._opening: Outcome | None = None
         self._is_opening = False
-        self._count = self._size = 0
+        self.pending = self._size = 0
         self._without_room: dict[Session, None] = {}
-
-    @property
-    def pending(self) -> int:
-        """How many forwarded commands are not answered."""
-        return self._count
 
     # -- commands come in --------------------------------------------------------------------
 
@@ -212,7 +207,7 @@ class Forwarder(WriteForwarder):
             forwards.alone = blocking
             forwards.count += 1
             forwards.size += size
-            self._count += 1
+            self.pending += 1
             self._size += size
             self._queue.append(_Entry(client, identity_of(client), text, size, now, blocking))
             at += 1
@@ -224,8 +219,8 @@ class Forwarder(WriteForwarder):
             forwards.count >= limits.forwards or forwards.size + size > limits.forward_bytes
         ):
             return False
-        if self._count and (
-            self._count >= limits.all_forwards or self._size + size > limits.all_forward_bytes
+        if self.pending and (
+            self.pending >= limits.all_forwards or self._size + size > limits.all_forward_bytes
         ):
             self._without_room[client] = None
             return False
@@ -270,7 +265,7 @@ class Forwarder(WriteForwarder):
         self._give_up()
 
     def start(self) -> None:
-        """Send queued commands; called at the end of each reactor turn."""
+        """Send queued commands; called at the end of a turn."""
         if self._send is None:
             self._set_timer()
         elif self._session == 0:
@@ -391,7 +386,7 @@ class Forwarder(WriteForwarder):
         clients: dict[Session, None] = {}
         for entry, reply in answers:
             client = entry.client
-            self._count -= 1
+            self.pending -= 1
             self._size -= entry.size
             forwards = client.forwards
             if forwards is None:

@@ -62,7 +62,7 @@ class Primary:
         self.committed = self._begins = 0
         self.replication_time = 0.0
         self._peers.handlers |= {LogSummary: self._begin_stream, AppendReply: self._acknowledged}
-        voter.oplog.written = self._written
+        voter.oplog.written = None if voter.peers.is_alone else self._written
 
     @property
     def leads(self) -> bool:
