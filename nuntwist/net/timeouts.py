@@ -205,7 +205,8 @@ def set_socket_options(transport: Any, vanished_ms: int = VANISHED_MS) -> None:
         return
     transport.setTcpNoDelay(True)
     transport.setTcpKeepAlive(True)
-    for name, value in (*KEEP_ALIVE, ("TCP_USER_TIMEOUT", vanished_ms)):
-        # Each system has some of these.
-        with contextlib.suppress(AttributeError, OSError):
-            handle.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+    with contextlib.suppress(OSError):
+        for name, value in (*KEEP_ALIVE, ("TCP_USER_TIMEOUT", vanished_ms)):
+            # Each system has some of these.
+            if hasattr(socket, name):
+                handle.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)

@@ -17,7 +17,8 @@ from collections.abc import Sequence
 from itertools import takewhile
 from typing import Any, Final
 
-import autobahn.util
+import autobahn.twisted.websocket
+import autobahn.websocket.protocol
 from autobahn.twisted.websocket import WebSocketServerFactory, WebSocketServerProtocol
 from autobahn.websocket.types import ConnectionDeny, ConnectionRequest
 from OpenSSL import SSL
@@ -40,9 +41,10 @@ from nuntwist.net.tls import NO_TLS, TLS_RECORD, TLS_SPOKEN
 from nuntwist.net.web.http import HEAD_TOO_LARGE, plain_response
 from nuntwist.sessions.session import SIGNED_OUT, SILENT
 
-# Where click is installed, Autobahn colours the arguments of debug lines that are never logged,
-# which takes a tenth of the time of a handshake.
-autobahn.util._HAS_CLICK = False
+# Autobahn formats and colours the arguments of debug lines that are never logged, which takes a
+# tenth or more of the time of a handshake.
+for _module in (autobahn.websocket.protocol, autobahn.twisted.websocket):
+    vars(_module).update(hltype=type, hlval=lambda value, *_, **__: value, pformat=repr)
 
 HEAD: Final = 6
 """Bytes before the payload: two of head, four of mask."""
@@ -148,10 +150,9 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
     message_data_total_length: int
     CONFIG_ATTRS: list[str] = []  # noqa: RUF012  # as Autobahn declares it
     """What Autobahn copies from the factory for each connection, and writes a text about for a log
-    that is off: half of what a connection costs. It is copied below."""
+    that is off: half of what a connection costs. The factory puts them into a subclass."""
 
     def connectionMade(self) -> None:
-        vars(self).update(self.factory.options)
         self._policy = self.factory.policy
         self._pending = b""
         self._parts: list[bytes] = []
@@ -494,7 +495,6 @@ class WebSocketFactory(WebSocketServerFactory):
     """Makes the protocol of each WebSocket connection.
 
     :param origins: of the pages that may connect, in lower case; empty for all.
-    :ivar options: of each protocol, by name.
     :ivar clients: the connections that are past their handshake.
     """
 
@@ -525,7 +525,9 @@ class WebSocketFactory(WebSocketServerFactory):
             closeHandshakeTimeout=0,
         )
         names = WebSocketServerProtocol.CONFIG_ATTRS
-        self.options = {name: getattr(self, name) for name in names}
+        # In a class they take no memory of each connection, which is 2 KB.
+        options = {name: staticmethod(getattr(self, name)) for name in names}
+        self.protocol = type(WebSocketProtocol.__name__, (WebSocketProtocol,), options)
 
     def finish_all(self) -> None:
         """Answer what is in flight on every connection, then close it with a close frame."""
