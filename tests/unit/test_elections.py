@@ -211,6 +211,8 @@ def test_who_is_not_named_makes_no_set_and_gives_up_one_that_it_had() -> None:
     nodes.run(3.0)
     assert nodes.nodes[1].node.info.role == nodes.nodes[2].node.info.role == "Primary"
     nodes.nodes[1].admin("create-db d t", "use-db d t", "set k 1")
+    # An empty set would not be joined.
+    nodes.nodes[2].admin("create-db e t")
     nodes.kind, nodes.fixed = FIXED, "node-2:3014"
     for me in nodes.ids:
         nodes.kill(me)

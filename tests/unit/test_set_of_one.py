@@ -16,6 +16,7 @@ from nuntwist.files import MemoryFiles
 from nuntwist.oplog.log import FileOplog
 from nuntwist.server.replicas import Replicas, World
 from nuntwist.testing import MemoryNode
+from nuntwist.testing.simulation.node import SimulatedNode, address_of
 from tests.unit.lost import Threads
 from tests.unit.quiet_set import QuietSet
 
@@ -53,11 +54,25 @@ def test_writes_that_wait_for_a_flush_are_committed_before_it_stops() -> None:
     assert node.node.pipeline.journal.committed == node.oplog.last.index == 3
 
 
+def _give_data(node: SimulatedNode) -> None:
+    alone = MemoryNode(FileOplog(node.disk, 1))
+    alone.admin("create-db d t", "use-db d t", "set k kept")
+    Identity(node.identity_files, random.Random(1)).raise_epoch(alone.oplog.last.epoch)
+
+
+def test_its_data_survives_if_an_empty_node_is_named_as_the_only_primary() -> None:
+    nodes = QuietSet(2, election=address_of(2))
+    _give_data(nodes.nodes[1])
+    with capturedLogs() as events:
+        nodes.start()
+        nodes.run(10.0)
+    assert nodes.ask(1, "use-db d t", "get k")[-1] == "value kept\nok \n"
+    assert sum("so it does not join" in event["log_format"] for event in events) == 1
+
+
 def test_its_data_survives_if_the_empty_nodes_of_its_new_set_start_first() -> None:
     nodes = QuietSet()
-    alone = MemoryNode(FileOplog(nodes.nodes[1].disk, 1))
-    alone.admin("create-db d t", "use-db d t", "set k kept")
-    Identity(nodes.nodes[1].identity_files, random.Random(1)).raise_epoch(alone.oplog.last.epoch)
+    _give_data(nodes.nodes[1])
     nodes.start(2, 3)
     nodes.run(5.0)
     with capturedLogs() as events:

@@ -148,14 +148,17 @@ class Discovery:
     def _keeps_its_data(self, node: int, hello: Hello) -> bool:
         """Whether this node refuses a set because that was empty, and would replace the data here.
         The refusal lasts: clients may soon create their databases in that set again."""
-        has_more = hello.formed and self._replica.holds_data and not hello.holds_data
+        # Otherwise the set with data remains, see ``gives_way``.
+        outranks = hello.formed or not self._voter.election.eligible
+        has_more = outranks and self._replica.holds_data and not hello.holds_data
         # Only the primary speaks for the set: a secondary may not have its data yet.
         if has_more and hello.serves and hello.set_id not in self._empty:
             self._empty.add(hello.set_id)
             self._log.error(
                 "this node has databases, and the replica set of {address} has none, so it does not"
                 " join. To keep this data, stop the other nodes, move their data directories away"
-                " and start them again; to discard it, do that with this node",
+                " and start them again (NUN_ELECTION must allow this node to be primary); to"
+                " discard it, do that with this node",
                 address=self._peers.names(node),
             )
         return has_more or hello.set_id in self._empty
