@@ -7,7 +7,6 @@ import json
 import shutil
 import socket
 import subprocess
-import sys
 import threading
 import time
 from contextlib import suppress
@@ -31,7 +30,7 @@ KEY_ID, SECRET = "test-key-id", "test-secret-key"
 BUCKET = "snapshots"
 START_LIMIT = 120.0
 """Seconds until the first object can be put; it takes about 8."""
-WEED = Path(sys.executable).with_name("weed")
+WEED = shutil.which("weed")
 
 
 class Seaweed:
@@ -70,6 +69,10 @@ class Seaweed:
             f"-{name}.port.grpc={self._ports[name + '.grpc']}"
             for name in ("master", "volume", "filer", "s3")
         ]
+        # Newer releases open further ports, with fixed numbers.
+        usage = subprocess.run([str(WEED), "server", "-h"], capture_output=True, text=True)
+        further = ("-s3.port.iceberg", "-s3.port.lance")
+        options += [f"{name}=0" for name in further if name in usage.stdout + usage.stderr]
         with (self.directory / "log").open("ab") as log:
             self._child = subprocess.Popen(
                 [
@@ -80,8 +83,6 @@ class Seaweed:
                     "-ip=127.0.0.1",
                     "-s3",
                     f"-s3.config={self.directory / 's3.json'}",
-                    "-s3.port.iceberg=0",
-                    "-s3.port.lance=0",
                     "-master.telemetry=false",
                     "-master.electionTimeout=1s",
                     "-master.volumeSizeLimitMB=64",

@@ -4,14 +4,23 @@ from __future__ import annotations
 
 import random
 import shutil
+import socket
 import threading
 import time
 from collections.abc import Iterator
+from contextlib import closing
+from http.client import HTTPConnection
+from io import BytesIO
 from itertools import count
 from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
 
 import pytest
+from botocore.exceptions import ConnectionClosedError
 
+from nuntwist.errors import StorageUnavailable
+from nuntwist.snapshots.storage.s3 import Prefix, connect
 from tests.cases import CAMPAIGN
 from tests.integration.conftest import Start
 from tests.integration.harness import (
@@ -24,6 +33,9 @@ from tests.integration.harness import (
 )
 from tests.integration.s3_server import (
     BUCKET,
+    KEY_ID,
+    SECRET,
+    WEED,
     Proxy,
     Seaweed,
     entries_of,
@@ -45,6 +57,8 @@ NEVER = "100000"
 
 @pytest.fixture(scope="session")
 def s3(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Seaweed]:
+    if WEED is None:
+        pytest.skip("weed (SeaweedFS) is not installed")
     with Seaweed(tmp_path_factory.mktemp("seaweed")) as server:
         yield server
 
@@ -286,6 +300,27 @@ def test_slow_answers_hold_up_no_client(start: Start, proxy: Proxy, prefix: str)
     assert held_up < HELD_UP
 
 
+@pytest.mark.parametrize("sent", [0, 2])
+def test_an_upload_that_breaks_off_replaces_nothing(s3: Seaweed, prefix: str, sent: int) -> None:
+    host = f"127.0.0.1:{s3.address[1]}"
+    client = connect(f"http://{host}", KEY_ID, SECRET, retries=0)
+    objects = Prefix(client, BUCKET, prefix)
+    objects.put("manifest", BytesIO(b"old"))
+
+    def break_off(request: Any, **_: object) -> None:
+        with closing(HTTPConnection(host, timeout=LIMIT)) as connection:
+            path = urlsplit(request.url).path
+            connection.request("PUT", path, request.body.read(sent), dict(request.headers))
+            connection.sock.shutdown(socket.SHUT_WR)
+            connection.getresponse().read()
+        raise ConnectionClosedError(endpoint_url=host)
+
+    client.meta.events.register("before-send", break_off)
+    with pytest.raises(StorageUnavailable):
+        objects.put("manifest", BytesIO(b"new"))
+    assert objects_under(s3.client, prefix) == {"manifest": b"old"}
+
+
 def test_a_server_that_goes_away_within_snapshots(
     s3: Seaweed, start: Start, proxy: Proxy, prefix: str
 ) -> None:
@@ -304,6 +339,9 @@ def test_a_server_that_goes_away_within_snapshots(
         time.sleep(chance.random() * 0.06 * 2 ** (cuts // CUTS))
         cuts += 1
         proxy.cut()
+        if cuts == 1:
+            # After a short cut the second attempt of a request may succeed.
+            wait_until(lambda: "the previous one stays: s3://" in node.log, "a failure")
         found = manifests(objects_under(s3.client, prefix))
         seen.add(tuple(one.header.index for _, one in sorted(found.items())))
         proxy.mend()

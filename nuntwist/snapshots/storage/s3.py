@@ -23,10 +23,9 @@ from base64 import b64encode
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
-from hashlib import sha256
+from hashlib import md5, sha256
 from io import BytesIO
 from typing import Any, BinaryIO, Final, TypeVar
-from zlib import crc32
 
 from twisted.logger import Logger
 
@@ -206,17 +205,17 @@ class Prefix:
         :return: its entity tag.
         """
         # Without a checksum some services keep what they got of a request that broke off.
-        checksum = 0
+        # SeaweedFS 4.18 does so with a CRC-32 too, so it is MD5.
+        checksum = md5(usedforsecurity=False)
         while piece := file.read(1 << 20):
-            checksum = crc32(piece, checksum)
+            checksum.update(piece)
         file.seek(0)
-        crc = b64encode(checksum.to_bytes(4, "big")).decode()
         with self._errors(name, "written"):
             answer = self._client.put_object(
                 Bucket=self._bucket,
                 Key=self._root + name,
                 Body=file,
-                ChecksumCRC32=crc,
+                ContentMD5=b64encode(checksum.digest()).decode(),
                 **condition,
             )
         return str(answer["ETag"])
