@@ -22,7 +22,7 @@ To add a command, such as ``getset KEY VALUE``:
    of one may wait for a hash.
 3. Test it in ``tests/unit/test_commands.py``.
 
-Then ``make docs`` writes it into the reference.
+Then ``make docs`` writes it into the reference. CHANGELOG.md gets a line.
 """
 
 from __future__ import annotations

@@ -303,3 +303,24 @@ def test_the_page_names_services_and_ports_that_are() -> None:
     for port in published:
         assert re.search(rf"\b{port.split(':')[1]}\b", PAGE)
     assert COMPOSE["volumes"].keys() == services.keys()
+
+
+def test_a_set_on_one_machine(tmp_path: Path) -> None:
+    page = (ROOT / "docs/operations/replication.md").read_text()
+    (line,) = re.findall(r"^  (nun-db start .*) &$", page, re.MULTILINE)
+    names = [f"40{kind}{node}" for kind in "123" for node in "123"]
+    ports = dict(zip(names, free_ports(9), strict=True))
+    with ExitStack() as running:
+        for n in "123":
+            command = re.sub(r"40\d\d", lambda port: str(ports[port[0]]), line.replace("$n", n))
+            (tmp_path / n).mkdir()
+            words = shlex.split(f"{PROGRAMS}/{command}")
+            node = Started(tmp_path / n, words, {}, {"3013": ports[f"402{n}"]})
+            running.enter_context(node)
+        node.wait_until_ready()
+
+        def is_formed() -> bool:
+            state = str(post(node.http, "auth nun nun-pwd; cluster-state"))
+            return (state.count("Primary"), state.count("Secoundary")) == (1, 2)
+
+        wait_until(is_formed, "three members")
