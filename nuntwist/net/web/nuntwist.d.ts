@@ -84,9 +84,11 @@ export declare class Database {
         values: number[];
     }>;
     /** Change a value by a function, again if another page was faster. It gets undefined for a missing
-     * key; if it gives undefined, the key is removed. Gives the new value.
-     * @param {string} key @param {(value: any) => any} change @returns {Promise<any>} */
-    update(key: string, change: (value: any) => any): Promise<any>;
+     * key; if it gives undefined, the key is removed. Gives the new value. Later writes of this page to
+     * the key wait for it.
+     * @param {string} key @param {(value: any) => any} change
+     * @param {Pick<Options, "ttl_ms" | "ephemeral" | "signal">} [options] @returns {Promise<any>} */
+    update(key: string, change: (value: any) => any, options?: Pick<Options, "ttl_ms" | "ephemeral" | "signal">): Promise<any>;
     /** Add a value under a new key that begins with a prefix; gives the key. These keys sort by time.
      * @param {string} prefix @param {any} value @param {Options} [options] @returns {Promise<string>} */
     add(prefix: string, value: any, options?: Options): Promise<string>;
