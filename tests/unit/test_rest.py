@@ -63,6 +63,17 @@ def test_one_key(api: Api) -> None:
     assert api("GET", "keys/cards/1")[0] == 404
 
 
+def test_a_semicolon_is_a_part_of_a_key(api: Api) -> None:
+    assert api("PUT", "keys?key=a;b", "1")[0] == 200
+    assert (api("GET", "keys/a;b"), api("GET", "keys/a")[0]) == ((200, 1), 404)
+
+
+@pytest.mark.parametrize("header", ["If-Match: ", "If-None-Match: ,"])
+def test_an_empty_condition_writes_nothing(api: Api, header: str) -> None:
+    assert api("PUT", "keys/k", "1", BEARER.decode(), header)[0] == 400
+    assert api("GET", "keys/k")[0] == 404
+
+
 def test_conditions(api: Api) -> None:
     bearer = BEARER.decode()
     assert api("PUT", "keys/k", "1", bearer, "If-Match: *")[0] == 412
@@ -162,7 +173,8 @@ def test_events_need_a_login(api: Api) -> None:
 
 def test_pages_of_other_origins(api: Api) -> None:
     bearer = BEARER.decode()
-    assert api("GET", "keys", "", bearer, "Origin: https://evil.example")[0] == 403
+    status, problem = api("GET", "keys", "", bearer, "Origin: https://evil.example")
+    assert (status, problem["kind"]) == (403, "forbidden")
     assert api("GET", "keys", "", bearer, "Origin: http://localhost:5173")[0] == 200
     assert api.header("access-control-allow-origin") == "http://localhost:5173"
     assert api("OPTIONS", "keys", "", "Origin: http://localhost:3013")[0] == 204

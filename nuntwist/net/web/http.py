@@ -40,7 +40,7 @@ from nuntwist.net.limits import ConnectionPolicy
 from nuntwist.net.origins import Origins, sent_origin
 from nuntwist.net.tls import NO_TLS, TLS_RECORD, TLS_SPOKEN
 from nuntwist.net.web.public import MODULES, module_response, page_response, public_file
-from nuntwist.net.web.request import count_client
+from nuntwist.net.web.request import Problem, count_client
 from nuntwist.net.web.rest import PREFLIGHT as REST_PREFLIGHT
 from nuntwist.net.web.rest import RestApi
 from nuntwist.sessions.session import Session
@@ -237,7 +237,8 @@ class HttpRequest(Request):
     def requestReceived(self, command: bytes, path: bytes, version: bytes) -> None:
         """All of it is there. A refused body was not kept whole, so nothing of it is run."""
         if not self.channel.is_closing:
-            super().requestReceived(command, path, version)
+            # Twisted splits a query at semicolons too, which would name another key.
+            super().requestReceived(command, path.replace(b";", b"%3B"), version)
 
     def render(self, resrc: Any) -> None:
         self.setHeader(b"server", SERVER)
@@ -463,12 +464,16 @@ class HttpResource(Resource):
         origin = sent_origin(headers.getRawHeaders(b"origin", []))
         asked = (request.getHeader(b"host") or b"").decode("latin-1")
         admit = self.origins.admit_page if is_rest else self.origins.admit
-        if not admit(origin, asked, request.isSecure()):
-            policy.report("pages_refused", f"{peer}, of the origin {origin!s:.100}")
-            return _refuse(request, 403, b"pages of this origin may not send commands\n")
         if is_rest:
             for name, value in (*shared_text(request, ()), *REST_HEADERS):
                 request.setHeader(name, value)
+        if not admit(origin, asked, request.isSecure()):
+            policy.report("pages_refused", f"{peer}, of the origin {origin!s:.100}")
+            if not is_rest:
+                return _refuse(request, 403, b"pages of this origin may not send commands\n")
+            Problem(403, "forbidden", "this origin is not in NUN_ALLOWED_ORIGINS").send(request)
+            return NOT_DONE_YET
+        if is_rest:
             if request.method == b"OPTIONS":
                 return answer(request, 204, b"", REST_PREFLIGHT)
             self.rest.render(request, behind, peer)

@@ -114,7 +114,9 @@ def _value(request: Request) -> Raw:
 def _conditions(request: Request) -> dict[str, Any]:
     """``If-Match`` and ``If-None-Match`` as conditions of a write."""
     match, none = tags_in(request, b"if-match"), tags_in(request, b"if-none-match")
-    if len(match) + len(none) > 1 or none not in ([], [b"*"]):
+    # An empty header may be a variable that a script has not set.
+    headers = sum(map(request.requestHeaders.hasHeader, (b"if-match", b"if-none-match")))
+    if headers > 1 or len(match) + len(none) != headers or none not in ([], [b"*"]):
         raise Problem(
             400, "invalid", "a write takes If-Match with one version, or If-None-Match: *"
         )
