@@ -107,16 +107,17 @@ class Writing:
         operations = operations_of(request)
         if len(operations) > MOST_OPERATIONS:
             raise CommandError(b"too_large: a transaction may have %d operations" % MOST_OPERATIONS)
-        keys = [key_of(one.key) for one in operations]
-        if len(set(keys)) < len(keys):
-            raise CommandError(b"invalid: a transaction may have one operation a key")
-        changes, merged = [], 0
-        for place, (key, one) in enumerate(zip(keys, operations, strict=True)):
+        changes, keys, merged = [], set[bytes](), 0
+        for place, one in enumerate(operations):
             where = b"" if one is request else b'"index":%d' % place
-            entry = depends_on(client, database.find(key))
-            if entry is not None and entry[VALUE] is None:
-                entry = None
             try:
+                key = key_of(one.key)
+                if key in keys:
+                    raise CommandError(b"invalid: a transaction may have one operation a key")
+                keys.add(key)
+                entry = depends_on(client, database.find(key))
+                if entry is not None and entry[VALUE] is None:
+                    entry = None
                 self._check_key(client, key, one)
                 is_taken = one.renew and entry and not _is_own(client, database.lifetimes.of(entry))
                 if is_taken or not _is_met(one, entry):

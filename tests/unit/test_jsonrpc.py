@@ -163,7 +163,9 @@ def test_a_transaction_is_done_and_told_as_one(node: MemoryNode) -> None:
     watcher.changes()
     twice = [*operations[:2], {"op": "remove", "key": "a"}]
     refused = page.call("transaction", operations=twice)
-    assert kind(refused) == "invalid"
+    assert (kind(refused), refused["data"]["index"]) == ("invalid", 2)
+    refused = page.call("transaction", operations=[operations[0], {"key": "a b", "value": 1}])
+    assert (kind(refused), refused["data"]["index"]) == ("invalid", 1)
     refused = page.call(
         "transaction",
         operations=[{"op": "remove", "key": "a"}, {"op": "check", "key": "b", "if_exists": False}],
