@@ -316,26 +316,30 @@ test("a reconnect undoes no write to an ephemeral key", async () => {
   assert.deepEqual(await Promise.all(keys.map((key) => page.get(key))), ["new", undefined, "theirs", "old"]);
 });
 
-test("later writes to a key do not overtake its update", async () => {
-  const page = open(), value = { n: 2 };
-  const first = [page.update("order", () => ({ n: 1 })), page.set("order", value)];
-  value.n = "changed while it waits";
-  await Promise.all([...first, page.update("order", ({ n }) => n * 10), page.increment("order")]);
-  assert.equal(await page.get("order"), 21);
-  for (const remove of [() => page.remove("order"), () => page.transaction([{ op: "remove", key: "order" }])]) {
-    await Promise.all([page.update("order", async () => [await page.get("order")]), remove()]);
-    assert.equal(await page.get("order"), undefined);
+test("an update does not undo a later write of its page", async () => {
+  const page = open();
+  for (const [write, left] of [
+    [() => page.set("order", 5), 5],
+    [() => page.remove("order"), undefined],
+    [() => page.transaction([{ key: "order", value: 6 }]), 6],
+  ]) {
+    const updates = [1, 2].map((n) => fails(page.update("order", () => n), "conflict"));
+    const [, read] = await Promise.all([write(), page.get("order"), ...updates]);
+    assert.deepEqual([read, await page.get("order")], [left, left]);
   }
+  await fails(page.update("order", () => page.set("order", 7)), "conflict");
+  await Promise.all([page.set("order", 8), page.update("order", (n) => n + 1), page.increment("order")]);
+  assert.equal(await page.get("order"), 10);
 });
 
-test("update takes options, and a write that waits for it can be aborted", async () => {
+test("update takes options, and one that waits can be aborted", async () => {
   const page = open(), seen = follow(page, "brief"), abort = new AbortController();
   await assert.rejects(page.update("brief", () => 1, { signal: AbortSignal.abort() }), { name: "AbortError" });
   let finish;
   const slow = new Promise((done) => (finish = done));
-  const update = page.update("brief", () => slow), set = page.set("brief", 3, { signal: abort.signal });
+  const update = page.update("brief", () => slow), next = page.update("brief", () => 3, { signal: abort.signal });
   abort.abort();
-  await assert.rejects(set, { name: "AbortError" });
+  await assert.rejects(next, { name: "AbortError" });
   finish(2);
   await update;
   assert.equal(await page.update("brief", (old) => old, { ttl_ms: 1 }), 2);

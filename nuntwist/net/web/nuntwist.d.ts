@@ -84,8 +84,8 @@ export declare class Database {
         values: number[];
     }>;
     /** Change a value by a function, again if another page was faster. It gets undefined for a missing
-     * key; if it gives undefined, the key is removed. Gives the new value. Later writes of this page to
-     * the key wait for it.
+     * key; if it gives undefined, the key is removed. Gives the new value. It fails with `conflict` if this
+     * page sets or removes the key before it is done, so that it cannot undo that later write.
      * @param {string} key @param {(value: any) => any} change
      * @param {Pick<Options, "ttl_ms" | "ephemeral" | "signal">} [options] @returns {Promise<any>} */
     update(key: string, change: (value: any) => any, options?: Pick<Options, "ttl_ms" | "ephemeral" | "signal">): Promise<any>;

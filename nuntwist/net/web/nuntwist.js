@@ -116,7 +116,8 @@ export class Database {
   #ephemeral = new Map();
   /** Those that this connection has yet to renew. @type {Set<string>} */
   #unrenewed = new Set();
-  /** What the next write of a key waits for: an update, or a write behind one. @type {Map<string, Promise<any>>} */
+  /** The updates of each key, while the last one is not done. A `set` or `remove` drops them.
+   * @type {Map<string, {last?: Promise<any>}>} */
   #updates = new Map();
   /** Values to publish, by key. @type {Map<string, {value: any} | undefined>} */
   #published = new Map();
@@ -295,33 +296,6 @@ export class Database {
     });
   }
 
-  /** Ask for a write, after the updates of its keys.
-   * @param {string} method @param {any} params with its `signal` @returns {Promise<any>} */
-  async #submit(method, { signal, ...params }) {
-    const keys = [params.operations ?? params].flat().map((one) => one?.key);
-    if (!keys.some((key) => this.#updates.has(key))) return this.#call(method, { signal, ...params });
-    const copy = JSON.parse(encode(params));
-    // In an array, so that the next write waits for this request only, and not for its answer.
-    return (await this.#inOrder(keys, signal, async () => [this.#call(method, { signal, ...copy })]))[0];
-  }
-
-  /** Run a step when the earlier steps of its keys are done.
-   * @param {string[]} keys @param {AbortSignal | undefined} signal @param {() => Promise<any>} step
-   * @returns {Promise<any>} */
-  #inOrder(keys, signal, step) {
-    return new Promise((resolve, reject) => {
-      signal?.throwIfAborted();
-      signal?.addEventListener("abort", () => reject(signal.reason));
-      const before = keys.flatMap((key) => this.#updates.get(key) ?? []);
-      const result = before.length ? Promise.all(before).then(() => signal?.aborted || step()) : step();
-      /** @type {Promise<void>} */
-      const done = result.finally(() => {
-        for (const key of keys) if (this.#updates.get(key) === done) this.#updates.delete(key);
-      }).then(resolve, reject);
-      for (const key of keys) this.#updates.set(key, done);
-    });
-  }
-
   /** Send the requests that wait, in order, as far as the server keeps their answers. */
   #sendWaiting() {
     if (this.#ready && this.#unrenewed.size) this.#renew();
@@ -414,49 +388,64 @@ export class Database {
   /** Set a key; gives its version.
    * @param {string} key @param {any} value @param {Options} [options] @returns {Promise<string>} */
   async set(key, value, options) {
-    return (await this.#submit("set", { key, value, ...options })).version;
+    this.#updates.delete(key);
+    return (await this.#call("set", { key, value, ...options })).version;
   }
 
   /** Set members of an object, and leave the others; gives its version.
    * @param {string} key @param {{[name: string]: any}} value @param {Options} [options]
    * @returns {Promise<string>} */
   async merge(key, value, options) {
-    return (await this.#submit("merge", { key, value, ...options })).version;
+    return (await this.#call("merge", { key, value, ...options })).version;
   }
 
   /** Add to a whole number; gives the sum.
    * @param {string} key @param {number} [by] @param {Options} [options] @returns {Promise<number>} */
   async increment(key, by = 1, options) {
-    return (await this.#submit("increment", { key, by, ...options })).value;
+    return (await this.#call("increment", { key, by, ...options })).value;
   }
 
   /** Remove a key. @param {string} key @param {Options} [options] */
   async remove(key, options) {
-    await this.#submit("remove", { key, ...options });
+    this.#updates.delete(key);
+    await this.#call("remove", { key, ...options });
   }
 
   /** Do several operations, or none of them; gives the sums of its increments.
    * @param {Operation[]} operations @param {{signal?: AbortSignal}} [options]
    * @returns {Promise<{version: string, values: number[]}>} */
-  transaction(operations, options) {
-    return this.#submit("transaction", { operations, ...options });
+  async transaction(operations, options) {
+    for (const { op = "set", key } of operations) if (op === "set" || op === "remove") this.#updates.delete(key);
+    return this.#call("transaction", { operations, ...options });
   }
 
   /** Change a value by a function, again if another page was faster. It gets undefined for a missing
-   * key; if it gives undefined, the key is removed. Gives the new value. Later writes of this page to
-   * the key wait for it.
+   * key; if it gives undefined, the key is removed. Gives the new value. It fails with `conflict` if this
+   * page sets or removes the key before it is done, so that it cannot undo that later write.
    * @param {string} key @param {(value: any) => any} change
    * @param {Pick<Options, "ttl_ms" | "ephemeral" | "signal">} [options] @returns {Promise<any>} */
   update(key, change, options = {}) {
-    return this.#inOrder([key], options.signal, () => this.#update(key, change, options));
+    return new Promise((resolve, reject) => {
+      const { signal } = options, queue = this.#updates.get(key) ?? {};
+      signal?.throwIfAborted();
+      signal?.addEventListener("abort", () => reject(signal.reason));
+      this.#updates.set(key, queue);
+      const run = () => this.#update(key, change, options, queue).then(resolve, reject);
+      // One after the other: of several at the same time, all but one would be refused.
+      const last = (queue.last = queue.last?.then(run) ?? run());
+      last.then(() => this.#updates.get(key)?.last === last && this.#updates.delete(key));
+    });
   }
 
-  /** @param {string} key @param {(value: any) => any} change @param {Options} options */
-  async #update(key, change, { signal, ttl_ms, ephemeral }) {
+  /** @param {string} key @param {(value: any) => any} change @param {Options} options @param {object} queue */
+  async #update(key, change, { signal, ttl_ms, ephemeral }, queue) {
     let known = this.#known.get(key) ?? (await this.#call("get", { key, signal }));
     for (;;) {
       const { value, version } = known;
       const next = await change(structuredClone(value));
+      if (this.#updates.get(key) !== queue) {
+        throw new NuntwistError({ message: "this page has set or removed the key meanwhile", data: { kind: "conflict" } });
+      }
       const condition = version ? { if_version: version } : { if_exists: false };
       try {
         if (next !== undefined) await this.#call("set", { key, value: next, keep_ttl: true, ttl_ms, ephemeral, signal, ...condition });
