@@ -101,7 +101,6 @@ class Replicas:
         reactor: Any,
         world: World,
     ) -> None:
-        identity.record_start(world.boot, config.durability == "disk")
         journal = node.pipeline.journal
         journal.majority = config.write_concern == "majority"
         # The state of a full sync may not be committed, and must not be visible then.
@@ -109,6 +108,7 @@ class Replicas:
         node.pipeline.concerns.default = Concern(journal.majority, TIMEOUT_MS)
         replica = replica_of(node)
         is_alone = not (config.replicate_addresses or identity.hard_state.formed or replica.members)
+        identity.record_start(world.boot, config.durability == "disk", is_alone)
         key = b"" if is_alone else world.key()
         address, timing = node.info.address, Timing(config.election_timeout_ms / 1000.0)
         options = SetOptions(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import random
+from dataclasses import replace
 
 import pytest
 from twisted.internet.defer import execute
@@ -70,6 +71,29 @@ def test_its_data_survives_if_an_empty_node_is_named_as_the_only_primary() -> No
     assert sum("so it does not join" in event["log_format"] for event in events) == 1
 
 
+@pytest.mark.parametrize("has_data", [True, False])
+def test_it_joins_a_set_with_other_data_only_if_it_has_none(has_data: bool) -> None:
+    nodes = QuietSet()
+    first, in_set = nodes.nodes[1], nodes.nodes[1]._config
+    first._config = replace(in_set, replicate_addresses=())
+    nodes.start(1)
+    if has_data:
+        nodes.ask(1, "create-db d t", "use-db d t", "set k own")
+    first.crash()
+    first._config = in_set
+    nodes.start(2, 3)
+    nodes.run(5.0)
+    nodes.ask(2, "create-db d t", "use-db d t", "set k other")
+    for _ in range(2):
+        nodes.start(1)
+        nodes.run(5.0)
+        nodes.ask(nodes.primaries()[-1], f"join {address_of(1)}")
+        nodes.run(2.0)
+        value = "own" if has_data else "other"
+        assert nodes.ask(1, "use-db d t", "get k")[-1] == f"value {value}\nok \n"
+        first.crash()
+
+
 def test_its_data_survives_if_the_empty_nodes_of_its_new_set_start_first() -> None:
     nodes = QuietSet()
     _give_data(nodes.nodes[1])
@@ -81,6 +105,9 @@ def test_its_data_survives_if_the_empty_nodes_of_its_new_set_start_first() -> No
         nodes.ask(2, "create-db d t")
         nodes.run(2.0)
     assert sum("so it does not join" in event["log_format"] for event in events) == 1
+    nodes.nodes[1].crash()
+    nodes.start(1)
+    nodes.run(5.0)
     for place in (2, 3):
         nodes.nodes[place].crash()
         nodes.nodes[place].disk, nodes.nodes[place].identity_files = MemoryFiles(), MemoryFiles()

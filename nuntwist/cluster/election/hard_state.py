@@ -35,6 +35,7 @@ class HardState(Struct, frozen=True):
     :ivar boot: boot id of the machine at the last start; empty if it is not known.
     :ivar clean: whether the node was stopped in an orderly way since.
     :ivar reached: an index up to which the log was once on disk, and that was not truncated since.
+    :ivar own_data: whether the databases here exist nowhere else, so that no set may replace them.
     """
 
     formed: int = 0
@@ -43,6 +44,7 @@ class HardState(Struct, frozen=True):
     boot: str = ""
     clean: bool = True
     reached: int = 0
+    own_data: bool = False
 
 
 class _Stored(Struct):
@@ -132,16 +134,18 @@ class Identity:
             self.epoch, self.hard_state = before
             raise
 
-    def record_start(self, boot: str, flushed: bool) -> None:
+    def record_start(self, boot: str, flushed: bool, is_alone: bool) -> None:
         """The node starts.
 
         :param boot: boot id of the machine; empty if it is not known.
         :param flushed: whether the log is flushed before the node answers.
+        :param is_alone: whether it runs without other nodes.
         :raise OSError: it could not be written.
         """
         hard_state = self.hard_state
         lost = not hard_state.clean and bool(boot) and boot != hard_state.boot and not flushed
-        self.save(boot=boot, clean=False, incomplete=hard_state.incomplete or lost)
+        incomplete, own_data = hard_state.incomplete or lost, hard_state.own_data or is_alone
+        self.save(boot=boot, clean=False, incomplete=incomplete, own_data=own_data)
 
     def _read(self) -> None:
         with self._files.open_read(FILE_NAME) as file:

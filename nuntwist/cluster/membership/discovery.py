@@ -77,7 +77,7 @@ class Discovery:
         self._since = voter.started
         self._changed_at = 0
         self._foreign: set[int] = set()
-        self._empty: set[int] = set()
+        self._refused = 0
         waits = not peers.set_id and peers.options.others
         self._due = peers.clock.seconds() + (peers.options.timing.round if waits else 0.0)
         peers.handlers[JoinRequest] = self._join_requested
@@ -134,8 +134,8 @@ class Discovery:
         formed = self._voter.identity.hard_state.formed
         if formed and hello.set_id != formed and is_given_up:
             is_given_up = None if hello.formed else False
-        if is_given_up and not self._keeps_its_data(node, hello):
-            self._join(hello)
+        if is_given_up:
+            self._join(node, hello)
         elif is_given_up is None and node not in self._foreign:
             self._foreign.add(node)
             self._log.error(
@@ -146,22 +146,26 @@ class Discovery:
             )
 
     def _keeps_its_data(self, node: int, hello: Hello) -> bool:
-        """Whether this node refuses a set because that was empty, and would replace the data here.
-        The refusal lasts: clients may soon create their databases in that set again."""
-        # Otherwise the set with data remains, see ``gives_way``.
-        outranks = hello.formed or not self._voter.election.eligible
-        has_more = outranks and self._replica.holds_data and not hello.holds_data
-        # Only the primary speaks for the set: a secondary may not have its data yet.
-        if has_more and hello.serves and hello.set_id not in self._empty:
-            self._empty.add(hello.set_id)
+        """Whether this node refuses a set, which would replace its databases. It does if it has
+        run alone, or has found a set empty: clients may soon create their databases there again."""
+        if not self._replica.holds_data:
+            return False
+        if not hello.holds_data and (hello.formed or not self._voter.election.eligible):
+            if not hello.serves:
+                # Only the primary speaks for the set: a secondary may not have its data yet.
+                return True
+            self._voter.save(own_data=True)
+        keeps = self._voter.identity.hard_state.own_data
+        if keeps and hello.set_id != self._refused:
+            self._refused = hello.set_id
             self._log.error(
-                "this node has databases, and the replica set of {address} has none, so it does not"
-                " join. To keep this data, stop the other nodes, move their data directories away"
-                " and start them again (NUN_ELECTION must allow this node to be primary); to"
-                " discard it, do that with this node",
+                "the replica set of {address} would replace the databases of this node, so it does"
+                " not join, and its clients see other data. To keep this data, stop the other"
+                " nodes, move their data directories away and start them again (NUN_ELECTION must"
+                " allow this node to be primary); to discard it, do that with this node",
                 address=self._peers.names(node),
             )
-        return has_more or hello.set_id in self._empty
+        return keeps
 
     def unlinked(self) -> None:
         """The set that this node wanted to join may have disappeared."""
@@ -171,12 +175,17 @@ class Discovery:
             self._due = peers.clock.seconds() + peers.options.timing.round
             self._change_set(decode_members(self._seen_members), self._voter.started, True)
 
-    def _join(self, hello: Hello) -> None:
+    def _join(self, node: int, hello: Hello) -> None:
         peers = self._peers
+        if self._keeps_its_data(node, hello):
+            return
+        self._voter.save(own_data=False)
+        if peers.failed is not None:
+            return
         self._log.info(
             "this node joins the replica set {set_id:016x}{loss}",
             set_id=hello.set_id,
-            loss="; writes that only this node has are kept in a file"
+            loss="; its data is replaced, and what its log still has is kept in a file"
             if self._replica.holds_data
             else "",
         )
@@ -191,7 +200,7 @@ class Discovery:
             self._due = peers.clock.seconds()
             hello = peers.hellos.get(node)
             if not peers.set_id and hello is not None and hello.set_id == message.set_id:
-                self._join(hello)
+                self._join(node, hello)
 
     def _join_requested(self, node: int, message: JoinRequest) -> None:
         peers = self._peers
@@ -254,7 +263,7 @@ class Discovery:
         if peers.is_member and len(peers.members) > 1:
             self._changed_at = 0
             if self._voter.identity.hard_state.formed != peers.set_id:
-                self._voter.save(formed=peers.set_id)
+                self._voter.save(formed=peers.set_id, own_data=False)
                 self._log.info(
                     "the replica set {set_id:016x} is formed: {members}",
                     set_id=peers.set_id,

@@ -225,7 +225,8 @@ class SimulatedNode:
 
         def written(first: int, last: int, data: bytes) -> None:
             self.on_written(first, data)
-            sent(first, last, data)
+            if sent is not None:
+                sent(first, last, data)
 
         self.oplog.written = written
 
