@@ -14,6 +14,7 @@ until it is whole (or, if it is large, until Autobahn has begun it).
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cache
 from itertools import takewhile
 from typing import Any, Final
 
@@ -25,6 +26,7 @@ from OpenSSL import SSL
 from twisted.internet.error import ConnectionLost
 from twisted.internet.interfaces import ISSLTransport
 from twisted.internet.protocol import connectionDone
+from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from nuntwist.addresses import peer_name
@@ -150,7 +152,7 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
     message_data_total_length: int
     CONFIG_ATTRS: list[str] = []  # noqa: RUF012  # as Autobahn declares it
     """What Autobahn copies from the factory for each connection, and writes a text about for a log
-    that is off: half of what a connection costs. The factory puts them into a subclass."""
+    that is off: half of what a connection costs. See ``_configured_protocol``."""
 
     def connectionMade(self) -> None:
         self._policy = self.factory.policy
@@ -491,6 +493,29 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
         self.sendCloseFrame(POLICY_VIOLATION if farewell == SIGNED_OUT else GOING_AWAY, farewell)
 
 
+@cache
+def _configured_protocol(longest: int) -> type:
+    """The protocol with Autobahn's options. In a class they save 2 KB of each connection.
+
+    :param longest: bytes of a message.
+    """
+    # It only holds options; without a clock it would install the global reactor.
+    factory = WebSocketServerFactory(reactor=Clock())
+    factory.setProtocolOptions(
+        maxFramePayloadSize=longest,
+        maxMessagePayloadSize=longest,
+        failByDrop=False,
+        echoCloseCodeReason=True,
+        webStatus=False,
+        # The policy has timeouts for both, on the node's own clock.
+        openHandshakeTimeout=0,
+        closeHandshakeTimeout=0,
+    )
+    names = WebSocketServerProtocol.CONFIG_ATTRS
+    options = {name: staticmethod(getattr(factory, name)) for name in names}
+    return type(WebSocketProtocol.__name__, (WebSocketProtocol,), options)
+
+
 class WebSocketFactory(WebSocketServerFactory):
     """Makes the protocol of each WebSocket connection.
 
@@ -514,20 +539,7 @@ class WebSocketFactory(WebSocketServerFactory):
         self.policy = policy
         self.origins = Origins(origins)
         self.clients: set[WebSocketProtocol] = set()
-        self.setProtocolOptions(
-            maxFramePayloadSize=pipeline.limits.line,
-            maxMessagePayloadSize=pipeline.limits.line,
-            failByDrop=False,
-            echoCloseCodeReason=True,
-            webStatus=False,
-            # The policy has timeouts for both, on the node's own clock.
-            openHandshakeTimeout=0,
-            closeHandshakeTimeout=0,
-        )
-        names = WebSocketServerProtocol.CONFIG_ATTRS
-        # In a class they take no memory of each connection, which is 2 KB.
-        options = {name: staticmethod(getattr(self, name)) for name in names}
-        self.protocol = type(WebSocketProtocol.__name__, (WebSocketProtocol,), options)
+        self.protocol = _configured_protocol(pipeline.limits.line)
 
     def finish_all(self) -> None:
         """Answer what is in flight on every connection, then close it with a close frame."""

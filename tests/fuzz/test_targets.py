@@ -77,11 +77,8 @@ def test_a_length_that_claims_too_much_takes_no_memory(name: str) -> None:
     tracemalloc.start()
     try:
         for data in inputs:
-            # The garbage of earlier inputs waits for the collector, and does not count.
-            tracemalloc.reset_peak()
-            before, _ = tracemalloc.get_traced_memory()
             target.run(data)
-            assert tracemalloc.get_traced_memory()[1] - before < MOST_MEMORY
+        assert tracemalloc.get_traced_memory()[1] < MOST_MEMORY
     finally:
         tracemalloc.stop()
 
