@@ -71,12 +71,16 @@ EXPIRED: Final = -3
 
 
 class Epoch(NamedTuple):
-    """The time during which one node is primary. Epochs are ordered by number, then by the id of
-    that node.
+    """The time during which one node is primary.
+
+    :ivar number: rises with each election.
+    :ivar origin: tells apart epochs with the same number. In the log it is 64 random bits that the
+        primary draws when it begins, because a data directory that is put back from a copy uses
+        its numbers again. In a vote it is the id of the node that was voted for.
     """
 
     number: int
-    node: int
+    origin: int
 
 
 class Position(Struct, frozen=True, order=True):

@@ -47,6 +47,7 @@ from nuntwist.database.versions import version_of
 from nuntwist.engine.apply import StateMachine
 from nuntwist.engine.expiry import AT_ONCE
 from nuntwist.engine.pipeline import Pipeline
+from nuntwist.engine.retries import RESTORED
 from nuntwist.errors import CommandError, CorruptData
 from nuntwist.language.parser import shorten
 from nuntwist.values import (
@@ -191,6 +192,7 @@ class Restore:
             return None
         there = self._catalogue.by_name.get(database.name)
         if self._mode == MERGE and there is not None:
+            self._mark_restored(there)
             return there
         if database.name == ADMIN_NAME:
             # It cannot be staged, so its entries wait for the commit.
@@ -199,7 +201,13 @@ class Restore:
         name, value = STAGED + database.name, database.strategy + b" "
         op = self._state.decide(CREATE_DATABASE, None, name, value)
         staged = self._staged[database.name] = self._catalogue.by_id[op[DATABASE]]
+        self._mark_restored(staged)
         return staged
+
+    def _mark_restored(self, database: Database) -> None:
+        """Record that the database has writes whose sessions it does not know."""
+        if database.number != ADMIN_ID:
+            self._pipeline.change(database, SET, RESTORED, b"")
 
     def _set(self, database: Database, entries: list[Op]) -> None:
         pipeline = self._pipeline

@@ -163,7 +163,7 @@ def dump(as_json: bool, first: int, db: int | None, count: int | None, file: str
     """Print operations of the log.
 
     The fields, one operation a line, are index, time, kind, id of the database, key, value,
-    version, stamp, epoch and origin, parted by tabs. Hashes of tokens are hidden. FILE is a file
+    version, stamp, epoch and node, parted by tabs. Hashes of tokens are hidden. FILE is a file
     of the data directory, or any path: what a node of a set has cut off its log
     (divergent-EPOCH-INDEX.op); without it the log itself is printed.
     """
@@ -408,7 +408,7 @@ def _fields(logged: Logged) -> dict[str, bytes | str | int | None]:
         "version": version,
         "stamp": stamp,
         "epoch": _epoch(logged.epoch),
-        "origin": f"{logged.origin:016x}",
+        "node": f"{logged.node:016x}",
     }
 
 
@@ -454,4 +454,4 @@ def _time(stamp: int) -> str:
 
 
 def _epoch(epoch: Epoch) -> str:
-    return f"{epoch.number}.{epoch.node:016x}"
+    return f"{epoch.number}.{epoch.origin:016x}"

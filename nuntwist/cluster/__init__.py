@@ -4,8 +4,8 @@ Terms:
 
 - *primary* and *secondary*: the leader and the followers of Raft. Clients may write to any node; a
   secondary forwards writes to the primary.
-- *epoch*: the term of Raft. At most one node is primary in an epoch. An epoch is a number and the
-  id of the node that won it.
+- *epoch*: the term of Raft. At most one node is primary in an epoch. In the log an epoch is a
+  number and a random *origin*.
 - *commit index*: a majority of the members has the log up to this index on disk. Committed entries
   can no longer be lost. Secondaries apply only these.
 - *heartbeat* and *lease*: the primary sends heartbeats, and serves only while a majority has

@@ -32,6 +32,7 @@ from nuntwist.cluster.membership.discovery import Discovery
 from nuntwist.cluster.membership.members import Hello, Invitation, SetOptions, decode_members
 from nuntwist.cluster.membership.peers import Link, Peers
 from nuntwist.cluster.replication.arbiters import ArbitersOfSet
+from nuntwist.cluster.replication.currency import CurrencyTracker
 from nuntwist.cluster.replication.primary import Primary
 from nuntwist.cluster.replication.read_index import ReadIndex
 from nuntwist.cluster.replication.replica import Replica
@@ -91,7 +92,8 @@ class Member:
         )
         peers.handlers |= {SyncRequest: sender.requested, SyncAck: sender.acknowledged}
         self.primary = primary = Primary(voter, replica, sender.offer)
-        self.secondary = secondary = Secondary(voter, replica, installer)
+        self._currency = CurrencyTracker(peers, replica)
+        self.secondary = secondary = Secondary(voter, replica, installer, self._currency.caught_up)
         self.discovery = Discovery(voter, replica, primary, self._change_set)
         self.hand_over = HandOver(voter, replica, primary)
         # For clients.
@@ -121,6 +123,7 @@ class Member:
     def start(self) -> None:
         """Take part in the set."""
         self.running = True
+        self._currency.start()
         self.replica.stand_by(None)
         self.voter.election.start()
         if self.running and not self.peers.is_alone:
@@ -136,6 +139,7 @@ class Member:
             self.peers.set_in_sync_with(None)
             self.peers.primary = None
             self._end_role()
+        self._currency.stop()
         self.forwarding.forwarder.stop()
 
     def _fail(self, error: OSError) -> None:
@@ -163,6 +167,7 @@ class Member:
         self.peers.failed = why
         self.stop()
         self.replica.stand_by(None)
+        self._currency.cut_off()
 
     # -- events ------------------------------------------------------------------------------
 
@@ -183,6 +188,10 @@ class Member:
 
     def _tick(self) -> None:
         self.update()
+        hard_state = self.voter.identity.hard_state
+        if hard_state.own_data and not hard_state.formed:
+            # Its data exists nowhere else, so it is current even without a primary.
+            self._currency.caught_up()
         self.hand_over.check_log()
         self.state_check.tick()
         self._waiting.tick()
@@ -207,6 +216,10 @@ class Member:
         self._read_index.fail_all()
 
     def _in_sync_changed(self) -> None:
+        if self.peers.in_sync_with == self.peers.me:
+            self._currency.caught_up()
+        elif self.peers.in_sync_with is None:
+            self._currency.primary_lost()
         self.forwarding.follow()
         self._arbiters.follow()
 
@@ -217,6 +230,7 @@ class Member:
         self._check_election()
         self.peers.progress.clear()
         self.replica.reset()
+        self._currency.start()
         # The first messages to nodes of that set count only after this.
         self.discovery.send_hello()
         voter.election.start()

@@ -17,6 +17,7 @@ from nuntwist.cluster.membership.members import Hello, Invitation
 from nuntwist.cluster.replication.primary import Primary
 from nuntwist.cluster.replication.replica import Replica
 from nuntwist.cluster.replication.secondary import Secondary
+from nuntwist.engine.journal import Currency
 from nuntwist.engine.replica_set import ReplicaView, SetView
 from nuntwist.errors import CommandError
 from nuntwist.values import DATABASE, INDEX, KEY, KIND, KIND_NAMES, REMOVE, STAMP, Op
@@ -69,6 +70,8 @@ class ClusterStatus:
             return "a full sync from the primary is under way"
         if peers.in_sync_with is None and not self.primary.leads:
             return "this node is not in sync with its primary"
+        if self.replica.pipeline.journal.currency is not Currency.CURRENT:
+            return "this node has not caught up with its primary"
         return None
 
     def behind(self) -> int | None:

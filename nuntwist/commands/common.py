@@ -16,7 +16,7 @@ from nuntwist.language.parser import shorten
 from nuntwist.language.replies import Reply
 from nuntwist.security import ScryptSecrets
 from nuntwist.sessions.session import Session
-from nuntwist.values import INDEX, Op
+from nuntwist.values import INDEX, VALUE, Op
 
 NO_SUCH_DATABASE = b"Not a valid database name"
 _log = Logger()
@@ -73,6 +73,16 @@ def depends_on(client: Session, entry: Op | None) -> Op | None:
     if entry is not None and entry[INDEX] > client.needed:
         client.needed = entry[INDEX]
     return entry
+
+
+def read_entry(client: Session, key: bytes, now: float) -> Op | None:
+    """Read a key of the selected database; None if it has no value, or if its TTL is over.
+
+    :param now: wall time in seconds since 1970.
+    """
+    database = selected(client)
+    entry = depends_on(client, database.find(key))
+    return None if entry is None or entry[VALUE] is None or database.is_overdue(key, now) else entry
 
 
 def depends_on_all(client: Session, database: Database) -> None:

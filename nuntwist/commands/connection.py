@@ -19,11 +19,12 @@ from nuntwist.database.database import SIGNED, SIGNING_KEYS, Database
 from nuntwist.database.limits import TELL_SECONDS
 from nuntwist.engine.access import Access
 from nuntwist.engine.dispatch import Outcome
+from nuntwist.engine.journal import Currency
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.errors import CommandError
 from nuntwist.language.commands import BY_WORD, help_message
 from nuntwist.language.parser import parse_concern, shorten
-from nuntwist.language.replies import INVALID, OK, STILL_VALID, VALID, Reply
+from nuntwist.language.replies import FRAMES, INVALID, NOT_CAUGHT_UP, OK, STILL_VALID, VALID, Reply
 from nuntwist.security import ScryptSecrets
 from nuntwist.sessions.login_throttle import REFUSAL_SECONDS, Login, LoginThrottle, address_of
 from nuntwist.sessions.session import Session
@@ -91,6 +92,13 @@ class Connection:
     def use_db(self, client: Session, name: bytes, second: bytes, third: bytes) -> Outcome:
         """Select a database with its token or as one of its users; an admin can also use the admin
         password."""
+        is_there = client.admin and name in self.catalogue.by_name
+        if self.pipeline.journal.currency is Currency.STARTING and not is_there:
+            if client.encoding is FRAMES and not client.admin:
+                # Published clients for browsers repeat a login only on a new connection.
+                client.ending, client.close_reason = True, NOT_CAUGHT_UP
+                self.pipeline.enqueue(client)
+            raise CommandError(NOT_CAUGHT_UP)
         if second == SIGNED and third and name != self.catalogue.admin.name:
             # A signature cannot be guessed, so this login is not throttled.
             return self._use(client, name, second, third)

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 
-from nuntwist.commands.common import depends_on, depends_on_all, listing, refuse_long_key, selected
+from nuntwist.commands.common import depends_on_all, listing, read_entry, refuse_long_key, selected
 from nuntwist.database.database import is_secret, shown
 from nuntwist.database.listing import Listing
 from nuntwist.database.permissions import matching
@@ -23,19 +24,23 @@ TOO_MANY = b"too many watches of all connections together: they may take %d byte
 
 @dataclass(eq=False)
 class Reading:
-    """The commands that read and watch keys."""
+    """The commands that read and watch keys.
+
+    :param wall: wall time in seconds since 1970.
+    """
 
     pipeline: Pipeline
+    wall: Callable[[], float]
 
     def get(self, client: Session, key: bytes) -> Reply:
         """Read a key."""
-        entry = depends_on(client, selected(client).find(key))
+        entry = read_entry(client, key, self.wall())
         value = None if entry is None else entry[VALUE]
         return Reply((b"value %b\n" % _shown(key, value),))
 
     def get_safe(self, client: Session, key: bytes) -> Reply:
         """Read a key and its version."""
-        entry = depends_on(client, selected(client).find(key))
+        entry = read_entry(client, key, self.wall())
         value = None if entry is None else entry[VALUE]
         version = _VERSION_OF_NOTHING if entry is None or value is None else entry[VERSION]
         return Reply((b"value-version %d %b\n" % (version, _shown(key, value)),))

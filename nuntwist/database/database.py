@@ -151,6 +151,14 @@ class Database:
         """The entry or tombstone of a key; None if there is none."""
         return self.shards[hash(key) & MASK].get(key)
 
+    def is_overdue(self, key: bytes, now: float) -> bool:
+        """Whether the TTL of a key is over, although the primary has not removed the key yet.
+
+        :param now: wall time in seconds since 1970.
+        """
+        lifetime = self.lifetimes.of(self.find(key)) if key in self.lifetimes.by_key else None
+        return lifetime is not None and 0 < lifetime.expires <= now * 1000.0
+
     def value(self, key: bytes) -> bytes | None:
         """The value of a key; None if it has none."""
         entry = self.find(key)

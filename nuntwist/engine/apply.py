@@ -9,6 +9,7 @@ this node decides and for one of the primary that it follows. Recovery calls
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 
 from twisted.logger import Logger
 
@@ -98,6 +99,28 @@ class StateMachine:
                 except CommandError:
                     return
                 self._log.info("dropped a database of an unfinished restore")
+
+    def end_json_watches(self) -> None:
+        """Tell the sessions of the JSON dialect that this node gets no more changes.
+
+        A named session without watches is told too, because its ephemeral keys end while its node
+        is cut off.
+        """
+        pipeline = self._pipeline
+        pipeline.commit()
+        for database in tuple(self._catalogue.by_id.values()):
+            for client in tuple(database.selected):
+                if client.page is None or client.audience is None:
+                    continue
+                if client.held:
+                    # Its output waits for a commit that may never come, and so would the message.
+                    client.revoked = True
+                    client.connection.abort("no primary")
+                elif client.watch_count or client.page.name:
+                    pipeline.subscriptions.unsubscribe_all(client, database)
+                    # Another object interrupts a watch that is not answered yet.
+                    client.audience = replace(client.audience)
+                    pipeline.tell(client, b"cut-off\n")
 
     def _remove(self, gone: Database | None, replaced: bool) -> None:
         """Release what belongs to a database that was dropped, or whose name another one has."""

@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from twisted.internet.defer import Deferred
 
 from nuntwist.database.listing import Listing
-from nuntwist.engine.journal import Journal
+from nuntwist.engine.journal import Currency, Journal
 from nuntwist.errors import CommandError
 from nuntwist.language import parser
 from nuntwist.language.commands import Command, Needs
@@ -24,6 +24,7 @@ from nuntwist.language.replies import (
     DENIED,
     NO_DATABASE,
     NOT_ADMIN,
+    NOT_CAUGHT_UP,
     SECURE_KEY,
     TOO_LONG_MESSAGE,
     Reply,
@@ -70,6 +71,8 @@ class Dispatcher:
         """Authorise and run a command."""
         command = request.command
         outcome: Outcome | None = refusal_of(client, command, request.arguments)
+        if self._journal.currency is Currency.STARTING and _needs_current_state(client, command):
+            outcome = failure(NOT_CAUGHT_UP)
         if outcome is None and command.writes and command.word != "rp":
             # The command inside rp is checked by itself.
             outcome = None if self._journal.refusal is None else failure(self._refusal(command))
@@ -99,6 +102,14 @@ class Dispatcher:
         """Run a command that came inside another one (``rp``)."""
         request = self.parse(text)
         return request if isinstance(request, Reply) else self.outcome(client, request)
+
+
+def _needs_current_state(client: Session, command: Command) -> bool:
+    """Whether a command uses the keys or the rights that this node holds. Logins check that
+    themselves, and the primary decides the writes of an admin."""
+    if command.needs & Needs.ADMIN or (client.admin and command.writes):
+        return False
+    return command.needs is not Needs.NOTHING
 
 
 def refusal_of(client: Session, command: Command, arguments: Sequence[bytes | int]) -> Reply | None:

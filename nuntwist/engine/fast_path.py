@@ -17,7 +17,8 @@ the general path then takes that line:
 - for ``set``, writes are taken, the quota of the database has room, and the key is not
   too long;
 - the session has no write concern or read concern of its own;
-- the key is not in conflict resolution.
+- the node has caught up with its set;
+- the key is not in conflict resolution, and for ``get`` has no lifetime.
 
 ``apply_sets`` is the same for a secondary, which gets these commands as operations of its primary.
 """
@@ -31,7 +32,7 @@ from typing import Protocol
 from nuntwist.counters import Counters
 from nuntwist.database.database import MASK, Database
 from nuntwist.database.limits import Limits
-from nuntwist.engine.journal import Journal
+from nuntwist.engine.journal import Currency, Journal
 from nuntwist.language.replies import EMPTY, FRAMES, LINES, frame_head
 from nuntwist.sessions.output import Delivery
 from nuntwist.sessions.session import Session
@@ -39,6 +40,7 @@ from nuntwist.sessions.subscriptions import Subscriptions
 from nuntwist.values import ADMIN_ID, DATABASE, INDEX, KEY, SET, VALUE, VERSION, Op
 
 _G, _SPACE, DOLLAR = b"g $"
+_STARTING = Currency.STARTING
 _FRAMES = b"%bvalue %b\n" + FRAMES.ok
 
 
@@ -62,6 +64,8 @@ def run(pipeline: Core, client: Session, lines: list[bytes], at: int, stop: int)
     database = client.database
     if database is None or database.number == ADMIN_ID or client.has_concern:
         return at
+    if pipeline.journal.currency is _STARTING:
+        return at
     if (client.user is not None or database.permissions) and not client.unrestricted():
         return at
     # Of a client that waits for each answer. The loop would cost more than the command.
@@ -76,6 +80,7 @@ def run(pipeline: Core, client: Session, lines: list[bytes], at: int, stop: int)
             and (value := op[VALUE])
             and journal.index == journal.visible
             and client.encoding is LINES
+            and key not in database.lifetimes.by_key
         ):
             client.write(b"value " + value + b"\nok \n")
             pipeline.counters.gets += 1
@@ -101,10 +106,10 @@ def _gets(
     shards, room, visible = database.shards, client.room, pipeline.journal.visible
     # If all operations are visible, the index of an entry need not be fetched from memory.
     is_ahead = pipeline.journal.index > visible
-    values = []
+    values, ending = [], database.lifetimes.by_key
     for line in lines:
         key = line.removeprefix(b"get ")
-        if key == line:
+        if key == line or (ending and key in ending):
             break
         op = shards[hash(key) & MASK].get(key)
         if op is not None:

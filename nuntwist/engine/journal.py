@@ -17,6 +17,7 @@ A secondary applies only committed operations, which are visible at once.
 from __future__ import annotations
 
 from collections.abc import Callable
+from enum import Enum, auto
 from typing import Final
 
 from twisted.internet.defer import Deferred
@@ -30,6 +31,19 @@ from nuntwist.values import INDEX, NO_EPOCH, REMOVE, Op, StampClock
 REPLACED: Final = "storage unavailable: the state was replaced by that of the primary"
 
 
+class Currency(Enum):
+    """How current the state of a node is."""
+
+    STARTING = auto()
+    """It has not caught up with its set since its start. Its data and its rights may be of any age,
+    so only the commands of admins and forwarded writes are served."""
+    CURRENT = auto()
+    """It is the primary, or follows one."""
+    CUT_OFF = auto()
+    """It has had no primary for some seconds. Single reads go on; the JSON dialect refuses watches,
+    so that pages move to another node."""
+
+
 class Journal:
     """Makes operations, writes them to the log, and keeps the indexes above.
 
@@ -40,6 +54,7 @@ class Journal:
     :ivar epoch: in which this node decides.
     :ivar not_primary: why clients may not write here; None on a primary.
     :ivar refusal: the error text with which writes are refused; None while they are taken.
+    :ivar currency: how current the state is; the log of the set keeps it.
     :ivar on_reset: called when another state was loaded.
     """
 
@@ -56,6 +71,7 @@ class Journal:
         self.ops: list[Op] = []
         self.not_primary: bytes | None = None
         self.refusal: bytes | None = None
+        self.currency = Currency.CURRENT
         self.on_reset: Callable[[], None] = lambda: None
         self._tombstones: list[tuple[Database, Op]] = []
         self._waiting: list[tuple[Callable[[], bool], Deferred[None]]] = []

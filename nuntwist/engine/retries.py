@@ -30,6 +30,10 @@ TABLE_BYTES: Final = 64 << 20
 """Bytes of a table above which a page keeps only ``FEW_BYTES``. The table is outside the quota of
 its database, and every visitor can open sessions."""
 FEW_BYTES: Final = 1 << 10
+KEPT_REFUSAL: Final = 256
+"""Bytes of the data of a refusal, such as the current value, above which it is kept without it."""
+RESTORED: Final = SESSION_PREFIX + b"restored"
+"""This key is written by a restore, which brings the changes of sessions but not their answers."""
 Answers = tuple[Reply, ...]
 
 
@@ -51,11 +55,23 @@ class Kept(Struct, array_like=True):
         if lowest > self.lowest:
             self.lowest = lowest
             self.answers = {one: found for one, found in self.answers.items() if one >= lowest}
-        self.answers[number] = Raw(json.encode(answers))
+        self.answers[number] = Raw(json.encode([_shortened(reply) for reply in answers]))
+
+    def follows(self, number: int, answered: int) -> bool:
+        """Whether a request is next in order: the one before it is decided or answered.
+
+        :param answered: the number up to which the sender has all answers.
+        """
+        return number <= max(answered + 1, self.lowest) or number - 1 in self.answers
 
     def replies(self, number: int) -> Answers:
         """The answers to a request that is kept."""
         return json.decode(self.answers[number], type=Answers)
+
+
+def _shortened(reply: Reply) -> Reply:
+    is_long = reply.error is not None and sum(map(len, reply.messages)) > KEPT_REFUSAL
+    return Reply((), reply.error) if is_long else reply
 
 
 _decode = json.Decoder(Kept).decode
@@ -83,9 +99,10 @@ class Retries:
         return None if value is None else _decode(value)
 
     def has_dropped_since(self, seconds: float) -> bool:
-        """Whether a session that was used after a wall time may have been dropped."""
+        """Whether a session that was used after a wall time may be missing: the table is full, or
+        the database was restored."""
         sessions = self._database.sessions
-        oldest = self._database.find(next(iter(sessions))) if len(sessions) >= MOST else None
+        oldest = self._database.find(next(iter(sessions)) if len(sessions) >= MOST else RESTORED)
         return oldest is not None and stamp_milliseconds(oldest[STAMP]) >= seconds * 1000.0
 
     def keep(self, session: int | bytes, kept: Kept) -> None:

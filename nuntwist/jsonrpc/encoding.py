@@ -56,7 +56,10 @@ _ERRORS: Final[Sequence[tuple[bytes, int, str]]] = (
 """What an error text begins with, its code and its kind."""
 _OWN: Final = (b"-32", b"invalid:", *(begin for begin, _, _ in _ERRORS if begin.endswith(b":")))
 """Words that only name the kind."""
-_PASSING: Final = (b"outcome unknown", b"no primary", b"not primary", b"interrupted:")
+_PASSING: Final = (
+    *(b"outcome unknown", b"no primary", b"not primary", b"interrupted:"),
+    b"unavailable: this node",
+)
 """Errors that a failover causes, or a change of rights: the request should be sent again."""
 
 
@@ -194,6 +197,8 @@ class JsonEncoding(Encoding):
         word, _, rest = message.decode("utf-8", "replace").rstrip("\n").partition(" ")
         if word == "unwatched":
             return self.wrap(ended(rest.split(), "rights"))
+        if word == "cut-off":
+            return self.wrap(ended(["*"], "no primary"))
         if word == "token-expired":
             return self.wrap(ended(["*"], "token expired"))
         return self.wrap(notification(b"event", json.encode({"event": word, "text": rest})))

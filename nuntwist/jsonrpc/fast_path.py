@@ -106,6 +106,8 @@ def _sets(
             kept = kept or Retries(pipeline, database).find(session)
             if kept is None or once < kept.lowest or once in kept.answers:
                 break
+            if not kept.follows(once, message.params.answered):
+                break
             kept.add(once, max(message.params.answered, once - UNANSWERED) + 1, (Reply((result,)),))
             has_added = True
         journal.index, stamps.last = index, stamp

@@ -1,7 +1,8 @@
 """Positions, and the keys that a client lacks: all of its patterns, or those changed since.
 
-A position reads ``EPOCH-INDEX-CHECK``. The check covers the winner of the epoch, the database and
-the rights of the session, so a position from another log or from other rights is not recognised.
+A position reads ``EPOCH-INDEX-CHECK``. The check covers the random origin of the epoch, the
+database and the rights of the session. So a position is not recognised under other rights, nor in
+another log, such as that of a data directory which was put back from a copy.
 
 Changed keys are found in the log, so a write pays nothing for them. The log is read once for all
 clients, in blocks. A block keeps the sorted names of its keys; a pattern is a binary search in it.
@@ -23,7 +24,18 @@ from nuntwist.database.database import CONNECTIONS_KEY, Database
 from nuntwist.engine.journal import Journal
 from nuntwist.errors import CorruptData
 from nuntwist.sessions.session import Audience
-from nuntwist.values import ADMIN_ID, DATABASE, INDEX, KEY, KIND, REMOVE, SET, VALUE, Epoch
+from nuntwist.values import (
+    ADMIN_ID,
+    DATABASE,
+    INDEX,
+    KEY,
+    KIND,
+    NO_EPOCH,
+    REMOVE,
+    SET,
+    VALUE,
+    Epoch,
+)
 
 MOST_READ: Final = 100_000
 """Log entries that a client may have missed; after more it gets the whole state."""
@@ -37,7 +49,7 @@ KEPT_BYTES: Final = 32 << 20
 """Memory of all blocks; above it they are dropped, and read again when needed."""
 _EACH: Final = 200
 """Bytes of a key in a block, beside its name."""
-_POSITION: Final = re.compile(r"[0-9]{1,19}-([0-9]{1,19})-[0-9a-f]{1,8}")
+_POSITION: Final = re.compile(r"([0-9]{1,19})-([0-9]{1,19})-[0-9a-f]{1,8}")
 
 Keys: TypeAlias = Iterator[Sequence[bytes]]
 """Names of keys, in steps of about a millisecond of work."""
@@ -46,14 +58,8 @@ Keys: TypeAlias = Iterator[Sequence[bytes]]
 def position_of(journal: Journal, audience: Audience, index: int) -> bytes:
     """The position of an applied entry, as a session is told it."""
     epoch = journal.oplog.epoch_at(index) or journal.epoch
-    check = crc32(b"%d %b" % (epoch.node, audience.scope))
+    check = crc32(b"%d %b" % (epoch.origin, audience.scope))
     return b"%d-%d-%x" % (epoch.number, index, check)
-
-
-def index_in(position: str) -> int | None:
-    """The index that a position names; None if the text is no position."""
-    found = _POSITION.fullmatch(position)
-    return None if found is None else int(found[1])
 
 
 class Patterns:
@@ -139,10 +145,20 @@ class History:
         self._blocks: dict[int, _Block] = {}
         self._size = 0
 
+    def is_ahead(self, position: str) -> bool:
+        """Whether a position is later than all that is visible here, by its epoch or its index."""
+        found, journal = _POSITION.fullmatch(position), self._journal
+        epoch = journal.oplog.epoch_at(journal.visible) or NO_EPOCH
+        return found is not None and (int(found[1]), int(found[2])) > (
+            epoch.number,
+            journal.visible,
+        )
+
     def find(self, audience: Audience, position: str) -> int | None:
         """The index of a position; None if the client has to get the whole state."""
-        index, journal = index_in(position), self._journal
-        if index is None or not journal.index - MOST_READ <= index <= journal.index:
+        found, journal = _POSITION.fullmatch(position), self._journal
+        index = 0 if found is None else int(found[2])
+        if found is None or not journal.index - MOST_READ <= index <= journal.index:
             return None
         is_known = journal.oplog.epoch_at(index) is not None
         is_same = position_of(journal, audience, index) == position.encode()

@@ -6,6 +6,7 @@ of JSON-RPC, those of the content with ``invalid:``; see :mod:`nuntwist.jsonrpc.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Annotated, Any, Final, Literal, NamedTuple
 
 from msgspec import Meta, MsgspecError, Raw, Struct, ValidationError, json
@@ -69,6 +70,18 @@ class Transaction(Struct, forbid_unknown_fields=True):
     once: Count = 0
     answered: Count | None = None
     again: bool = False
+
+
+class Malformed(Struct):
+    """A numbered write with wrong parameters. Its refusal takes its place in the order of writes.
+
+    :ivar error: why it is refused.
+    """
+
+    once: Annotated[int, Meta(ge=1, lt=2**53)]
+    answered: Count | None = None
+    again: bool = False
+    error: bytes = b""
 
 
 class Get(Struct, forbid_unknown_fields=True):
@@ -216,7 +229,13 @@ def parse(text: bytes) -> parser.Request:
     try:
         params: Any = _DECODERS[name](message.params)
     except (MsgspecError, ValueError, RecursionError) as error:
-        raise _refused(-32602, error) from None
+        refusal = _refused(-32602, error)
+        if METHODS[name].command is WRITE:
+            with suppress(MsgspecError, ValueError, RecursionError):
+                malformed: Any = json.decode(message.params, type=Malformed)
+                malformed.error = refusal.message
+                return parser.Request(WRITE, (malformed,))
+        raise refusal from None
     command = METHODS[name].command
     if command is None:
         return _classic(params.text)
@@ -242,8 +261,10 @@ def _classic(text: str) -> parser.Request:
     return request
 
 
-def operations_of(write: Single | Transaction) -> list[Operation]:
+def operations_of(write: Single | Transaction | Malformed) -> list[Operation]:
     """The operations of a write."""
+    if isinstance(write, Malformed):
+        return []
     return write.operations if isinstance(write, Transaction) else [write]
 
 

@@ -6,16 +6,18 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
 
-from nuntwist.commands.common import depends_on, selected
+from nuntwist.commands.common import read_entry, selected
 from nuntwist.engine.dispatch import Outcome
+from nuntwist.engine.journal import Currency
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.errors import CommandError, StorageUnavailable
 from nuntwist.jsonrpc.changes import Changes, encode_entry
-from nuntwist.jsonrpc.history import STEP_KEYS, History, Keys, Patterns, index_in, position_of
+from nuntwist.jsonrpc.history import STEP_KEYS, History, Keys, Patterns, position_of
 from nuntwist.jsonrpc.parser import Get, Watch
 from nuntwist.jsonrpc.values import key_of, members_of, pattern_of
-from nuntwist.language.replies import OK, Reply
+from nuntwist.language.replies import NOT_CAUGHT_UP, OK, Reply
 from nuntwist.sessions.session import Audience, Session
 from nuntwist.values import VALUE
 
@@ -23,8 +25,6 @@ MOST_LISTED: Final = 10_000
 """Entries in one answer to ``get`` with a pattern."""
 LONGEST_ANSWER: Final = 256 << 10
 """Bytes after which such an answer ends."""
-BEHIND_SECONDS: Final = 2.0
-"""How long a node waits for the entries that a client already knows from another one."""
 INTERRUPTED: Final = b"interrupted: the rights or the database have changed meanwhile"
 
 
@@ -32,11 +32,17 @@ class Reading:
     """The handlers of a node's reads.
 
     :param call_later: IReactorTime.callLater.
+    :param wall: wall time in seconds since 1970.
     """
 
     def __init__(
-        self, pipeline: Pipeline, changes: Changes, call_later: Callable[..., Any]
+        self,
+        pipeline: Pipeline,
+        changes: Changes,
+        call_later: Callable[..., Any],
+        wall: Callable[[], float],
     ) -> None:
+        self._wall = wall
         self._pipeline = pipeline
         self._journal = pipeline.journal
         self._history = History(pipeline.journal, pipeline.counters)
@@ -50,10 +56,8 @@ class Reading:
         key = key_of(request.key or "")
         if not _audience(client).sees(key, True):
             raise CommandError(b"permission denied")
-        entry = depends_on(client, selected(client).find(key))
-        if entry is None or entry[VALUE] is None:
-            return OK
-        return Reply((b"{%b}" % members_of(entry),))
+        entry = read_entry(client, key, self._wall())
+        return OK if entry is None else Reply((b"{%b}" % members_of(entry),))
 
     def list_keys(self, client: Session, request: Get) -> Outcome:
         """Read the keys of a pattern, in order; a large database in slices."""
@@ -65,11 +69,14 @@ class Reading:
         found: list[bytes] = []
 
         def steps() -> Iterator[None]:
+            now = self._wall()
             for keys in patterns.all_keys(database):
                 if after:
                     keys = [
                         key for key in keys if (key < after if request.reverse else key > after)
                     ]
+                if database.lifetimes.by_key:
+                    keys = [key for key in keys if not database.is_overdue(key, now)]
                 found.extend(key for key in keys if database.value(key) is not None)
                 found.sort(reverse=request.reverse)
                 del found[limit + 1 :]
@@ -109,26 +116,27 @@ class Reading:
 
     def watch(self, client: Session, request: Watch) -> Deferred[Reply]:
         """Watch patterns: send what the client lacks, then each change."""
-        index = index_in(request.since) or 0
-        if index <= self._journal.visible:
+        if not self._history.is_ahead(request.since):
             return self._watch(client, request)
-        # The client comes from a node that is ahead, and the changes that lead up to its position
-        # are older than what it has. So wait a while for them.
-        reached = self._journal.when_visible(index)
-        timer = self._call_later(BEHIND_SECONDS, reached.callback, None)
-        later: Deferred[None] = Deferred()
 
-        def go_on(_: object) -> None:
-            if timer.active():
-                timer.cancel()
-            # Not from inside the call that has written or applied the entry.
+        # The client knows more than this node, so it must not get the older state here. Either
+        # this node is behind, or the log has lost the position. A linearizable read tells which.
+        def refuse(reason: Failure) -> None:
+            reason.trap(CommandError)
+            raise CommandError(NOT_CAUGHT_UP)
+
+        def watch_later(_: object) -> Deferred[Reply]:
+            # The call that has applied the last entry is still running.
+            later: Deferred[None] = Deferred()
             self._call_later(0.0, later.callback, None)
+            return later.addCallback(lambda _: self._watch(client, request))
 
-        reached.addBoth(go_on)
-        return later.addCallback(lambda _: self._watch(client, request))
+        return self._pipeline.concerns.when_linearizable().addCallbacks(watch_later, refuse)
 
     def _watch(self, client: Session, request: Watch) -> Deferred[Reply]:
         database, audience, journal = selected(client), _audience(client), self._journal
+        if journal.currency is not Currency.CURRENT:
+            raise CommandError(NOT_CAUGHT_UP)
         wanted = [self._allowed(audience, text) for text in request.patterns]
         self._pipeline.commit()
         self._subscribe(client, wanted)

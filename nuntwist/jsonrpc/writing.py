@@ -22,6 +22,7 @@ from nuntwist.jsonrpc.parser import (
     EMPTY,
     MOST_OPERATIONS,
     End,
+    Malformed,
     Operation,
     Publish,
     Single,
@@ -30,7 +31,7 @@ from nuntwist.jsonrpc.parser import (
 )
 from nuntwist.jsonrpc.values import key_of, members_of, merge, to_json, to_text, version_of
 from nuntwist.language.parser import parse_number
-from nuntwist.language.replies import OK, Reply
+from nuntwist.language.replies import OK, Reply, failure
 from nuntwist.sessions.session import Session
 from nuntwist.values import IN_RESOLUTION, INDEX, KEY, PUBLISH, REMOVE, SET, VALUE, VERSION, Op
 
@@ -43,12 +44,13 @@ LONGEST_TTL: Final = 100 * 366 * 86_400_000
 """A hundred years, in milliseconds."""
 UNANSWERED: Final = 64
 """Numbered writes of a session whose answers are kept."""
-KEPT_REFUSAL: Final = 256
-"""Bytes of the current value above which a conflict is kept without it."""
 REPEAT_SECONDS: Final = 1_800.0
 """How long after its first sending a client may repeat a write."""
 _RIGHTS: Final = {"set": b"w", "merge": b"w", "increment": b"i", "remove": b"x", "check": b"r"}
 _UNKNOWN: Final = b"outcome_unknown: this write may have been done, and its session is not kept"
+_OUT_OF_ORDER: Final = (
+    b"interrupted: write %d of this session is missing; repeat it first, or count it as `answered`"
+)
 
 
 class Writing:
@@ -70,36 +72,45 @@ class Writing:
 
     # -- once ----------------------------------------------------------------------------------
 
-    def write(self, client: Session, request: Single | Transaction) -> Reply:
-        """Do all operations of a request, or none."""
-        database = _writable(client)
-        if not request.once:
-            return self._write(client, database, request)
+    def write(self, client: Session, request: Single | Transaction | Malformed) -> Reply:
+        """Do all operations of a request, or none. Numbered writes run once, and in order."""
+        database, once, answered = _writable(client), request.once, request.answered or 0
+        if not once:
+            return self._outcome(client, database, request)
         if client.page is None or not client.page.name:
             raise CommandError(b"invalid: `once` needs a session, named in the login")
         name, retries = client.page.name, Retries(self._pipeline, database)
         kept = retries.find(name)
-        if kept is not None and request.once in kept.answers:
-            return kept.replies(request.once)[0]
-        lowest = max(request.answered or 0, request.once - UNANSWERED) + 1
-        if kept is not None and request.once < kept.lowest:
+        if kept is None:
+            kept = Kept(1, {})
+            if retries.has_dropped_since(self._wall() - REPEAT_SECONDS):
+                # The table may have had this session, with this write or with earlier ones.
+                kept.lowest = once + request.again
+            elif not client.may_write:
+                # A session that can change nothing leaves nothing behind.
+                kept.lowest = once
+        if once in kept.answers:
+            return kept.replies(once)[0]
+        if once < kept.lowest:
             raise CommandError(_UNKNOWN)
-        if kept is None and retries.has_dropped_since(self._wall() - REPEAT_SECONDS):
-            # It may have been dropped from the table with this write, or with earlier ones.
-            if request.again:
-                raise CommandError(_UNKNOWN)
-            lowest = request.once
-        reply = self._write(client, database, request)
-        # A refusal is kept, too: repeated after later writes, it might succeed out of order. A
-        # session without the right to write leaves nothing behind.
-        for one in operations_of(request):
-            if one.op != "check" and client.may(_RIGHTS[one.op], one.key.encode()):
-                is_long = reply.error is not None and len(reply.messages[0]) > KEPT_REFUSAL
-                kept = kept or Kept(1, {})
-                kept.add(request.once, lowest, (Reply((), reply.error) if is_long else reply,))
-                retries.keep(name, kept)
-                break
+        if not kept.follows(once, answered):
+            raise CommandError(_OUT_OF_ORDER % (once - 1))
+        reply = self._outcome(client, database, request)
+        # A refusal is kept too. If it were repeated after later writes, it might succeed.
+        if kept.answers or client.may_write:
+            kept.add(once, max(answered, once - UNANSWERED) + 1, (reply,))
+            retries.keep(name, kept)
         return reply
+
+    def _outcome(
+        self, client: Session, database: Database, request: Single | Transaction | Malformed
+    ) -> Reply:
+        if isinstance(request, Malformed):
+            return failure(request.error)
+        try:
+            return self._write(client, database, request)
+        except CommandError as error:
+            return failure(error.message)
 
     # -- operations ----------------------------------------------------------------------------
 

@@ -40,6 +40,7 @@ SECURE_KEY = Reply(error=b"To read security keys you must auth as an admin!")
 TOO_LONG_MESSAGE = b"command too long: the limit is %d bytes"
 
 
+NOT_CAUGHT_UP = b"unavailable: this node has not caught up with its replica set"
 NO_LONGER_PRIMARY = b"outcome unknown: this node is no longer primary"
 
 

@@ -48,7 +48,7 @@ class Logged(NamedTuple):
     """An operation with the epoch and the node that decided it."""
 
     epoch: Epoch
-    origin: int
+    node: int
     op: Op
 
 
@@ -93,7 +93,7 @@ def operations(
             for head, body, offset in segment.scan(segment is segments[-1]):
                 for op in decode(head, body, segment.name, offset) if head.last >= start else ():
                     if op[INDEX] >= start and database in (None, op[DATABASE]):
-                        yield Logged(head.epoch, head.origin, op)
+                        yield Logged(head.epoch, head.node, op)
             before = segment
         except FileNotFoundError:
             if before or name:

@@ -69,7 +69,7 @@ class FileOplog:
     """The log of a node on a disk.
 
     :param files: the data directory.
-    :param origin: the id of this node.
+    :param node: the id of this node.
     :param in_thread: runs a function in a thread and gives a Deferred of its result.
     :param limit: in bytes; above it, segments that snapshots cover are removed.
     :param durability: ``os``, ``interval`` or ``disk``.
@@ -83,7 +83,7 @@ class FileOplog:
     def __init__(
         self,
         files: Files,
-        origin: int,
+        node: int,
         in_thread: InThread = execute,
         limit: int = LIMIT,
         durability: str = "os",
@@ -91,7 +91,7 @@ class FileOplog:
     ) -> None:
         self._files = files
         self._in_thread = in_thread
-        self._origin = origin
+        self._node = node
         self._limit = limit
         self._segment_bytes = limit // SEGMENTS
         self._flush_each_batch = durability == "disk"
@@ -298,7 +298,7 @@ class FileOplog:
             raise ValueError(f"index {first} was to be logged after {self._last}")
         if epoch != self._epoch:
             self._add_epoch(epoch, first)
-        self._put(encode(epoch, self._origin, ops, committed), first, last)
+        self._put(encode(epoch, self._node, ops, committed), first, last)
 
     def append_records(self, records: Sequence[Received]) -> None:
         """Append records of another node.

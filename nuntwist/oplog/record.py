@@ -30,7 +30,7 @@ WITH_FIELDS: Final = 1
 
 _CHECKED = struct.Struct("<IIBBHIQQQQQ")
 """The head after its own checksum: body checksum, body length, format, flags, reserved, count,
-first index, epoch number, epoch node, origin, commit index."""
+first index, epoch number, epoch origin, node, commit index."""
 _WORD = struct.Struct("<I")
 _OP = struct.Struct("<BxxxIIQQq")
 """Kind, flags, reserved, key length, value length, database, stamp, version."""
@@ -70,14 +70,14 @@ class Head(NamedTuple):
     operations: int
     first: int
     epoch_number: int
-    epoch_node: int
-    origin: int
+    epoch_origin: int
+    node: int
     committed: int
 
     @property
     def epoch(self) -> Epoch:
         """The epoch in which the operations were decided."""
-        return Epoch(self.epoch_number, self.epoch_node)
+        return Epoch(self.epoch_number, self.epoch_origin)
 
     @property
     def last(self) -> int:
@@ -89,10 +89,10 @@ Record = tuple[Head, bytes, int]
 """Head, body, and the offset of the record in its file."""
 
 
-def encode(epoch: Epoch, origin: int, ops: Sequence[Op], committed: int = 0) -> bytes:
+def encode(epoch: Epoch, node: int, ops: Sequence[Op], committed: int = 0) -> bytes:
     """Encode a record.
 
-    :param origin: the id of the node that decided the operations.
+    :param node: the id of the node that decided the operations.
     :param ops: one or more, with dense indexes.
     :param committed: the commit index.
     """
@@ -104,7 +104,6 @@ def encode(epoch: Epoch, origin: int, ops: Sequence[Op], committed: int = 0) -> 
         parts.append(key)
         parts.append(value)
     body = b"".join(parts)
-    number, node = epoch
     checked = _pack_head(
         _crc(body),
         len(body),
@@ -113,9 +112,9 @@ def encode(epoch: Epoch, origin: int, ops: Sequence[Op], committed: int = 0) -> 
         0,
         len(ops),
         ops[0][INDEX],
-        number,
+        epoch.number,
+        epoch.origin,
         node,
-        origin,
         committed,
     )
     return b"".join((_WORD.pack(_crc(checked)), checked, body))

@@ -126,7 +126,7 @@ class Node:
     def _add_json(self, call_later: Callable[..., Any]) -> None:
         pipeline = self.pipeline
         pipeline.changes = changes = Changes(pipeline)
-        reads = reading.Reading(pipeline, changes, call_later)
+        reads = reading.Reading(pipeline, changes, call_later, self.wall)
         writes = writing.Writing(pipeline, self.expiry, self.wall)
         pipeline.connections.on_left = self.presence.left
         pipeline.fast_messages = fast_path.run
@@ -173,7 +173,7 @@ class Node:
                 self.login_throttle,
                 call_later,
             ),
-            Reading(pipeline),
+            Reading(pipeline, self.wall),
             Status(replica_set, pipeline, catalogue, self.snapshots, self.info),
             Users(pipeline, catalogue, writing, secrets, signing_keys),
             writing,

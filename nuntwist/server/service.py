@@ -60,7 +60,7 @@ from nuntwist.server.replicas import Replicas, real_world
 from nuntwist.sessions.audit import Audit
 from nuntwist.snapshots.schedule import Schedule
 from nuntwist.snapshots.storage.kinds import StorageSetup, make_storage
-from nuntwist.values import NO_EPOCH, tune_heap
+from nuntwist.values import NO_EPOCH, Epoch, tune_heap
 
 THREADS = 2
 """Threads for each kind of work: hashing, writing snapshots, flushing the log."""
@@ -258,9 +258,9 @@ class NodeService(Service):
 
     def _join_set(self) -> None:
         # A new epoch must be higher than all in the log and in the snapshots.
-        known = [header.epoch for header in self._storage.held.values()]
+        known = [self._oplog.last.epoch, *(one.epoch for one in self._storage.held.values())]
         try:
-            self._identity.raise_epoch(max([self._oplog.last.epoch, *known]))
+            self._identity.raise_epoch(Epoch(max(known).number, 0))
             world = real_world(self.config, self._reactor, self._writing)
             self._replicas = Replicas(
                 self.config, self.node, self._identity, self._files, self._reactor, world

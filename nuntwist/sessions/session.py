@@ -280,6 +280,14 @@ class Session:
         return listed.allow(letter, key)
 
     @property
+    def may_write(self) -> bool:
+        """Whether it may change any key of the selected database."""
+        listed = self.permissions
+        if listed is None:
+            return self.unrestricted()
+        return any(map(listed.names, (b"w", b"i", b"x")))
+
+    @property
     def may_arbitrate(self) -> bool:
         """Whether it may decide conflicts of any key of the selected database."""
         listed = self.permissions

@@ -280,6 +280,7 @@ class MemoryNode:
     :param in_set: whether it waits for the test to put it into a set; otherwise it is alone.
     :param files: the data directory for full syncs; by default an empty one.
     :param policy: limits and timeouts for clients, other than the defaults.
+    :param seed: of its random numbers.
     :ivar policy: shared by the transports.
     :ivar monitoring: answers ``/metrics`` and the health checks.
     """
@@ -295,6 +296,7 @@ class MemoryNode:
         in_set: bool = False,
         files: Files | None = None,
         policy: PolicySettings | None = None,
+        seed: int = 1,
     ) -> None:
         self.clock = clock or HeapClock()
         self.oplog = oplog or MemoryOplog()
@@ -303,7 +305,7 @@ class MemoryNode:
         state_file.clean_up(files)
         self.oplog.open()
         self.storage.open()
-        chance = random.Random(1)
+        chance = random.Random(seed)
         self.node = Node(
             info=NodeInfo("127.0.0.1:3014", user.encode(), password.encode(), 1_767_225_600_000),
             oplog=self.oplog,

@@ -112,7 +112,7 @@ class RecordsConformance(OplogConformance):
         for records in (
             [received(4, 1, EPOCH)],
             [received(4, 1, LATER), received(5, 1, EPOCH)],
-            [received(4, 1, Epoch(LATER.number, LATER.node - 1))],
+            [received(4, 1, Epoch(LATER.number, LATER.origin - 1))],
         ):
             with pytest.raises(ValueError, match=r"of epoch [34] was to be logged after epoch 4"):
                 log.append_records(records)

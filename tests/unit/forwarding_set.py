@@ -34,6 +34,16 @@ def at(nodes: MemorySet, me: int, use: str = "use-db d t") -> LineConnection:
     return client
 
 
+def until_current(nodes: MemorySet, me: int) -> None:
+    """Heal the network, and run until a node that was started takes clients."""
+    for _ in range(3_000):
+        if nodes.nodes[me].node.replica_set.not_serving() is None:
+            return
+        nodes.heal()
+        nodes.run(0.01)
+    raise AssertionError(f"node {me} does not catch up")
+
+
 def forwarder(nodes: MemorySet, me: int) -> Forwarder:
     """What sends the writes of a node's clients."""
     return nodes.members[me].forwarding.forwarder

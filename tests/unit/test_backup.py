@@ -11,6 +11,7 @@ from twisted.internet.defer import maybeDeferred
 from nuntwist.archives.format import DatabaseHead, Head, Reader, Writer
 from nuntwist.archives.transfers import AT_ONCE, IDLE_SECONDS
 from nuntwist.database.database import MEMBERS_KEY
+from nuntwist.engine.retries import RESTORED
 from nuntwist.files import MemoryFiles
 from nuntwist.oplog.log import FileOplog
 from nuntwist.snapshots.storage.disk import DiskStorage
@@ -33,6 +34,7 @@ def contents(archive: bytes) -> Contents:
         elif isinstance(piece, list):
             assert not current.keys() & {op[KEY] for op in piece}
             current.update({op[KEY]: (op[VALUE], op[VERSION]) for op in piece})
+            current.pop(RESTORED, None)
         else:
             assert isinstance(piece, Head)
     reader.finish()

@@ -220,7 +220,7 @@ def test_dump_as_json(run: Run) -> None:
         "version": 0,
         "stamp": STAMP + 5,
         "epoch": "3.0000000000000abc",
-        "origin": "0000000000000009",
+        "node": "0000000000000009",
     }
     assert [one.get("value") for one in found] == [
         *("newer <hidden>", "<hidden>", "<hidden>", "a\tb\\n\n€", "\\xff\0a", None, None),

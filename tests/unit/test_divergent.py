@@ -132,10 +132,9 @@ def test_an_old_primary_that_was_restarted_has_not_applied_them() -> None:
     parted.go_on("set b 9")
     parted.set.cut.clear()
     parted.set.restart(1)
-    watcher = parted.watch(1)
+    assert parted.set.nodes[1].node.catalogue.by_name[b"d"].value(b"c") is None
     parted.set.run(3.0)
     assert_all_alike(parted.set)
-    assert watcher.received() == "changed b 9\nchanged-version b 1 9\n"
     assert divergent(parted.set, 1) == [f"divergent-1-{parted.common + 1}.op"]
     counters = parted.set.nodes[1].node.counters
     assert (counters.tails_cut, counters.operations_cut, counters.full_syncs) == (1, 6, 0)

@@ -276,7 +276,7 @@ def test_a_connection_is_not_read_on_at_its_limit(three: MemorySet) -> None:
 
 def test_bytes_count_too_and_a_long_command_goes_alone(three: MemorySet) -> None:
     client, other = at(three, 2), at(three, 2)
-    client.send("\n".join(f"set k{number} {'x' * 300_000}" for number in range(8)))
+    client.send("\n".join(f"set k{number} {'x' * 80_000}" for number in range(8)))
     assert forwarder(three, 2).pending == 3
     assert other.ask(f"set k {'y' * 1_000_000}") == ""
     assert forwarder(three, 2).pending == 4

@@ -9,7 +9,7 @@ import pytest
 from nuntwist.language.parser import Concern
 from nuntwist.testing import LineConnection
 from tests.cases import one_measured, sample, seeds
-from tests.unit.forwarding_set import LateSet, at, formed, forwarder, rest
+from tests.unit.forwarding_set import LateSet, at, formed, forwarder, rest, until_current
 from tests.unit.lost import Threads
 from tests.unit.memory_set import MemorySet
 from tests.unit.test_recovery import state
@@ -319,7 +319,7 @@ class Faulty:
         me, self.dead = self.dead, None
         self.nodes.cut.clear()
         self.nodes.restart(me)
-        self.nodes.run(2.0)
+        until_current(self.nodes, me)
         self.clients.append(Counting(self.nodes, me, f"m{len(self.clients)}"))
 
     def settle(self) -> None:

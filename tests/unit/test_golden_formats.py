@@ -56,7 +56,7 @@ def test_a_recorded_log_is_read(name: str, wanted: list[Op]) -> None:
     assert log.last == Position(SECOND if wanted is OPS else FIRST, len(wanted))
     found = list(operations(files))
     assert [one.op for one in found if isinstance(one, Logged)] == wanted
-    assert {one.origin for one in found if isinstance(one, Logged)} == {ORIGIN}
+    assert {one.node for one in found if isinstance(one, Logged)} == {ORIGIN}
     assert [(report.torn, report.damage) for report in segment_reports(files)] == [(0, None)]
     assert files.contents[NAME] == recorded(name)
 
@@ -80,7 +80,7 @@ def test_the_file_with_fields_differs_by_them_alone() -> None:
 
 
 def test_where_a_recorded_log_begins() -> None:
-    files, epoch = MemoryFiles(), Epoch(3, SECOND.node)
+    files, epoch = MemoryFiles(), Epoch(3, SECOND.origin)
     files.contents[BASE] = bytearray(recorded("oplog-base"))
     begun = segment_name(4712)
     files.contents[begun] = bytearray(SEGMENT_HEAD)
@@ -94,7 +94,7 @@ def test_the_beginning_is_noted_as_it_was() -> None:
     files = MemoryFiles()
     log = FileOplog(files, ORIGIN)
     log.open()
-    log.begin_after(Position(Epoch(3, SECOND.node), 4711))
+    log.begin_after(Position(Epoch(3, SECOND.origin), 4711))
     assert files.contents[BASE] == recorded("oplog-base")
 
 

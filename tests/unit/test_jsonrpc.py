@@ -106,15 +106,6 @@ def test_an_unknown_position_gets_the_whole_state(node: MemoryNode, since: str) 
     assert (answer["id"], answer["result"]["reset"]) == (9, True)
 
 
-def test_a_client_that_knows_more_is_told_nothing_older(node: MemoryNode) -> None:
-    writer, ahead = node.page("board"), node.page("board")
-    ahead.send('{"id":9,"method":"watch","params":{"patterns":["k"],"since":"1-99-0"}}')
-    writer.call("set", key="k", value=1)
-    assert ahead.changes() == []
-    node.clock.advance(3.0)
-    assert [one["value"] for one in ahead.changes()] == [1]
-
-
 def test_a_stopped_node_removes_no_keys(node: MemoryNode) -> None:
     page = node.page("board", session="secret")
     page.call("set", key="a", value=1, ephemeral=True)

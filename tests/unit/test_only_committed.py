@@ -10,6 +10,7 @@ import pytest
 from nuntwist.language.parser import Concern
 from nuntwist.testing import Connection, LineConnection
 from tests.cases import seeds
+from tests.unit.forwarding_set import until_current
 from tests.unit.memory_set import MemorySet
 from tests.unit.test_divergent import assert_all_alike
 
@@ -225,6 +226,7 @@ def test_nothing_that_anybody_was_told_is_lost(seed: int) -> None:
         elif dead and what in ("start", "heal"):
             nodes.cut.clear()
             nodes.restart(dead)
+            until_current(nodes, dead)
             watchers.append(Told(user(nodes, dead, "a", "b")))
             dead = 0
         elif what == "cut the primary" and leading:

@@ -79,7 +79,7 @@ def test_what_is_encoded_is_decoded(ops: list[Op], numbers: tuple[int, int, int,
     head, found = parse(encode(Epoch(number, node), origin, ops, committed))
     assert found == ops
     assert (head.first, head.last, head.operations) == (ops[0][2], ops[-1][2], len(ops))
-    assert (head.epoch, head.origin, head.committed) == (Epoch(number, node), origin, committed)
+    assert (head.epoch, head.node, head.committed) == (Epoch(number, node), origin, committed)
 
 
 GOLDEN_OPS: Sequence[Op] = [
@@ -102,7 +102,7 @@ def test_the_bytes_are_as_documented() -> None:
     assert encode(Epoch(0x31, 0x32), 0x33, GOLDEN_OPS, 0x34) == GOLDEN
     head, ops = parse(GOLDEN)
     assert ops == GOLDEN_OPS
-    assert (head.epoch, head.origin, head.committed) == (Epoch(0x31, 0x32), 0x33, 0x34)
+    assert (head.epoch, head.node, head.committed) == (Epoch(0x31, 0x32), 0x33, 0x34)
 
 
 def test_one_checksum_covers_a_batch() -> None:

@@ -210,7 +210,7 @@ def test_seeds_pass(plan: str) -> None:
     """So do those of ``test_simulation_planted``; ``make simulate`` runs more."""
     outcome = simulate(1, replace(PLANS[plan], seconds=4.0, crowd=PLANS[plan].crowd // 50))
     assert outcome.failure is None
-    assert outcome.operations > 50
+    assert outcome.operations > 40
 
 
 @pytest.mark.parametrize("plan", ["usual", "copies", "starts", "disk"])

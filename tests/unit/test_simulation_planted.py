@@ -38,7 +38,7 @@ from nuntwist.errors import CommandError
 from nuntwist.files import Files, MemoryFiles
 from nuntwist.interfaces import IOplog, Received
 from nuntwist.jsonrpc.changes import Changes
-from nuntwist.jsonrpc.history import History, index_in
+from nuntwist.jsonrpc.history import History
 from nuntwist.language.replies import OK
 from nuntwist.net.tcp import TcpProtocol
 from nuntwist.oplog.segment import Segment
@@ -356,7 +356,14 @@ def ignore_the_position(patch: Patch) -> None:
 
 def compare_no_epochs(patch: Patch) -> None:
     """A position counts although it is from a part of the log that was cut."""
-    patch.setattr(History, "find", lambda self, _, since: index_in(since))
+    patch.setattr(
+        History, "find", lambda self, _, since: int(since.split("-")[1]) if since else None
+    )
+
+
+def run_writes_in_any_order(patch: Patch) -> None:
+    """A numbered write runs although an earlier one may still come."""
+    patch.setattr(Kept, "follows", lambda *_: True)
 
 
 def send_a_page_twice(patch: Patch) -> None:

@@ -5,6 +5,9 @@ decided like those of any other client. The replies are kept with the changes
 (:mod:`nuntwist.engine.retries`), and are sent back at once, with the index of the last operation:
 the secondary answers its clients when it has applied that.
 
+A request has the limits of a turn on the direct path. When its time or its room for replies is used
+up, the remaining commands are not run and get no reply; the sender forwards them again.
+
 A request that changed nothing is not kept. If it comes again it runs again, because its sender
 never got an answer.
 """
@@ -30,6 +33,8 @@ from nuntwist.values import stamp_milliseconds
 Answer = Callable[[int, int, tuple[Reply, ...]], None]
 """Called with the session, the index that the replies depend on, and the replies."""
 NOT_FORWARDED: Final = failure(b"this is no command to forward")
+REQUEST_TURNS: Final = 2
+"""The time of a request, in turns. A full request of small writes fits, so it is sent once."""
 
 
 class Executor:
@@ -82,8 +87,11 @@ class Executor:
         pipeline = self._pipeline
         clients: dict[ClientIdentity, Session] = {}
         replies: list[Reply] = []
-        before = pipeline.journal.index
+        before, room = pipeline.journal.index, pipeline.limits.output_high_water
+        deadline = pipeline.seconds() + REQUEST_TURNS * pipeline.limits.turn_seconds
         for identity, text in message.items:
+            if replies and (room < 0 or pipeline.seconds() > deadline):
+                break
             client = clients.get(identity)
             if client is None:
                 client = clients[identity] = self._client(sender, identity)
@@ -99,6 +107,7 @@ class Executor:
                 replies.append(NOT_FORWARDED)
             else:
                 replies.append(pipeline.dispatcher.reply(client, request))
+                room -= sum(map(len, replies[-1].messages))
         self._answer(message, answer, replies, pipeline.journal.index > before)
 
     def _run_blocking(

@@ -1,8 +1,9 @@
 """Forwards the writes of a secondary's clients to the primary, and answers them.
 
 A session that sends a write is marked as forwarding (``Session.forwards``) until all its forwarded
-commands are answered. Meanwhile its further writes are forwarded too, and all other commands wait
-in its backlog. So the fast path needs no check for forwarding.
+commands are answered. The writes that it sends together go into one request, and all further
+commands wait in its backlog. So the fast path needs no check for forwarding, and the primary may
+run only the beginning of a request: the rest returns to the backlogs, and keeps its order.
 
 Commands that come in one turn are sent as one request, if their clients wait equally long for a
 write concern; a blocking command is sent alone. Requests
@@ -23,10 +24,9 @@ unknown.
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from itertools import islice
+from itertools import islice, zip_longest
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from twisted.internet.interfaces import IDelayedCall
@@ -56,7 +56,7 @@ RESTORE_THERE: Final = (
     b"restore on the primary, whose TCP address is %b: run nun-db --host with the HTTP address of"
     b" that node"
 )
-OPEN_REQUESTS: Final = 64
+OPEN_REQUESTS: Final = 16
 """Requests that may be open at the same time; further commands wait."""
 OVERHEAD: Final = 200
 """Bytes of memory that a command needs beside its text, about."""
@@ -68,18 +68,21 @@ Send = Callable[[int, int, int, tuple[tuple[ClientIdentity, bytes], ...]], None]
 class _Entry(NamedTuple):
     """One command.
 
+    :ivar word: of the command, for the counters.
     :ivar came: when it came, in seconds.
     """
 
     client: Session
     identity: ClientIdentity
+    word: str
     text: bytes
     size: int
     came: float
     blocking: bool
 
 
-_Answer: TypeAlias = tuple[_Entry, Reply]
+_Answer: TypeAlias = tuple[_Entry, Reply | None]
+"""A command with its reply; None if the primary has not run it."""
 
 
 @dataclass(slots=True, eq=False)
@@ -96,7 +99,7 @@ class _Open:
 
     def answers(self, replies: Sequence[Reply]) -> list[_Answer]:
         """The commands with their replies."""
-        return list(zip(self.entries, replies, strict=True))
+        return list(zip_longest(self.entries, replies))
 
     def drop_outcome(self) -> None:
         """Discard the answer: it was delivered, or may be lost with its primary."""
@@ -132,7 +135,8 @@ class Forwarder(WriteForwarder):
         self._address = b""
         self._lost_at = seconds()
         self._timer: IDelayedCall | None = None
-        self._queue: deque[_Entry] = deque()
+        # The commands that are not sent yet, by session.
+        self._queue: dict[Session, list[_Entry]] = {}
         self._requests: dict[int, _Open] = {}
         self._session = self._last = 0
         self._opening: Outcome | None = None
@@ -168,7 +172,7 @@ class Forwarder(WriteForwarder):
         forwards, backlog = client.forwards, client.backlog
         if forwards is None or client.closed:
             return
-        while backlog and not client.paused:
+        while backlog and not client.paused and (not forwards.count or client in self._queue):
             lines, at, plain = backlog.popleft()
             at = self._take(client, forwards, lines, at)
             if at < len(lines):
@@ -193,23 +197,26 @@ class Forwarder(WriteForwarder):
         now, parse = self._seconds(), self._pipeline.dispatcher.parse
         while at < len(lines):
             request, text = parse(lines[at], client.page is not None), lines[at]
-            blocking = None if isinstance(request, Reply) else self._kind(client, request)
+            if isinstance(request, Reply):
+                break
+            blocking = self._kind(client, request)
             if blocking is None or (forwards.count and (blocking or forwards.alone)):
                 break
             size = len(text) + OVERHEAD
             if not self._has_room(client, size, forwards):
                 break
-            if isinstance(request, Request):
-                self._pipeline.counters.note_command(request.command.word)
-                audit = self._pipeline.dispatcher.audit
-                if audit is not None:
-                    audit.forwarded(client, request)
+            audit = self._pipeline.dispatcher.audit
+            if audit is not None:
+                audit.forwarded(client, request)
             forwards.alone = blocking
             forwards.count += 1
             forwards.size += size
             self.pending += 1
             self._size += size
-            self._queue.append(_Entry(client, identity_of(client), text, size, now, blocking))
+            entry = _Entry(
+                client, identity_of(client), request.command.word, text, size, now, blocking
+            )
+            self._queue.setdefault(client, []).append(entry)
             at += 1
         return at
 
@@ -279,21 +286,25 @@ class Forwarder(WriteForwarder):
                 self._send_request(self._last, request)
 
     def _first(self) -> list[_Entry]:
-        """Take the commands of the next request from the queue: at least one."""
-        queue, time_of = self._queue, self._pipeline.concerns.time_of
-        first = queue.popleft()
-        entries, size = [first], first.size
-        while (
-            queue
-            and not first.blocking
-            and not queue[0].blocking
-            and len(entries) < REQUEST_ITEMS
-            and size + queue[0].size <= REQUEST_BYTES
-            and time_of(queue[0].client) == time_of(first.client)
-        ):
-            entries.append(queue.popleft())
-            size += entries[-1].size
-        return entries
+        """Take the commands of the next request from the queue: those of one session or more."""
+        time_of, first = self._pipeline.concerns.time_of, next(iter(self._queue.values()))[0]
+        taken: list[_Entry] = []
+        clients, size = [], 0
+        for client, entries in self._queue.items():
+            size += sum(entry.size for entry in entries)
+            if taken and (
+                first.blocking
+                or entries[0].blocking
+                or len(taken) + len(entries) > REQUEST_ITEMS
+                or size > REQUEST_BYTES
+                or time_of(client) != time_of(first.client)
+            ):
+                break
+            taken += entries
+            clients.append(client)
+        for client in clients:
+            del self._queue[client]
+        return taken
 
     def _send_request(self, number: int, request: _Open) -> None:
         if self._send is not None:
@@ -328,23 +339,17 @@ class Forwarder(WriteForwarder):
         opening = self._opening
         if opening is not None and opening.index <= visible:
             self._opened(opening)
-        held = False
         for number, request in tuple(self._requests.items()):
-            outcome, blocking = request.outcome, request.entries[0].blocking
-            if number not in self._requests or (held and not blocking):
-                # The answers to one client come in order.
-                continue
+            outcome = request.outcome
             if outcome is not None and outcome.index <= visible and self._are_met(request):
                 self._done(number, request, outcome.replies)
-            else:
-                held = held or not blocking
 
     def _opened(self, outcome: Outcome) -> None:
         """The session is open, or the primary refuses writes."""
         self._opening, self._is_opening = None, False
         self._session, self._last = outcome.session, 0
         if outcome.session == 0:
-            refused = list(self._queue)
+            refused = [entry for entries in self._queue.values() for entry in entries]
             self._queue.clear()
             self._answer([(entry, outcome.replies[0]) for entry in refused])
         self.start()
@@ -383,7 +388,8 @@ class Forwarder(WriteForwarder):
     def _answer(self, answers: Sequence[_Answer]) -> None:
         """Answer clients, and forward what they have sent meanwhile."""
         pipeline = self._pipeline
-        clients: dict[Session, None] = {}
+        answered: dict[Session, None] = {}
+        not_run: dict[Session, list[bytes]] = {}
         for entry, reply in answers:
             client = entry.client
             self.pending -= 1
@@ -393,11 +399,20 @@ class Forwarder(WriteForwarder):
                 continue
             forwards.count -= 1
             forwards.size -= entry.size
-            clients[client] = None
+            if reply is None:
+                not_run.setdefault(client, []).append(entry.text)
+                continue
+            answered[client] = None
+            pipeline.counters.note_command(entry.word)
             if not client.closed:
                 pipeline.answer(client, reply)
+        for client, texts in not_run.items():
+            if not (client.closed or client.revoked):
+                client.backlog.appendleft((texts, 0, False))
         pipeline.commit()
         waiting, self._without_room = self._without_room, {}
+        # Sessions that were not served go first in the next request.
+        clients = [*(client for client in not_run if client not in answered), *answered]
         for client in clients:
             if client.forwards is not None and not client.forwards.count:
                 waiting.pop(client, None)
@@ -423,8 +438,11 @@ class Forwarder(WriteForwarder):
             if now >= self._due(request.entries[-1]):
                 failed += request.answers([unknown] * len(request.entries))
                 del self._requests[number]
-        while self._queue and now >= self._due(self._queue[0]):
-            failed.append((self._queue.popleft(), failure(obstacle or NO_PRIMARY)))
+        for client, entries in tuple(self._queue.items()):
+            if now < self._due(entries[0]):
+                break
+            del self._queue[client]
+            failed += [(entry, failure(obstacle or NO_PRIMARY)) for entry in entries]
         self._answer(failed)
         self._set_timer()
 
@@ -432,7 +450,7 @@ class Forwarder(WriteForwarder):
         if self._timer is not None or self._send is not None:
             return
         first = [request.entries[-1] for request in self._requests.values()]
-        first += islice(self._queue, 1)
+        first += [entries[0] for entries in islice(self._queue.values(), 1)]
         if first:
             delay = max(0.0, min(map(self._due, first)) - self._seconds())
             self._timer = self._call_later(delay, self._give_up)

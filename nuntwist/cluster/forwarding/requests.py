@@ -20,7 +20,7 @@ from nuntwist.language.replies import Reply
 from nuntwist.sessions.session import Page, Session
 
 REQUEST_ITEMS: Final = 256
-"""Commands in one request, at most: one or two milliseconds of the primary's time."""
+"""Commands in one request, at most: some milliseconds of the primary's time."""
 REQUEST_BYTES: Final = 256 << 10
 """Bytes of commands in one request, at most; a longer command is sent alone."""
 
@@ -67,7 +67,7 @@ class Outcome(Message):
 
     :ivar session: 0 if the primary does not know the session.
     :ivar index: must be visible on the secondary before the clients are answered.
-    :ivar replies: to all its commands, in order.
+    :ivar replies: to its first commands, in order; the others were not run.
     """
 
     session: int

@@ -8,13 +8,14 @@ means the same on both. A node that becomes primary runs its own open requests i
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
 from typing import Any, Final
 
 from nuntwist.cluster.forwarding.executor import Executor
 from nuntwist.cluster.forwarding.forwarder import Forwarder
 from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward, Outcome, RequestCipher
-from nuntwist.cluster.membership.peers import Peers
+from nuntwist.cluster.membership.peers import Link, Peers
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.language.replies import Reply
@@ -40,10 +41,14 @@ class ForwardingService:
         self._cipher = RequestCipher(peers.options.key)
         self._peers = peers
         self._trouble = trouble
+        self._pipeline = pipeline
         self._executor = Executor(pipeline, catalogue)
+        # Requests that wait for a later turn; each node has at most OPEN_REQUESTS.
+        self._queue: deque[tuple[int, Link | None, Forward]] = deque()
+        self._is_postponed = False
         clock, wait = peers.clock, WAIT_ROUNDS * peers.options.timing.round
         self.forwarder = Forwarder(pipeline, clock.callLater, clock.seconds, wait, self._obstacle)
-        peers.handlers[Forward] = self._run
+        peers.handlers[Forward] = self._received
         peers.handlers[Outcome] = self._answered
 
     def follow(self) -> None:
@@ -80,6 +85,25 @@ class ForwardingService:
             peers.clock.callLater(0.0, handle, node, message)
         else:
             peers.send(node, message)
+
+    def _received(self, sender: int, message: Forward) -> None:
+        self._queue.append((sender, self._peers.links.get(sender), message))
+        if not self._is_postponed:
+            self._run_queued()
+
+    def _run_queued(self) -> None:
+        """Run requests until the turn is over, so that heartbeats and clients do not wait."""
+        self._is_postponed = False
+        self._pipeline.open_turn()
+        while self._queue:
+            sender, link, message = self._queue.popleft()
+            # The requests of a lost connection are sent again over the next one.
+            if link is self._peers.links.get(sender):
+                self._run(sender, message)
+            if self._pipeline.turn_is_over():
+                self._is_postponed = True
+                self._peers.clock.callLater(0.0, self._run_queued)
+                return
 
     def _run(self, sender: int, message: Forward) -> None:
         peers = self._peers

@@ -17,6 +17,7 @@ so it can truncate the others when another primary goes on without them.
 Reading order: ``messages``, ``sender`` and ``receiver`` (one stream), ``primary`` and ``secondary``
 (the two roles), ``replica`` (how entries of the primary reach log and state).
 
-Beside the log: ``read_index`` (linearizable reads), ``arbiters`` (which databases have an arbiter
-on any node), ``state_check`` (the states of the nodes are compared while they run).
+Beside the log: ``currency`` (whether the state of this node is current), ``read_index``
+(linearizable reads), ``arbiters`` (which databases have an arbiter on any node), ``state_check``
+(the states of the nodes are compared while they run).
 """

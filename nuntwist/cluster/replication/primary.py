@@ -84,7 +84,8 @@ class Primary:
         if peers.failed is not None:
             return
         try:
-            self._begins = replica.lead(Epoch(peers.number, peers.me), peers.is_alone)
+            epoch = Epoch(peers.number, self._voter.chance.getrandbits(64))
+            self._begins = replica.lead(epoch, peers.is_alone)
         except StorageUnavailable as error:
             # The others would wait for this primary, so another one must be elected.
             _log.error("this node cannot lead: {error}", error=str(error))

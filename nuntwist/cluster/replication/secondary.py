@@ -7,6 +7,7 @@ following if committed entries would be lost, or if its data directory is gone.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from twisted.logger import Logger
@@ -34,6 +35,7 @@ class Secondary:
     """What one node does as a secondary.
 
     :param installer: installs a full sync.
+    :param caught_up: called when all is applied that the primary has reported as committed.
     :ivar stream: receives the log; None while this node follows no primary.
     :ivar full_sync: receives the state.
     :ivar integrity: whether the log here has all that this node has acknowledged.
@@ -41,7 +43,10 @@ class Secondary:
     :ivar trouble: why the log here does not take the records of the primary; None if it does.
     """
 
-    def __init__(self, voter: Voter, replica: Replica, installer: Installer) -> None:
+    def __init__(
+        self, voter: Voter, replica: Replica, installer: Installer, caught_up: Callable[[], None]
+    ) -> None:
+        self._caught_up = caught_up
         self._voter = voter
         self._peers = peers = voter.peers
         self._replica = replica
@@ -133,6 +138,9 @@ class Secondary:
             return
         stream.records(message)
         self._peers.set_in_sync_with(self._peers.primary if stream.in_sync else None)
+        # A new primary reports 0 until it has committed an entry of its own epoch.
+        if stream.in_sync and 0 < message.committed <= self._replica.pipeline.journal.visible:
+            self._caught_up()
         if self.trouble is not None and stream.in_sync:
             self.trouble = None
             _log.info("this node follows its primary again")

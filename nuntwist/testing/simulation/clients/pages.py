@@ -10,7 +10,7 @@ another one, with its last position, and sends again what was not answered::
 Now and then the page is closed, and another one with a new session takes its place.
 
 At each position that it is told, its picture must equal the content of the database there. Each
-numbered write must run once.
+numbered write must run once, and after those with lower numbers.
 """
 
 from __future__ import annotations
@@ -46,6 +46,7 @@ class Session:
     :ivar last: the number of the last write.
     :ivar increments: how often it has begun to increment its own counter.
     :ivar sums: the answers to these.
+    :ivar due: by the number of each of these writes, the sum that it gives if all run in order.
     :ivar presence: its ephemeral key.
     """
 
@@ -54,6 +55,7 @@ class Session:
         self.writes: dict[int, tuple[str, dict[str, Any]]] = {}
         self.last = self.increments = 0
         self.sums: set[int] = set()
+        self.due: dict[int, int] = {}
         self.counter = f"count/{name}"
         self.presence = f"online/{name}"
 
@@ -130,6 +132,9 @@ class Page(Client):
             self._arriving += message["params"]["changes"]
             if self._is_online and "position" in message["params"]:
                 self._see(message["params"]["position"], False)
+            return
+        if message.get("method") == "ended":
+            self.give_up()
             return
         number, error = message.get("id"), message.get("error")
         if isinstance(number, int):
@@ -275,6 +280,7 @@ class Page(Client):
     def _increment(self) -> None:
         self.session.increments += 1
         self._write("increment", key=self.session.counter)
+        self.session.due[self.session.last] = self.session.increments
 
     def _transact(self) -> None:
         operations: list[dict[str, Any]]
@@ -308,6 +314,8 @@ class Page(Client):
             value = result["value"]
             if self.plan.keeps_all and value in self.session.sums:
                 self._fail(f"got {value} twice for {self.session.counter}")
+            if self.plan.keeps_all and value != self.session.due[number]:
+                self._fail(f"got {value} for increment {self.session.due[number]}: out of order")
             if value > self.session.increments:
                 self._fail(f"has incremented {self.session.counter} too often: {value}")
             self.session.sums.add(value)
