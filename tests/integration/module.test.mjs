@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { createHmac } from "node:crypto";
 import { afterEach, mock, test } from "node:test";
-import { connect } from "../../nuntwist/net/web/nuntwist.js";
+import { connect, REMOVE } from "../../nuntwist/net/web/nuntwist.js";
 
 const url = process.env.NUNTWIST_URL;
 const pages = [];
@@ -172,7 +172,7 @@ test("update is called again if another page was faster", async () => {
   const clicks = Array.from({ length: 20 }, (_, n) => [one, two][n % 2].update("votes", async (votes = 0) => votes + 1));
   await Promise.all(clicks);
   assert.equal(await one.get("votes"), 20);
-  assert.equal(await two.update("votes", () => undefined), undefined);
+  assert.equal(await two.update("votes", () => REMOVE), undefined);
   assert.equal(await one.get("votes"), undefined);
 });
 

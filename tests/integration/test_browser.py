@@ -73,7 +73,12 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[PageNode]:
 def browser() -> Iterator[Any]:
     playwright.expect.set_options(timeout=SECONDS * 1000)
     with playwright.sync_playwright() as started:
-        browser = started.chromium.launch(executable_path=CHROMIUM, args=BROWSER_OPTIONS)
+        browser = started.chromium.launch(
+            executable_path=CHROMIUM,
+            args=BROWSER_OPTIONS,
+            # Users have this cache, and Playwright switches it off.
+            ignore_default_args=["--disable-back-forward-cache"],
+        )
         yield browser
         browser.close()
 
@@ -179,6 +184,21 @@ def test_a_newcomer_is_told_how_to_make_a_database(
     expect(page.locator("#status")).to_have_text("Not connected.")
     expect(page.locator("#help")).to_contain_text(f"nun-db create-db -d {database} -t ")
     complaints.clear()
+
+
+def test_keys_whose_right_is_taken_away_are_no_longer_shown(
+    open_page: Open, node: PageNode
+) -> None:
+    page = open_page("taken/")
+    node.run("set taken/1 secret")
+    expect(cells(page)).to_have_text(["taken/1", "secret"])
+    select = f"use-db {node.database} {node.token}"
+    node.admin(select, "set-permissions all r other/*")
+    try:
+        expect(page.get_by_role("alert")).to_have_text("This token may not read these keys.")
+        expect(cells(page)).to_have_count(0)
+    finally:
+        node.admin(select, "remove $$permission_$all")
 
 
 def test_a_token_typed_in_stays_out_of_the_address(open_page: Open, node: PageNode) -> None:

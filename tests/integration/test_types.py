@@ -14,7 +14,7 @@ import nuntwist
 WEB = Path(nuntwist.__file__).parent / "net" / "web"
 NPM = shutil.which("npm")
 PAGE = """
-import { connect, NuntwistError, type Status } from "nuntwist";
+import { connect, NuntwistError, REMOVE, type Status } from "nuntwist";
 
 const db = connect({ database: "board", getToken: async () => "token" });
 db.onstatus = (status: Status) => console.log(status);
@@ -23,6 +23,9 @@ const end: () => void = db.watch("cards/*", (cards) => {
 });
 db.watch("chat/*", { last: 50 }, (messages, changed) => console.log(messages.size, changed.size));
 db.watch("votes", (votes = 0) => console.log(votes));
+db.watch("own/*", (own) => console.log(own.size), (error) => console.log(error.kind));
+db.watch("own/*", { last: 5 }, (own) => console.log(own.size), (error) => console.log(error.kind));
+db.update("seat", (holder) => (holder === db.id ? REMOVE : undefined));
 db.listen("cursors/*", (key, value, from) => console.log(key, value, from));
 const votes: number = await db.increment("votes");
 db.set("here/" + db.id, { votes }, { ephemeral: true }).catch((error) => {
@@ -31,6 +34,8 @@ db.set("here/" + db.id, { votes }, { ephemeral: true }).catch((error) => {
 end();
 // @ts-expect-error: there is no such option
 db.set("a", 1, { ttl: 5 });
+// @ts-expect-error: a pattern gives a Map
+db.watch("cards/*", (cards) => cards.length);
 // @ts-expect-error: a database is needed
 connect({ token: "a" });
 """

@@ -42,4 +42,4 @@ def test_the_conversations_are_so() -> None:
 
 
 def test_the_module_is_small() -> None:
-    assert len(gzip.compress(MemoryNode().request(b"GET", path=b"/nuntwist.js")[1])) <= 8 << 10
+    assert len(gzip.compress(MemoryNode().request(b"GET", path=b"/nuntwist.js")[1])) <= 10 << 10

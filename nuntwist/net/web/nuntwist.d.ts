@@ -17,7 +17,7 @@ export type Settings = {
     token?: string;
     user?: string;
     url?: string | string[];
-    getToken?: () => string | Promise<string>;
+    getToken?: () => string | undefined | Promise<string | undefined>;
 };
 export type Status = "connecting" | "online" | "offline" | "refused" | "closed";
 export type State<P extends string> = P extends `${string}*` ? Map<string, any> : any;
@@ -27,6 +27,9 @@ export type Entry = {
     first: string;
 };
 export type Tell<P extends string> = (state: State<P>, changed: Set<string>) => void;
+export type OnError = (error: NuntwistError) => void;
+/** The function of an `update` returns this to remove the key. */
+export declare const REMOVE: unique symbol;
 /** An error of the server; `kind` is its stable name. */
 export declare class NuntwistError extends Error {
     /** @type {string} */
@@ -83,31 +86,57 @@ export declare class Database {
         version: string;
         values: number[];
     }>;
-    /** Change a value by a function, again if another page was faster. It gets undefined for a missing
-     * key; if it gives undefined, the key is removed. Gives the new value. It fails with `conflict` if this
-     * page sets or removes the key before it is done, so that it cannot undo that later write.
+    /** Change a value by a function, again if another page was faster. The function gets a copy of
+     * the value, or undefined for a missing key. It returns the new value, or `REMOVE` to remove the
+     * key, or undefined to change nothing. Gives the new value; undefined if none was written.
+     *
+     * It fails with `conflict` if this page sets or removes the key before it is done, so that it
+     * cannot undo that later write. It fails with `invalid` if the stored value has a number that
+     * JavaScript would round.
      * @param {string} key @param {(value: any) => any} change
      * @param {Pick<Options, "ttl_ms" | "ephemeral" | "signal">} [options] @returns {Promise<any>} */
     update(key: string, change: (value: any) => any, options?: Pick<Options, "ttl_ms" | "ephemeral" | "signal">): Promise<any>;
-    /** Add a value under a new key that begins with a prefix; gives the key. These keys sort by time.
+    /** Add a value under a new key that begins with a prefix; gives the key. These keys sort by the
+     * time, on the clock of the server, at which they were sent.
      * @param {string} prefix @param {any} value @param {Options} [options] @returns {Promise<string>} */
     add(prefix: string, value: any, options?: Options): Promise<string>;
     /** Send a value to the pages that listen to a key now. It is not stored. Of frequent values for
-     * one key, the newest is sent every 50 ms. @param {string} key @param {any} value @returns {void} */
+     * one key, the newest is sent every 50 ms. It throws `invalid` for what is no JSON value.
+     * @param {string} key @param {any} value @returns {void} */
     publish(key: string, value: any): void;
     /** Keep a key, or all keys of a pattern (`cards/*`), as they are on the server. `tell` is called
-     * with the value, or with a Map sorted by key, now and after each change. Gives a function that
-     * ends the watch.
+     * with the value, or with a Map sorted by key, now and after each change. The values are copies
+     * for this watch; that of a key stays the same object until the key changes. If the server
+     * refuses the watch, now or later, it ends and `onError` is called. The option `last` gives only
+     * so many keys, the last ones. Gives a function that ends the watch.
      * @template {string} P
-     * @param {P} pattern
-     * @param {{last?: number} | Tell<P>} options `last` gives only so many keys, the last ones
-     * @param {Tell<P>} [tell]
+     * @overload
+     * @param {P} pattern @param {Tell<P>} tell @param {OnError} [onError]
+     * @returns {() => void}
+     * @overload
+     * @param {P} pattern @param {{last?: number}} options @param {Tell<P>} tell
+     * @param {OnError} [onError]
+     * @returns {() => void} */
+    watch<P extends string>(pattern: P, tell: Tell<P>, onError?: OnError): () => void;
+    /** Keep a key, or all keys of a pattern (`cards/*`), as they are on the server. `tell` is called
+     * with the value, or with a Map sorted by key, now and after each change. The values are copies
+     * for this watch; that of a key stays the same object until the key changes. If the server
+     * refuses the watch, now or later, it ends and `onError` is called. The option `last` gives only
+     * so many keys, the last ones. Gives a function that ends the watch.
+     * @template {string} P
+     * @overload
+     * @param {P} pattern @param {Tell<P>} tell @param {OnError} [onError]
+     * @returns {() => void}
+     * @overload
+     * @param {P} pattern @param {{last?: number}} options @param {Tell<P>} tell
+     * @param {OnError} [onError]
      * @returns {() => void} */
     watch<P extends string>(pattern: P, options: {
         last?: number;
-    } | Tell<P>, tell?: Tell<P>): () => void;
-    /** Be told what other pages publish to a key or pattern. Gives a function that ends it.
+    }, tell: Tell<P>, onError?: OnError): () => void;
+    /** Be told what other pages publish to a key or pattern. If the server refuses that, now or
+     * later, it ends and `onError` is called. Gives a function that ends it.
      * @param {string} pattern @param {(key: string, value: any, from: string) => void} tell
-     * @returns {() => void} */
-    listen(pattern: string, tell: (key: string, value: any, from: string) => void): () => void;
+     * @param {OnError} [onError] @returns {() => void} */
+    listen(pattern: string, tell: (key: string, value: any, from: string) => void, onError?: OnError): () => void;
 }

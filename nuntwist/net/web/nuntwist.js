@@ -7,19 +7,24 @@
  * @typedef {{op?: "set" | "merge" | "increment" | "remove" | "check", key: string, value?: any,
  *   by?: number} & Omit<Options, "signal">} Operation
  * @typedef {{database: string, token?: string, user?: string, url?: string | string[],
- *   getToken?: () => string | Promise<string>}} Settings
+ *   getToken?: () => string | undefined | Promise<string | undefined>}} Settings
  * @typedef {"connecting" | "online" | "offline" | "refused" | "closed"} Status
  */
 /** What a watch gives: a Map for a pattern, the value for a key.
  * @template {string} P @typedef {P extends `${string}*` ? Map<string, any> : any} State */
 /** @typedef {{isKnown: boolean, last: number, first: string}} Entry */
 /** @template {string} P @typedef {(state: State<P>, changed: Set<string>) => void} Tell */
+/** @typedef {(error: NuntwistError) => void} OnError */
 
 const SILENCE_MS = 35_000; // After this time without a message, the server is asked for one,
 const ANSWER_MS = 10_000; // which has to come within this time.
 const UNSURE_MS = 30 * 60_000; // How long the server is sure to know which writes were done.
 const UNANSWERED = 64; // Writes whose answers the server keeps.
 const FRAME_MS = 100; // Pages in the background get no frames.
+const RENEW_MS = 1000; // A renewal of an ephemeral key that failed is repeated after this time.
+
+/** The function of an `update` returns this to remove the key. */
+export const REMOVE = Symbol("remove");
 
 /** An error of the server; `kind` is its stable name. */
 export class NuntwistError extends Error {
@@ -34,6 +39,14 @@ export class NuntwistError extends Error {
   }
 }
 
+/** @param {string} kind @param {string} message */
+const failure = (kind, message) => new NuntwistError({ message, data: { kind } });
+
+/** Whether an error is about the state of the node, so that the request may succeed later.
+ * @param {any} error */
+const isTemporary = (error) =>
+  ["unavailable", "rate_limited", "outcome_unknown", "internal"].includes(error.kind);
+
 const random = () => // crypto.randomUUID is missing on plain http.
   Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, "0")).join("");
 
@@ -41,6 +54,89 @@ const random = () => // crypto.randomUUID is missing on plain http.
  * @param {any} value */
 const encode = (value) =>
   JSON.stringify(value).replace(/\\(ud[89a-f]..|.)/g, (all, code) => (code[1] ? "\\ufffd" : all));
+
+/** Whether JSON text holds a value as it is. Its members are not checked.
+ * @param {any} value */
+const isJson = (value) => {
+  if (value === null || Array.isArray(value)) return true;
+  if (typeof value !== "object") {
+    return typeof value === "string" || typeof value === "boolean" || Number.isFinite(value);
+  }
+  // An object of another frame has another Object.prototype.
+  return !Object.getPrototypeOf(Object.getPrototypeOf(value) ?? value);
+};
+
+/** Copy the parameters of a request, so that the page may change its objects while it waits.
+ * It throws `invalid` for what JSON.stringify would turn into something else, such as NaN or a Map.
+ * @param {object} params @returns {any} */
+const copyOf = (params) => {
+  /** @this {any} @param {string} name @param {any} value */
+  function check(name, value) {
+    const given = this[name];
+    if (given === undefined && !Array.isArray(this)) return value;
+    // An invalid Date gives null.
+    if (isJson(value) && (value !== null || given === null)) return value;
+    const what = typeof given === "number" ? given : given?.constructor?.name ?? given;
+    throw failure("invalid", `"${name}" is not a JSON value: ${what}`);
+  }
+  try {
+    return JSON.parse(JSON.stringify(params, check));
+  } catch (/** @type {any} */ error) {
+    throw failure("invalid", error.message);
+  }
+};
+
+/** Entries from the server whose value has a number with more digits than JavaScript keeps.
+ * @type {WeakSet<object>} */
+const rounded = new WeakSet();
+const LONG_NUMBER = /[:,[]\s*-?(?:[\d.]{16}|[\d.]+e)/i;
+const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|\d[\d.e+-]*/gi;
+
+/** The significant digits of a number. @param {string} text */
+const digitsOf = (text) => text.replace(/e.*|\./gi, "").match(/[1-9](?:\d*[1-9])?/)?.[0];
+
+/** Parse a message of the server, and add its entries with rounded numbers to `rounded`.
+ * @param {string} text */
+const decode = (text) => {
+  const message = JSON.parse(text);
+  if (!LONG_NUMBER.test(text)) return message;
+  /** @param {any} message @returns {object[]} */
+  const entriesOf = ({ params, result, error }) =>
+    params?.changes ?? result?.entries ?? [result ?? error?.data];
+  // Not every JSON.parse shows the digits. So compare with a text that lacks the rounded numbers.
+  const exact = entriesOf(JSON.parse(text.replace(STRING_OR_NUMBER, (token) =>
+    token[0] === '"' || digitsOf(token) === digitsOf(String(Number(token))) ? token : "1e999")));
+  entriesOf(message).forEach((entry, place) => {
+    if (JSON.stringify(entry) !== JSON.stringify(exact[place])) rounded.add(entry);
+  });
+  return message;
+};
+
+/** Merge a patch into a value as the server does (RFC 7396).
+ * @param {any} value @param {any} patch @returns {any} */
+const merged = (value, patch) => {
+  /** @param {any} one */
+  const isObject = (one) => one && typeof one === "object" && !Array.isArray(one);
+  if (!isObject(patch)) return patch;
+  const members = new Map(isObject(value) ? Object.entries(value) : []);
+  for (const [name, member] of Object.entries(patch)) {
+    if (member === null) members.delete(name);
+    else members.set(name, merged(members.get(name), member));
+  }
+  return Object.fromEntries(members);
+};
+
+/** Compare keys by code point, as the server does. The operator `<` compares units of UTF-16.
+ * @param {string} one @param {string} other */
+const compare = (one, other) => {
+  let place = 0;
+  while (place < one.length && one.charCodeAt(place) === other.charCodeAt(place)) place++;
+  return (one.codePointAt(place) ?? -1) - (other.codePointAt(place) ?? -1);
+};
+
+/** The operations of a request; a request that is no transaction has one.
+ * @param {{method: string, params: any}} request @returns {any[]} */
+const operationsOf = ({ method, params }) => params.operations ?? [{ ...params, op: method }];
 
 /** @param {string} pattern @param {string} key */
 const matches = (pattern, key) =>
@@ -77,7 +173,16 @@ export class Database {
   #socket;
   /** Whether the login was answered. */
   #ready = false;
-  /** Why there will be no further connection. @type {Error | undefined} */
+  /** Whether a login is on its way. Writes wait for its answer, which may name another user. */
+  #isLoggingIn = false;
+  /** The user of the first login; null for a token without one.
+   * @type {string | null | undefined} */
+  #user;
+  /** Whether the browser has stopped the page, as in the back/forward cache. */
+  #isFrozen = false;
+  /** Removes the listeners for events of the browser. */
+  #events = new AbortController();
+  /** Why there will be no further connection. @type {NuntwistError | undefined} */
   #ended;
   #failures = 0;
   #attempts = 0;
@@ -104,15 +209,17 @@ export class Database {
   #position = "";
   /** States on their way. @type {Set<{patterns: string[], keys: Set<string>}>} */
   #arriving = new Set();
-  /** @type {Set<{pattern: string, isTold: boolean, changed: Set<string>, tell: Function}>} */
+  /** @type {Set<{pattern: string, isTold: boolean, changed: Set<string>, tell: Function,
+   *   onError?: OnError}>} */
   #watches = new Set();
-  /** @type {Set<{pattern: string, tell: Function}>} */
+  /** @type {Set<{pattern: string, tell: Function, onError?: OnError}>} */
   #listeners = new Set();
   #hasFrame = false;
   /** Whether changes without a position have come: a part of a transaction may be missing. */
   #isPartial = false;
 
-  /** Ephemeral keys of this page. @type {Map<string, {value: any, until: number}>} */
+  /** Ephemeral keys of this page. A value that the page does not know is undefined.
+   * @type {Map<string, {value: any, until: number}>} */
   #ephemeral = new Map();
   /** Those that this connection has yet to renew. @type {Set<string>} */
   #unrenewed = new Set();
@@ -121,7 +228,7 @@ export class Database {
   #updates = new Map();
   /** Values to publish, by key. @type {Map<string, {value: any} | undefined>} */
   #published = new Map();
-  /** Milliseconds that the clock of the server is ahead. */
+  /** The time of the server minus `performance.now()`, which does not follow the user's clock. */
   #ahead = 0;
   #lastTime = 0;
   /** Bytes that a message may have. */
@@ -130,8 +237,19 @@ export class Database {
   /** @param {Settings} settings */
   constructor(settings) {
     this.#settings = settings;
-    globalThis.addEventListener?.("online", this.#wake);
-    globalThis.document?.addEventListener("visibilitychange", this.#wake);
+    // Vue and others put objects behind a Proxy, through which private fields cannot be reached.
+    const methods = /** @type {any} */ (this);
+    for (const name of Object.getOwnPropertyNames(Database.prototype)) {
+      if (name !== "constructor") methods[name] = methods[name].bind(this);
+    }
+    /** @param {string} type @param {() => void} call */
+    const on = (type, call) =>
+      globalThis.addEventListener?.(type, call, { capture: true, signal: this.#events.signal });
+    for (const type of ["online", "visibilitychange"]) on(type, () => this.#wake());
+    // `freeze` comes after `pagehide`, so what the page writes as it leaves is still sent.
+    const hasFreeze = "onfreeze" in (globalThis.document ?? {});
+    on(hasFreeze ? "freeze" : "pagehide", () => this.#freeze());
+    on(hasFreeze ? "resume" : "pageshow", () => this.#resume());
     this.#open();
   }
 
@@ -146,16 +264,29 @@ export class Database {
     const url = new URL(nodes[this.#attempts++ % nodes.length].replace(/\/?$/, "/v1/ws"), import.meta.url);
     const socket = (this.#socket = new WebSocket(url.href.replace(/^http/, "ws")));
     socket.onopen = () => this.#login(socket);
-    socket.onmessage = (event) => socket === this.#socket && this.#receive(JSON.parse(event.data));
+    socket.onmessage = (event) => socket === this.#socket && this.#receive(decode(event.data));
     socket.onclose = socket.onerror = () => socket === this.#socket && this.#lost();
     this.#heard();
   }
 
   /** After a sleep, or on another network, a connection may be lost without a sign. */
-  #wake = () => {
+  #wake() {
     if (this.#retry) this.#open();
     else if (this.#ready) this.#check();
-  };
+  }
+
+  /** The browser keeps the connection of a stopped page open, and so its ephemeral keys. */
+  #freeze() {
+    this.#isFrozen = true;
+    this.#disconnect(1000);
+    this.#set("offline");
+  }
+
+  #resume() {
+    if (!this.#isFrozen) return;
+    this.#isFrozen = false;
+    this.#open();
+  }
 
   #heard() {
     clearTimeout(this.#silence);
@@ -169,27 +300,43 @@ export class Database {
     this.#ask("watch", { patterns: [] }).then(({ position }) => this.#change({ position, changes: [] }), () => {});
   }
 
-  /** @param {WebSocket} socket */
+  /** Log in with a token. If it is of another user than the first one, the database ends.
+   * @param {WebSocket} socket */
   async #sendToken(socket) {
     const { database, user, getToken } = this.#settings;
     const token = getToken ? await getToken() : this.#settings.token;
     if (socket !== this.#socket) throw new Error("the connection was lost meanwhile");
+    if (getToken && !token) throw new Error("getToken gave no token");
     const names = { client: this.id, session: this.#session };
-    return this.#ask("login", { database, token, user, ...names });
+    this.#isLoggingIn = true;
+    try {
+      const answer = await this.#ask("login", { database, token, user, ...names });
+      if (this.#user !== undefined && answer.user !== this.#user) {
+        const error = failure("unauthorized", "the token is of another user: call connect again");
+        console.error(`nuntwist: no login to ${database}:`, error);
+        return this.#end("refused", error);
+      }
+      this.#user = answer.user;
+      this.#ahead = answer.time - performance.now();
+      this.#limit = answer.message_limit;
+    } finally {
+      this.#isLoggingIn = false;
+    }
   }
 
   /** @param {WebSocket} socket */
   async #login(socket) {
     try {
-      const answer = await this.#sendToken(socket);
-      this.#ahead = answer.time - Date.now();
-      this.#limit = answer.message_limit;
+      await this.#sendToken(socket);
     } catch (/** @type {any} */ error) {
       if (socket !== this.#socket) return;
       console.error(`nuntwist: no login to ${this.#settings.database}:`, error);
-      const isFinal = error instanceof NuntwistError && !["unavailable", "rate_limited"].includes(error.kind);
+      const isRefusal = error instanceof NuntwistError && !isTemporary(error);
+      // The next token of getToken may be right, but no token helps if there is no such database.
+      const isFinal = isRefusal && (!this.#settings.getToken || error.kind === "not_found");
       return isFinal ? this.#end("refused", error) : this.#lost();
     }
+    if (socket !== this.#socket) return;
     this.#ready = true;
     // In this order, what was done offline is in the first state that is shown.
     this.#unrenewed = new Set(this.#ephemeral.keys());
@@ -208,6 +355,8 @@ export class Database {
 
   #lost() {
     this.#tell();
+    // A watch may have closed the database.
+    if (this.#ended) return;
     this.#disconnect();
     // Full jitter: thousands of pages come back over some seconds, not all at once.
     const most = Math.min(15_000, 250 * 2 ** this.#failures++);
@@ -215,12 +364,13 @@ export class Database {
     this.#set("offline");
   }
 
-  /** @param {number} [code] 1000 tells the server that the page does not come back. */
+  /** @param {number} [code] 1000 tells the server to end the ephemeral keys at once. */
   #disconnect(code) {
     clearTimeout(this.#silence);
+    clearTimeout(this.#retry);
     const socket = this.#socket;
-    this.#socket = undefined;
-    this.#ready = false;
+    this.#socket = this.#retry = undefined;
+    this.#ready = this.#isLoggingIn = false;
     // Keys beyond the position may be from a part of the log that a failover cuts off.
     if (this.#isPartial) this.#position = "";
     this.#asked.clear();
@@ -235,23 +385,23 @@ export class Database {
     safely(() => this.onstatus(status));
   }
 
-  /** @param {Status} status @param {Error} error */
+  /** @param {Status} status @param {NuntwistError} error */
   #end(status, error) {
     this.#ended ??= error;
-    globalThis.removeEventListener?.("online", this.#wake);
-    globalThis.document?.removeEventListener("visibilitychange", this.#wake);
-    clearTimeout(this.#retry);
+    this.#events.abort();
     this.#disconnect(1000);
-    this.#watches.clear();
+    const watches = [...this.#watches, ...this.#listeners];
+    for (const held of [this.#watches, this.#listeners, this.#patterns, this.#known]) held.clear();
     this.#tell();
     for (const { reject } of this.#requests.values()) reject(error);
     this.#requests.clear();
     this.#set(status);
+    if (status === "refused") for (const { onError } of watches) safely(() => onError?.(error));
   }
 
   /** Close the connection; the page's ephemeral keys end. */
   close() {
-    this.#end("closed", new NuntwistError({ message: "the connection was closed", data: { kind: "closed" } }));
+    this.#end("closed", failure("closed", "the connection was closed"));
   }
 
   // -- requests ------------------------------------------------------------------------------
@@ -261,7 +411,7 @@ export class Database {
   #write(message) {
     const text = encode({ jsonrpc: "2.0", ...message });
     if (text.length * 3 > this.#limit && new TextEncoder().encode(text).length > this.#limit) {
-      throw new NuntwistError({ message: `the limit is ${this.#limit} bytes`, data: { kind: "too_large" } });
+      throw failure("too_large", `the limit is ${this.#limit} bytes`);
     }
     this.#socket?.send(text);
   }
@@ -278,15 +428,18 @@ export class Database {
 
   /** Ask until there is an answer, over any connection.
    * @param {string} method @param {any} params with its `signal`
+   * @param {{isUpdate?: boolean, makeKey?: () => string}} [how] `makeKey` gives the key when the
+   *   request is first sent
    * @returns {Promise<any>} */
-  #call(method, { signal, ...params }) {
+  #call(method, { signal, ...params }, { isUpdate, makeKey } = {}) {
     return new Promise((resolve, reject) => {
       signal?.throwIfAborted();
       if (this.#ended) throw this.#ended;
       const id = ++this.#lastId;
-      // A copy: the page may change the value while it waits.
-      const request = { id, method, params: JSON.parse(encode(params)), resolve, reject, sent: 0 };
-      if (method !== "get") request.params.once = ++this.#lastWrite;
+      const request = { id, method, params: copyOf(params), makeKey, resolve, reject, sent: 0 };
+      for (const { op = "set", key } of isUpdate ? [] : operationsOf(request)) {
+        if (op === "set" || op === "remove") this.#updates.delete(key);
+      }
       signal?.addEventListener("abort", () => {
         if (this.#requests.delete(id)) reject(signal.reason);
         this.#sendWaiting();
@@ -296,34 +449,49 @@ export class Database {
     });
   }
 
-  /** Send the requests that wait, in order, as far as the server keeps their answers. */
+  /** Send the requests that wait, in order, as far as the server takes them.
+   *
+   * A write gets its number when it is first sent. The server runs it only if each earlier number
+   * is done or covered by `answered`. A write that was sent and then given up leaves a gap, so the
+   * writes behind it wait until those before it are answered. */
   #sendWaiting() {
-    if (this.#ready && this.#unrenewed.size) this.#renew();
+    if (!this.#ready || this.#isLoggingIn) return;
+    if (this.#unrenewed.size) this.#renew();
+    // These are the numbers of the first and the last unanswered write before the request.
+    let first = 0, last = 0;
     for (const request of this.#requests.values()) {
-      if (!this.#ready || (request.socket !== this.#socket && !this.#send(request))) return;
+      const once = request.method === "get" ? 0 : request.once ?? this.#lastWrite + 1;
+      if (request.socket !== this.#socket) {
+        if (once && first && (once > last + 1 || once >= first + UNANSWERED)) return;
+        if (!this.#send(request, once, (first || once) - 1)) continue;
+      }
+      if (!once) continue;
+      // A gap between writes that this connection has sent does not close.
+      if (!first || once === last + 1) last = once;
+      first ||= once;
     }
   }
 
-  /** @param {any} request */
-  #send(request) {
+  /** Send a request, or else reject it; gives whether it was sent.
+   * @param {any} request @param {number} once its number; 0 for a read
+   * @param {number} answered the number up to which no write waits for an answer */
+  #send(request, once, answered) {
     const { id, method, params, sent } = request;
-    const { once } = params;
-    let lowest = once;
-    if (once) for (const one of this.#requests.values()) if ((lowest = one.params.once)) break;
-    if (once >= lowest + UNANSWERED) return false;
-    request.socket = this.#socket;
     try {
       if (once && sent && sent < Date.now() - UNSURE_MS) {
         const message = "it may have been done: the connection was lost for too long";
-        throw new NuntwistError({ message, data: { kind: "outcome_unknown" } });
+        throw failure("outcome_unknown", message);
       }
-      const repeated = once && { answered: lowest - 1, again: sent > 0 };
-      this.#write({ id, method, params: { ...params, ...repeated } });
-      request.sent ||= Date.now();
+      if (request.makeKey) params.key ??= request.makeKey();
+      const numbered = once && { once, answered, again: sent > 0 };
+      this.#write({ id, method, params: { ...params, ...numbered } });
     } catch (error) {
       this.#requests.delete(id);
       request.reject(error);
+      return false;
     }
+    Object.assign(request, { once, socket: this.#socket, sent: sent || Date.now() });
+    this.#lastWrite = Math.max(this.#lastWrite, once);
     return true;
   }
 
@@ -335,8 +503,8 @@ export class Database {
     // The rights have changed, the token has expired, or the node has no primary: begin again.
     if (method === "ended" || error?.data.retry) return this.#lost();
     if (method === "event" && params.event === "token-expiring" && this.#socket && this.#settings.getToken) {
-      // If this fails, the token expires.
-      return void this.#sendToken(this.#socket).catch(() => {});
+      // If this fails, the token expires, and the next connection asks for another one.
+      return void this.#sendToken(this.#socket).catch(() => {}).then(() => this.#sendWaiting());
     }
     const request = this.#asked.get(id) ?? this.#requests.get(id);
     if (!request) return;
@@ -353,27 +521,48 @@ export class Database {
 
   // -- ephemeral keys ------------------------------------------------------------------------
 
-  /** Record what a write has done to the ephemeral keys. @param {any} request @param {any} result */
-  #remember({ method, params }, result) {
+  /** Record what a request has done to the ephemeral keys.
+   * @param {any} request @param {any} result */
+  #remember(request, result) {
     const sums = [...(result.values ?? [result.value])];
-    for (const { op = "set", key, value, ephemeral, keep_ttl, ttl_ms } of params.operations ?? [{ ...params, op: method }]) {
+    for (const { op = "set", key, value, ephemeral, keep_ttl, ttl_ms } of operationsOf(request)) {
       if (op === "remove" || (op === "set" && !keep_ttl)) this.#ephemeral.delete(key);
       const own = this.#ephemeral.get(key);
-      const next = op === "increment" ? sums.shift() : op === "merge" ? { ...own?.value, ...value } : value;
-      if (next === undefined || !(own || ephemeral)) continue;
-      this.#ephemeral.set(key, { value: next, until: ttl_ms ? Date.now() + ttl_ms : own?.until ?? 0 });
+      // The sum is null for a page that may not read the key.
+      let next = op === "increment" ? sums.shift() ?? undefined : value;
+      if (op === "get" && own && own.value === undefined && !rounded.has(result)) {
+        own.value = structuredClone(result.value);
+      }
+      if (["get", "check", "remove"].includes(op) || !(own || ephemeral)) continue;
+      if (op === "merge") next = own?.value === undefined ? undefined : merged(own.value, value);
+      const until = ttl_ms ? Date.now() + ttl_ms : own?.until ?? 0;
+      this.#ephemeral.set(key, { value: next, until });
+      // A merge has made a key ephemeral whose other members the page does not know.
+      if (op === "merge" && !own) this.get(key).catch(() => {});
     }
   }
 
   /** Restore ephemeral keys after a reconnect, each when the writes to it are answered. */
   #renew() {
-    const open = [...this.#requests.values()].flatMap(({ params }) => params.operations ?? params);
+    const open = [...this.#requests.values()].flatMap(operationsOf);
     for (const key of this.#unrenewed) {
       if (open.some((one) => one.key === key)) continue;
       this.#unrenewed.delete(key);
-      const own = this.#ephemeral.get(key), ttl_ms = own?.until ? own.until - Date.now() : undefined;
-      // It is refused if its time is over, or another session has written it.
-      if (own) this.#ask("set", { key, value: own.value, ttl_ms, ephemeral: true, renew: true }).catch(() => this.#ephemeral.delete(key));
+      const own = this.#ephemeral.get(key);
+      if (!own) continue;
+      const ttl_ms = own.until ? own.until - Date.now() : undefined;
+      const params = { key, value: own.value, ttl_ms, ephemeral: true, renew: true };
+      this.#ask("set", params).catch((error) => {
+        if (isTemporary(error)) {
+          setTimeout(() => {
+            this.#unrenewed.add(key);
+            this.#sendWaiting();
+          }, RENEW_MS);
+        } else if (this.#ephemeral.get(key) === own) {
+          // Its time is over, or another session has written it.
+          this.#ephemeral.delete(key);
+        }
+      });
     }
   }
 
@@ -388,7 +577,6 @@ export class Database {
   /** Set a key; gives its version.
    * @param {string} key @param {any} value @param {Options} [options] @returns {Promise<string>} */
   async set(key, value, options) {
-    this.#updates.delete(key);
     return (await this.#call("set", { key, value, ...options })).version;
   }
 
@@ -407,7 +595,6 @@ export class Database {
 
   /** Remove a key. @param {string} key @param {Options} [options] */
   async remove(key, options) {
-    this.#updates.delete(key);
     await this.#call("remove", { key, ...options });
   }
 
@@ -415,13 +602,16 @@ export class Database {
    * @param {Operation[]} operations @param {{signal?: AbortSignal}} [options]
    * @returns {Promise<{version: string, values: number[]}>} */
   async transaction(operations, options) {
-    for (const { op = "set", key } of operations) if (op === "set" || op === "remove") this.#updates.delete(key);
     return this.#call("transaction", { operations, ...options });
   }
 
-  /** Change a value by a function, again if another page was faster. It gets undefined for a missing
-   * key; if it gives undefined, the key is removed. Gives the new value. It fails with `conflict` if this
-   * page sets or removes the key before it is done, so that it cannot undo that later write.
+  /** Change a value by a function, again if another page was faster. The function gets a copy of
+   * the value, or undefined for a missing key. It returns the new value, or `REMOVE` to remove the
+   * key, or undefined to change nothing. Gives the new value; undefined if none was written.
+   *
+   * It fails with `conflict` if this page sets or removes the key before it is done, so that it
+   * cannot undo that later write. It fails with `invalid` if the stored value has a number that
+   * JavaScript would round.
    * @param {string} key @param {(value: any) => any} change
    * @param {Pick<Options, "ttl_ms" | "ephemeral" | "signal">} [options] @returns {Promise<any>} */
   update(key, change, options = {}) {
@@ -439,66 +629,102 @@ export class Database {
 
   /** @param {string} key @param {(value: any) => any} change @param {Options} options @param {object} queue */
   async #update(key, change, { signal, ttl_ms, ephemeral }, queue) {
-    let known = this.#known.get(key) ?? (await this.#call("get", { key, signal }));
+    const read = () => this.#call("get", { key, signal });
+    const cached = this.#known.get(key);
+    let known = cached && !rounded.has(cached) ? cached : await read();
     for (;;) {
       const { value, version } = known;
       const next = await change(structuredClone(value));
       if (this.#updates.get(key) !== queue) {
-        throw new NuntwistError({ message: "this page has set or removed the key meanwhile", data: { kind: "conflict" } });
+        throw failure("conflict", "this page has set or removed the key meanwhile");
       }
-      const condition = version ? { if_version: version } : { if_exists: false };
+      if (next === undefined) {
+        // No condition is sent that would show the cached value to be old, so ask the server.
+        if (known !== cached || (known = await read()).version === version) return;
+        continue;
+      }
+      if (next !== REMOVE && rounded.has(known)) {
+        throw failure("invalid", `JavaScript would round a number in ${key}: use merge or set`);
+      }
+      const params = { key, signal, ...(version ? { if_version: version } : { if_exists: false }) };
       try {
-        if (next !== undefined) await this.#call("set", { key, value: next, keep_ttl: true, ttl_ms, ephemeral, signal, ...condition });
-        else if (version) await this.#call("remove", { key, signal, ...condition });
+        if (next === REMOVE) {
+          if (version) await this.#call("remove", params, { isUpdate: true });
+          return;
+        }
+        const write = { ...params, value: next, keep_ttl: true, ttl_ms, ephemeral };
+        await this.#call("set", write, { isUpdate: true });
         return next;
       } catch (/** @type {any} */ error) {
         if (error.kind !== "conflict") throw error;
-        known = error.data.version ? error.data : await this.#call("get", { key, signal });
+        known = error.data.version ? error.data : await read();
       }
     }
   }
 
-  /** Add a value under a new key that begins with a prefix; gives the key. These keys sort by time.
+  /** Add a value under a new key that begins with a prefix; gives the key. These keys sort by the
+   * time, on the clock of the server, at which they were sent.
    * @param {string} prefix @param {any} value @param {Options} [options] @returns {Promise<string>} */
   async add(prefix, value, options) {
-    this.#lastTime = Math.max(Date.now() + this.#ahead, this.#lastTime + 1);
-    const key = prefix + this.#lastTime.toString(36).padStart(9, "0") + random().slice(0, 8);
-    await this.set(key, value, options);
+    let key = "";
+    // The time of the server is known only after a login.
+    const makeKey = () => {
+      this.#lastTime = Math.max(Math.floor(performance.now() + this.#ahead), this.#lastTime + 1);
+      return (key = prefix + this.#lastTime.toString(36).padStart(9, "0") + random().slice(0, 8));
+    };
+    await this.#call("set", { value, ...options }, { makeKey });
     return key;
   }
 
   /** Send a value to the pages that listen to a key now. It is not stored. Of frequent values for
-   * one key, the newest is sent every 50 ms. @param {string} key @param {any} value @returns {void} */
+   * one key, the newest is sent every 50 ms. It throws `invalid` for what is no JSON value.
+   * @param {string} key @param {any} value @returns {void} */
   publish(key, value) {
+    const params = copyOf({ key, value });
     const isEarly = this.#published.has(key);
-    this.#published.set(key, isEarly ? { value } : undefined);
+    this.#published.set(key, isEarly || (this.#ready && this.#isLoggingIn) ? params : undefined);
     if (isEarly) return;
     setTimeout(() => {
       const next = this.#published.get(key);
       this.#published.delete(key);
       if (next) this.publish(key, next.value);
     }, 50);
-    if (this.#ready) this.#write({ method: "publish", params: { key, value } });
+    if (this.#ready && !this.#isLoggingIn) this.#write({ method: "publish", params });
   }
 
   // -- watching ------------------------------------------------------------------------------
 
   /** Keep a key, or all keys of a pattern (`cards/*`), as they are on the server. `tell` is called
-   * with the value, or with a Map sorted by key, now and after each change. Gives a function that
-   * ends the watch.
+   * with the value, or with a Map sorted by key, now and after each change. The values are copies
+   * for this watch; that of a key stays the same object until the key changes. If the server
+   * refuses the watch, now or later, it ends and `onError` is called. The option `last` gives only
+   * so many keys, the last ones. Gives a function that ends the watch.
    * @template {string} P
-   * @param {P} pattern
-   * @param {{last?: number} | Tell<P>} options `last` gives only so many keys, the last ones
-   * @param {Tell<P>} [tell]
+   * @overload
+   * @param {P} pattern @param {Tell<P>} tell @param {OnError} [onError]
+   * @returns {() => void}
+   * @overload
+   * @param {P} pattern @param {{last?: number}} options @param {Tell<P>} tell
+   * @param {OnError} [onError]
    * @returns {() => void} */
-  watch(pattern, options, tell) {
-    const { last = Infinity } = typeof options === "function" ? {} : options;
-    const call = /** @type {Function} */ (typeof options === "function" ? options : tell);
+  watch(/** @type {string} */ pattern, /** @type {any[]} */ ...rest) {
+    const { last = Infinity } = typeof rest[0] === "function" ? {} : rest.shift();
+    const [tell, onError] = rest;
+    // A change replaces the entry of its key, so only values that have changed are copied.
+    const copies = new WeakMap();
+    /** @param {string} key */
+    const valueOf = (key) => {
+      const known = this.#known.get(key);
+      if (known && !copies.has(known)) copies.set(known, structuredClone(known.value));
+      return known && copies.get(known);
+    };
     /** @param {Set<string>} changed */
     const show = (changed) => {
-      if (!pattern.endsWith("*")) return call(this.#known.get(pattern)?.value, changed);
+      if (!pattern.endsWith("*")) return tell(valueOf(pattern), changed);
       const entry = /** @type {Entry} */ (this.#patterns.get(pattern));
-      const keys = [...this.#known.keys()].filter((key) => key >= entry.first && matches(pattern, key)).sort();
+      const keys = [...this.#known.keys()]
+        .filter((key) => matches(pattern, key) && compare(key, entry.first) >= 0)
+        .sort(compare);
       if (entry.first && keys.length < last) {
         // One of the last keys was removed, and there are earlier ones.
         this.#load(pattern, entry.last);
@@ -506,16 +732,18 @@ export class Database {
         entry.first = keys[keys.length - entry.last];
         this.#forget([pattern]);
       }
-      call(new Map(keys.slice(-last).map((key) => [key, this.#known.get(key)?.value])), changed);
+      tell(new Map(keys.slice(-last).map((key) => [key, valueOf(key)])), changed);
     };
-    return this.#add(this.#watches, { pattern, isTold: false, changed: new Set(), tell: show }, last);
+    const watch = { pattern, isTold: false, changed: new Set(), tell: show, onError };
+    return this.#add(this.#watches, watch, last);
   }
 
-  /** Be told what other pages publish to a key or pattern. Gives a function that ends it.
+  /** Be told what other pages publish to a key or pattern. If the server refuses that, now or
+   * later, it ends and `onError` is called. Gives a function that ends it.
    * @param {string} pattern @param {(key: string, value: any, from: string) => void} tell
-   * @returns {() => void} */
-  listen(pattern, tell) {
-    return this.#add(this.#listeners, { pattern, tell }, 1);
+   * @param {OnError} [onError] @returns {() => void} */
+  listen(pattern, tell, onError) {
+    return this.#add(this.#listeners, { pattern, tell, onError }, 1);
   }
 
   /** @param {Set<any>} watches @param {{pattern: string} & Object<string, any>} watch
@@ -524,26 +752,50 @@ export class Database {
     const { pattern } = watch;
     const entry = this.#patterns.get(pattern);
     watches.add(watch);
-    if (!entry || entry.last < last) this.#load(pattern, last);
+    if (this.#ended) queueMicrotask(() => watches.delete(watch) && watch.onError?.(this.#ended));
+    else if (!entry || entry.last < last) this.#load(pattern, last);
     else this.#tellSoon();
     return () => {
       if (!watches.delete(watch)) return;
       if ([...this.#watches, ...this.#listeners].some((one) => one.pattern === pattern)) return;
-      this.#patterns.delete(pattern);
-      this.#forget([pattern]);
-      if (this.#ready) this.#ask("unwatch", { patterns: [pattern] }).catch(() => {});
+      this.#unwatch(pattern);
     };
+  }
+
+  /** @param {string} pattern */
+  #unwatch(pattern) {
+    this.#patterns.delete(pattern);
+    this.#forget([pattern]);
+    if (this.#ready) this.#ask("unwatch", { patterns: [pattern] }).catch(() => {});
+  }
+
+  /** End the watches of a pattern that the server has refused, and call their `onError`.
+   * @param {string} pattern @param {NuntwistError} error */
+  #refuse(pattern, error) {
+    const refused = [...this.#watches, ...this.#listeners].filter((one) => one.pattern === pattern);
+    for (const watch of refused) {
+      this.#watches.delete(/** @type {any} */ (watch));
+      this.#listeners.delete(watch);
+    }
+    this.#unwatch(pattern);
+    for (const { onError } of refused) {
+      if (onError) safely(() => onError(error));
+      else console.error(`nuntwist: no watch of ${pattern}:`, error);
+    }
   }
 
   /** Remove keys of patterns that are not on the server any more, or not watched.
    * @param {string[]} patterns @param {Set<string>} [present] the keys on the server */
   #forget(patterns, present) {
     const watched = [...this.#patterns];
+    /** @param {string} key */
+    const isWatched = (key) =>
+      watched.some(([one, { first }]) => matches(one, key) && compare(key, first) >= 0);
     for (const key of this.#known.keys()) {
       if (!patterns.some((one) => matches(one, key))) continue;
       if (present) {
         if (!present.has(key)) this.#put({ key, removed: true });
-      } else if (!watched.some(([one, { first }]) => key >= first && matches(one, key))) {
+      } else if (!isWatched(key)) {
         this.#known.delete(key);
       }
     }
@@ -569,9 +821,11 @@ export class Database {
         const found = await this.#ask("get", { pattern, limit: last, reverse: true });
         // If they do not fit into one answer, the whole state is loaded.
         if (!found.more || found.entries.length === last) {
-          for (const one of found.entries) this.#put(one);
+          for (const one of found.entries) {
+            if (this.#known.get(one.key)?.version !== one.version) this.#put(one);
+          }
           const first = (entries[0].first = found.more ? found.entries.at(-1).key : "");
-          const earlier = [...this.#known.keys()].filter((key) => key < first);
+          const earlier = [...this.#known.keys()].filter((key) => compare(key, first) < 0);
           this.#forget(patterns, new Set([...earlier, ...found.entries.map((/** @type {any} */ one) => one.key)]));
           since = found.position;
         }
@@ -585,12 +839,17 @@ export class Database {
       }
       this.#position = position;
       this.#isPartial = false;
-    } catch (error) {
+    } catch (/** @type {any} */ error) {
+      // Another node may be able to answer; the picture and the position stay for it.
+      if (isTemporary(error)) return void (this.#arriving.has(state) && this.#lost());
       // The position will go on without them.
       for (const entry of entries) entry.isKnown = false;
-      if (patterns.length === 1) console.error(`nuntwist: no watch of ${pattern}:`, error);
-      // One of them may not be read any more.
-      else await Promise.all(patterns.map((one) => this.#patterns.has(one) && this.#fetch([one])));
+      if (patterns.length > 1) {
+        // One of them may not be read any more.
+        await Promise.all(patterns.map((one) => this.#patterns.has(one) && this.#fetch([one])));
+      } else if (this.#patterns.get(pattern) === entries[0]) {
+        this.#refuse(pattern, error);
+      }
       this.#isPartial = false;
     }
     this.#arriving.delete(state);
@@ -609,9 +868,10 @@ export class Database {
   }
 
   /** @param {any} change */
-  #put({ key, value, version, removed }) {
+  #put(change) {
+    const { key, removed } = change;
     if (removed) this.#known.delete(key);
-    else this.#known.set(key, { value, version });
+    else this.#known.set(key, change);
     for (const { pattern, changed } of this.#watches) if (matches(pattern, key)) changed.add(key);
   }
 
@@ -644,7 +904,7 @@ export class Database {
   /** @param {{key: string, value: any, from: string}} params */
   #hear({ key, value, from }) {
     for (const { pattern, tell } of this.#listeners) {
-      if (matches(pattern, key)) safely(() => tell(key, value, from));
+      if (matches(pattern, key)) safely(() => tell(key, structuredClone(value), from));
     }
   }
 }
