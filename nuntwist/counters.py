@@ -67,6 +67,7 @@ class Counters:
     snapshots_failed: int = _event("snapshot_failures", "Rounds of snapshots that failed.")
     messages_dropped: int = _event("messages_dropped", "Messages not sent to a slow reader.")
     slowed: int = _event("rate_limited", "Waits of connections (NUN_COMMAND_RATE).")
+    failed_downloads: int = _event("download_failures", "Public files that could not be sent.")
     resumes_failed: int = _event("resume_failures", "Failed reads of the log for a returning page.")
     quota_refusals: int = _event("quota_refusals", "Writes refused because of a quota.")
     failed_logins: int = _event("failed_logins", "Logins with a wrong name, password or token.")

@@ -50,6 +50,7 @@ EVENTS: Final = {
     "proxies_refused": "connections refused on a port for proxies (haproxy:)",
     "pages_refused": "web pages refused because of their origin (NUN_ALLOWED_ORIGINS)",
     "nodes_refused": "connections of nodes refused because of their certificate (NUN_PEER_CA)",
+    "failed_downloads": "files of the public directory that could not be sent (NUN_PUBLIC_DIR)",
     "failed_handshakes": "failed TLS handshakes",
 }
 """What the log says of each event, by its counter."""

@@ -281,6 +281,7 @@ class MemoryNode:
     :param files: the data directory for full syncs; by default an empty one.
     :param policy: limits and timeouts for clients, other than the defaults.
     :param seed: of its random numbers.
+    :param public: the directory whose files the HTTP port serves; by default there is none.
     :ivar policy: shared by the transports.
     :ivar monitoring: answers ``/metrics`` and the health checks.
     """
@@ -297,6 +298,7 @@ class MemoryNode:
         files: Files | None = None,
         policy: PolicySettings | None = None,
         seed: int = 1,
+        public: str | None = None,
     ) -> None:
         self.clock = clock or HeapClock()
         self.oplog = oplog or MemoryOplog()
@@ -331,7 +333,7 @@ class MemoryNode:
         self.monitoring = Monitoring(
             lambda: self.node.replica_set, self.node.catalogue, self.lines, self.frames
         )
-        resource = HttpResource(pipeline, (), self.monitoring.by_path)
+        resource = HttpResource(pipeline, (), self.monitoring.by_path, public)
         self.site = HttpSite(resource, self.policy, clock, 8 << 20, pipeline)
         self.site.frames = self.frames
 

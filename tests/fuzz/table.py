@@ -15,6 +15,7 @@ _ROWS: Final = (
     Target("messages", "the JSON dialect, to a whole node", wire.messages, None, 1 << 12),
     Target("upgrade", "the request for an upgrade", wire.handshake, None, 1 << 15),
     Target("http", "HTTP requests, to a whole node", wire.http, None, 1 << 15),
+    Target("routes", "every HTTP route with its headers, files too", wire.routes, None, 1 << 15),
     Target("small-frames", "small WebSocket frames, in bulk", wire.small_frames),
     Target("lines", "framing of lines", language.lines),
     Target("split", "commands between semicolons", language.split),

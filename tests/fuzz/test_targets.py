@@ -24,6 +24,7 @@ NODES = (
     "websocket",
     "upgrade",
     "http",
+    "routes",
     "start",
     "replay",
     "restore",

@@ -160,6 +160,62 @@ _UPGRADE = (
     b"Origin: https://example.com\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n"
     b"Sec-WebSocket-Version: 13\r\n\r\n"
 )
+_BEARER = b"Authorization: Bearer t"
+_JSON = b"Content-Type: application/json"
+ROUTES: list[tuple[bytes, list[bytes], bytes]] = [
+    (b"GET /a.js", [b"Range: bytes=10-19", b'If-None-Match: W/"1", "2"', b"If-Match: *"], b""),
+    (b"GET /large", [b"Range: bytes=-66000", b'If-Range: "1"'], b""),
+    (b"HEAD /empty", [b"Range: bytes=0-"], b""),
+    (b"GET /docs?a=%20", [b"X-Forwarded-For: 10.0.0.1"], b""),
+    (b"GET /board/42", [b"Accept: text/html"], b""),
+    (b"GET /.well-known/a", [], b""),
+    (b"GET /docs%2f..%2f.env", [], b""),
+    (b"GET /link", [], b""),
+    (b"GET /fifo", [], b""),
+    (b"GET /nuntwist.js", [], b""),
+    (b"GET /v1/openapi.json", [], b""),
+    (b"GET /metrics", [b"X-Forwarded-For: 127.0.0.1"], b""),
+    (b"GET /readyz", [], b""),
+    (b"HEAD /healthz", [], b""),
+    (b"OPTIONS *", [], b""),
+    (b"OPTIONS /v1/db/d/keys", [b"Origin: http://localhost:1"], b""),
+    (b"POST /", [b"Origin: http://localhost:1", b"Expect: 100-continue"], b"use-db d t;get a"),
+    (b"GET /v1/db/d/keys/a", [b"Authorization: Basic OnQ=", b"If-None-Match: *"], b""),
+    (b"PUT /v1/db/d/keys/a?ttl_ms=1000", [_BEARER, b"If-None-Match: *"], b'{"a":1}'),
+    (b"PATCH /v1/db/d/keys?key=a", [_BEARER], b'{"a":null}'),
+    (b"DELETE /v1/db/d/keys/a", [_BEARER, b'If-Match: "1"'], b""),
+    (b"GET /v1/db/d/keys?pattern=a*&after=a&limit=2&reverse=1&user=&token=t", [], b""),
+    (
+        b"POST /v1/db/d/transaction",
+        [_BEARER, _JSON],
+        b'{"operations":[{"op":"set","key":"a","value":1}]}',
+    ),
+    (b"POST /v1/db/d/publish", [_BEARER, _JSON], b'{"key":"a","value":1}'),
+    (b"GET /v1/db/d/events?watch=a*&since=", [_BEARER, b"Accept: text/event-stream"], b""),
+    (b"GET /v1/db/d/events?watch=a&token=t", [b"Last-Event-ID: 1.1.1"], b""),
+    (
+        b"GET /v1/ws",
+        [
+            b"Origin: http://localhost:1",
+            b"Upgrade: websocket",
+            b"Connection: Upgrade",
+            b"Sec-WebSocket-Version: 13",
+            b"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==",
+        ],
+        b"",
+    ),
+]
+"""A request to each route of the HTTP port: its method and target, its headers, and its body."""
+
+
+def request(start: bytes, headers: list[bytes], body: bytes) -> bytes:
+    """Make an HTTP request. ``Host`` and ``Content-Length`` are added unless they are given."""
+    given = {header.partition(b":")[0] for header in headers}
+    usual = {b"Host": b"localhost", b"Content-Length": b"%d" % len(body)}
+    added = [b"%b: %b" % pair for pair in usual.items() if pair[0] not in given]
+    return b"\r\n".join([start + b" HTTP/1.1", *added, *headers, b"", body])
+
+
 _LINES = [
     b"get a\nset a v w\nset-safe a 3 x\nget-safe a\nincrement n 2\nkeys\nwatch a\nremove a\nping\n",
     b"set a 1;\r\nget a\r\n\nget $$token\nset $x 1\nunwatch-all\nuse-db d t\nget a\nkeys a*\n",
@@ -242,6 +298,7 @@ def valid() -> dict[str, list[bytes]]:
         "websocket": _FRAMES,
         "upgrade": [_UPGRADE + client_frame(b"ping"), _UPGRADE.replace(b"13", b"99"), _REQUEST],
         "http": [_REQUEST, _CHUNKED, _REQUEST.replace(b"44", b"4400"), b"HEAD / HTTP/1.0\r\n\r\n"],
+        "routes": [request(*route) for route in ROUTES],
         "small-frames": _FRAMES,
         "lines": [*_LINES, b"x" * 64 + b"\n" + b"y" * 65 + b"\nget k"],
         "split": [b"get a; get b ;\r\n;set k a\nb", b"keys"],

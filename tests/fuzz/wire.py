@@ -7,19 +7,26 @@ whose judge is Autobahn with no help.
 
 from __future__ import annotations
 
+import atexit
 import json
+import os
 import re
+import tempfile
+from functools import cache
+from pathlib import Path
 from typing import Any
 
 from nuntwist.database.limits import Limits
 from nuntwist.engine import fast_path
 from nuntwist.net import websocket
+from nuntwist.net.limits import PolicySettings
 from nuntwist.net.websocket import AT_ONCE, frame_size, read_small_frames
 from nuntwist.testing import Connection, MemoryNode
 from tests.fuzz.target import cut, nothing_fails, put
 
 LIMITS = Limits(line=400)
 _DATE = re.compile(rb"\r\nDate: [^\r]*")
+_SECRET = b"the content of a file that is not public"
 _CLOSE = 8
 _PONG = 10
 
@@ -144,19 +151,61 @@ def _slowly(data: bytes) -> tuple[list[bytes], int]:
     return texts, at
 
 
+@cache
+def _public() -> tempfile.TemporaryDirectory[str]:
+    """Make a public directory with files that must be served, and with some that must not."""
+    directory = tempfile.TemporaryDirectory()
+    atexit.register(directory.cleanup)
+    public = Path(directory.name, "public")
+    for name in ("index.html", "a.js", "docs/index.html", ".well-known/a", ".env", "../outside"):
+        (public / name).parent.mkdir(parents=True, exist_ok=True)
+        (public / name).write_bytes(_SECRET if name in (".env", "../outside") else b"x" * 1000)
+    (public / "large").write_bytes(b"x" * 70_000)
+    (public / "empty").touch()
+    (public / "link").symlink_to("../outside")
+    os.mkfifo(public / "fifo")
+    return directory
+
+
+def http_node() -> MemoryNode:
+    """Make a node with a database, a public directory, and a trusted proxy as its client."""
+    settings = PolicySettings(proxies=("192.168.1.1",))
+    node = MemoryNode(limits=LIMITS, policy=settings, public=f"{_public().name}/public")
+    node.admin("create-db d t").close()
+    node.site.body_limit = 2_000
+    return node
+
+
+def exchange(node: MemoryNode, pieces: list[bytes]) -> tuple[bytes, bool]:
+    """Send bytes to the HTTP port; give the answers, and whether the connection was closed."""
+    client = Connection(node, node.site)
+    for piece in pieces:
+        client.deliver(piece)
+    node.clock.advance(100)
+    answer, is_closed = _DATE.sub(b"", client.taken()), client.closed
+    client.close()
+    assert not answer or answer.startswith(b"HTTP/1.")
+    assert _SECRET not in answer
+    assert b"\r\nServer: Twisted" not in answer
+    return answer, is_closed
+
+
 def http(data: bytes) -> None:
     """Requests over HTTP, headers and all."""
     found = []
     with nothing_fails():
         for pieces in ([data], cut(data)):
-            node = MemoryNode(limits=LIMITS)
-            node.admin("create-db d t").close()
-            node.site.body_limit = 2_000
-            client = Connection(node, node.site)
-            for piece in pieces:
-                client.deliver(piece)
-            node.clock.advance(100)
-            answer = _DATE.sub(b"", client.taken())
-            assert not answer or answer.startswith(b"HTTP/1.")
-            found.append((answer, client.closed, _state(node)))
+            node = http_node()
+            answer, is_closed = exchange(node, pieces)
+            found.append((answer, is_closed, _state(node)))
     assert found[0] == found[1]
+
+
+def routes(data: bytes) -> None:
+    """Requests to every route of the HTTP port, which must not fail or give away a secret.
+
+    The answers are not compared: metrics differ from run to run, and a connection is handed over
+    to WebSocket only if its first line comes in one piece.
+    """
+    with nothing_fails():
+        exchange(http_node(), [data] if data else [])

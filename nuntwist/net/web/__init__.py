@@ -2,7 +2,8 @@
 
 - ``http``        the protocol and its limits; commands in the body of a POST
 - ``rest``        the routes below ``/v1``; ``request`` runs one, or streams its events
-- ``public``      the page at ``/``, the module for pages, and the files of the public directory
+- ``public``      the page at ``/``, and the module for pages
+- ``static``      the files of the public directory
 - ``monitoring``  ``/metrics``, ``/healthz``, ``/readyz``
 
 Read ``http`` first: it finds the resource that answers a request.

@@ -39,10 +39,11 @@ from nuntwist.net.connection import RateLimiter
 from nuntwist.net.limits import ConnectionPolicy
 from nuntwist.net.origins import Origins, sent_origin
 from nuntwist.net.tls import NO_TLS, TLS_RECORD, TLS_SPOKEN
-from nuntwist.net.web.public import MODULES, module_response, page_response, public_file
+from nuntwist.net.web.public import MODULES, module_response, page_response
 from nuntwist.net.web.request import Problem, count_client
 from nuntwist.net.web.rest import PREFLIGHT as REST_PREFLIGHT
 from nuntwist.net.web.rest import RestApi
+from nuntwist.net.web.static import PublicFiles
 from nuntwist.sessions.session import Session
 
 Headers = Iterable[tuple[bytes, bytes]]
@@ -60,6 +61,7 @@ REST_HEADERS: Final = (
     (b"x-content-type-options", b"nosniff"),
 )
 USAGE: Final = b"POST commands, or GET / for a page\n"
+TOO_MANY: Final = b"there are too many requests from your address\n"
 SERVER: Final = b"nuntwist"
 """The ``Server`` header; without versions."""
 METHODS: Final = b"GET, HEAD, POST"
@@ -240,9 +242,11 @@ class HttpRequest(Request):
             # Twisted splits a query at semicolons too, which would name another key.
             super().requestReceived(command, path.replace(b";", b"%3B"), version)
 
-    def render(self, resrc: Any) -> None:
-        self.setHeader(b"server", SERVER)
-        super().render(resrc)
+    def write(self, data: bytes) -> None:
+        """Replace Twisted's name and version, also in the answers that it gives by itself."""
+        if not self.startedWriting:
+            self.setHeader(b"server", SERVER)
+        super().write(data)
 
     def _check_size(self, size: int) -> bool:
         limit: int = self.channel.site.body_limit
@@ -382,6 +386,9 @@ class HttpConnection(HTTPChannel):
         if not self._has_begun:
             # Before the end of a TLS handshake nothing can be sent.
             self.abort("handshake")
+        elif self.requests and self.requests[0].startedWriting:
+            # A status line would become a part of the file that is being sent.
+            self.abort("the client does not read")
         elif self.requests or self._buffer.strip(b"\r\n"):
             self.refuse(*TOO_SLOW)
         else:
@@ -427,7 +434,7 @@ class HttpResource(Resource):
     ) -> None:
         super().__init__()
         self.rest = RestApi(pipeline)
-        self._public = public
+        self._files = None if public is None else PublicFiles(public)
         self._pipeline = pipeline
         self.origins = Origins(origins)
         self._others = others or {}
@@ -445,9 +452,11 @@ class HttpResource(Resource):
             return _refuse(request, 405, b"this method is not supported: " + USAGE)
         if path in MODULES:
             return answer(request, 200, *module_response(path))
-        if self._public is not None and (file := public_file(self._public, request)) is not None:
-            request.setHeader(b"cache-control", b"no-cache")
-            return file.render(request)
+        if self._files is not None:
+            if not count_client(request, _client_of(request)[0]):
+                return _refuse(request, 429, TOO_MANY)
+            if self._files.serve(request):
+                return NOT_DONE_YET
         if path == b"/":
             return answer(request, 200, *page_response())
         return _refuse(request, 404, b"nothing here: " + USAGE)
@@ -456,11 +465,8 @@ class HttpResource(Resource):
         """Check the origin of a request for data, and run it; or allow it, in a preflight."""
         channel: Any = request.channel
         policy: ConnectionPolicy = channel.site.policy
-        # A unix socket has no host.
-        host = getattr(request.getClientAddress(), "host", None)
         headers = request.requestHeaders
-        behind = policy.trusted.client_behind(host, headers.getRawHeaders(b"x-forwarded-for", []))
-        peer = behind or host or UNIX
+        behind, peer = _client_of(request)
         origin = sent_origin(headers.getRawHeaders(b"origin", []))
         asked = (request.getHeader(b"host") or b"").decode("latin-1")
         admit = self.origins.admit_page if is_rest else self.origins.admit
@@ -481,10 +487,20 @@ class HttpResource(Resource):
         if request.method == b"OPTIONS":
             return answer(request, 200, b"", (*shared_text(request), *PREFLIGHT))
         if not count_client(request, behind):
-            return _refuse(request, 429, b"there are too many requests from your address\n")
+            return _refuse(request, 429, TOO_MANY)
         assert request.content is not None
         CommandRequest(request, self._pipeline, peer).run(request.content.read())
         return NOT_DONE_YET
+
+
+def _client_of(request: Request) -> tuple[str | None, str]:
+    """Give the address that a trusted proxy names, or None, and the address for the log."""
+    channel: Any = request.channel
+    # A unix socket has no host.
+    host = getattr(request.getClientAddress(), "host", None)
+    forwarded = request.requestHeaders.getRawHeaders(b"x-forwarded-for", [])
+    behind = channel.site.policy.trusted.client_behind(host, forwarded)
+    return behind, behind or host or UNIX
 
 
 def _refuse(request: Request, code: int, text: bytes) -> int:

@@ -1,5 +1,4 @@
-"""Files for browsers: the page at ``/``, the module for pages, and what an operator puts into the
-public directory.
+"""The node's own files for browsers: the page at ``/``, and the module for pages.
 
 ``page.html`` shows the keys of a database by the module for pages. Its Content-Security-Policy
 allows exactly the inline blocks that stand in it, by their SHA-256, files of the node, and
@@ -15,10 +14,6 @@ from base64 import b64encode
 from hashlib import sha256
 from importlib.resources import files
 from typing import Final
-
-from twisted.web.resource import Resource, getChildForRequest
-from twisted.web.server import Request
-from twisted.web.static import File
 
 Headers = tuple[tuple[bytes, bytes], ...]
 
@@ -44,14 +39,6 @@ def module_response(path: bytes) -> tuple[bytes, tuple[tuple[bytes, bytes], ...]
         (b"cross-origin-resource-policy", b"cross-origin"),
     )
     return text, headers
-
-
-def public_file(directory: str, request: Request) -> Resource | None:
-    """The file that a request asks for, unless a name begins with a dot; None if there is none."""
-    if any(part.startswith(b".") for part in request.postpath or ()):
-        return None
-    found = getChildForRequest(File(directory), request)
-    return found if isinstance(found, File) and found.isfile() else None
 
 
 def inline_blocks(page: bytes, element: bytes) -> list[bytes]:

@@ -1,0 +1,295 @@
+"""The files of the public directory, as a client of the HTTP port sees them."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+
+from nuntwist.net.limits import PolicySettings
+from nuntwist.testing import Connection, MemoryNode
+from tests.fuzz.target import nothing_fails
+
+DATA = bytes(range(250)) * 4
+LARGE = DATA * 1000
+NAVIGATION = "Accept: text/html,application/xhtml+xml,*/*;q=0.8"
+
+
+class Answer(NamedTuple):
+    status: int
+    headers: dict[str, str]
+    body: bytes
+
+
+Get = Callable[..., Answer]
+
+
+@pytest.fixture
+def public(tmp_path: Path) -> Path:
+    public = tmp_path / "public"
+    for name in (
+        *("index.html", "docs/index.html", "assets/a b.js", "é.css", ".well-known/security.txt"),
+        *(".env", ".git/config", "docs/.secret", ".well-known/.secret", "docs/.well-known/a"),
+        *("../outside", "../public-not/a"),
+    ):
+        (public / name).parent.mkdir(parents=True, exist_ok=True)
+        (public / name).write_text(name)
+    (public / "data").write_bytes(DATA)
+    return public
+
+
+@pytest.fixture
+def node(public: Path) -> Iterator[MemoryNode]:
+    with nothing_fails():
+        yield MemoryNode(public=str(public))
+
+
+@pytest.fixture
+def get(node: MemoryNode) -> Get:
+    def get(path: str, *headers: str, method: bytes = b"GET") -> Answer:
+        given = [one.encode("latin-1") for one in headers]
+        head, body = node.request(method, b"", path.encode(), *given)
+        first, *lines = head.decode().split("\r\n")
+        found = {name.lower(): value for name, value in (one.split(": ", 1) for one in lines)}
+        if method == b"GET":
+            assert int(found.get("content-length", 0)) == len(body)
+        return Answer(int(first.split()[1]), found, body)
+
+    return get
+
+
+# -- which file is served --
+
+
+@pytest.mark.parametrize(
+    ("path", "name"),
+    [
+        ("/", "index.html"),
+        ("/docs/", "docs/index.html"),
+        ("/assets/a%20b.js?v=1", "assets/a b.js"),
+        ("/%C3%A9.css", "é.css"),
+        ("/.well-known/security.txt", ".well-known/security.txt"),
+    ],
+)
+def test_a_file_is_served(get: Get, path: str, name: str) -> None:
+    answer = get(path)
+    assert (answer.status, answer.body) == (200, name.encode())
+
+
+@pytest.mark.parametrize(
+    "path",
+    [
+        *("/.env", "/%2eenv", "//.env", "/x%2f..%2f.env", "/x%2f..%2f.git/config", "/%2f.env"),
+        *("/docs/.secret", "/docs%2F.secret", "/.well-known/.secret", "/docs/.well-known/a"),
+        *("/.well-known/../.env", "/.well-known%2f..%2f.env", "/../outside", "/%2e%2e%2foutside"),
+        *("/a%00", "/data%00.js", "data"),
+    ],
+)
+def test_hidden_files_and_invalid_paths_are_not_found(get: Get, path: str) -> None:
+    assert get(path).status == get(path, NAVIGATION).status == 404
+
+
+@pytest.mark.parametrize("path", ["/assets", "/assets/", "/data/", "/%ff", "/" + "a" * 5000])
+def test_what_is_no_file_is_not_found(get: Get, path: str) -> None:
+    assert get(path).status == 404
+
+
+@pytest.mark.parametrize("target", ["../outside", "../public-not/a", ".env", "link", "/dev/zero"])
+def test_a_link_to_what_is_not_public_is_not_followed(get: Get, public: Path, target: str) -> None:
+    (public / "link").symlink_to(target)
+    (public / "above").symlink_to("..")
+    assert get("/link").status == get("/above/outside").status == 404
+
+
+def test_links_to_public_files_and_to_the_directory_are_followed(public: Path) -> None:
+    (public / "link.js").symlink_to("data")
+    (public.parent / "current").symlink_to("public")
+    node = MemoryNode(public=str(public.parent / "current"))
+    head, body = node.request(b"GET", path=b"/link.js")
+    assert body == DATA
+    assert b"text/javascript" in head
+
+
+def test_a_fifo_is_not_opened(get: Get, public: Path) -> None:
+    os.mkfifo(public / "fifo")
+    assert get("/fifo").status == 404
+
+
+@pytest.mark.parametrize(
+    ("path", "location"),
+    [("/docs", "./docs/"), ("/docs?a=%20&b", "./docs/?a=%20&b"), ("//docs", "./docs/")],
+)
+def test_a_directory_gets_its_slash(get: Get, path: str, location: str) -> None:
+    answer = get(path)
+    assert (answer.status, answer.headers["location"]) == (301, location)
+
+
+@pytest.mark.parametrize("path", ["/board/42", "/board/", "/users/ann.lee", "/assets"])
+def test_a_navigation_gets_the_first_page(get: Get, public: Path, path: str) -> None:
+    answer = get(path, NAVIGATION)
+    assert (answer.status, answer.body, answer.headers["vary"]) == (200, b"index.html", "accept")
+    assert get(path, "Accept: */*").status == 404
+    (public / "index.html").unlink()
+    assert get(path, NAVIGATION).status == 404
+
+
+@pytest.mark.parametrize("path", ["/app.js", "/a/b.PNG", "/v1", "/v1/x", "/.well-known/x"])
+def test_a_missing_file_or_route_does_not_get_the_first_page(get: Get, path: str) -> None:
+    assert get(path, NAVIGATION).status == 404
+
+
+@pytest.mark.parametrize(
+    ("name", "content_type"),
+    [
+        ("a.js.map", "application/json"),
+        ("a.mjs", "text/javascript; charset=utf-8"),
+        ("a.HTML", "text/html; charset=utf-8"),
+        ("a.wasm", "application/wasm"),
+        ("a.woff2", "font/woff2"),
+        ("a.unknown", "application/octet-stream"),
+        ("a.html.gz", "application/octet-stream"),
+        ("a", "application/octet-stream"),
+    ],
+)
+def test_content_types(get: Get, public: Path, name: str, content_type: str) -> None:
+    (public / name).touch()
+    headers = get(f"/{name}").headers
+    assert (headers["content-type"], headers["x-content-type-options"]) == (content_type, "nosniff")
+
+
+# -- versions and ranges --
+
+
+@pytest.mark.parametrize("age", [0, 1000])
+def test_a_replaced_file_is_sent_again_whatever_its_date(get: Get, public: Path, age: int) -> None:
+    tag = get("/data").headers["etag"]
+    cached = (
+        f'If-None-Match: "other", W/{tag}',
+        "If-Modified-Since: Fri, 01 Jan 2100 00:00:00 GMT",
+    )
+    assert get("/data", *cached).status == 304
+    assert get("/data", "Range: bytes=1-", f"If-Range: {tag}", f"If-Match: {tag}").status == 206
+    date = (public / "data").stat().st_mtime_ns - age * 10**9
+    (public / "new").write_bytes(DATA[::-1])
+    os.utime(public / "new", ns=(date, date))
+    (public / "new").replace(public / "data")
+    assert get("/data", *cached).body == DATA[::-1]
+    assert get("/data", "Range: bytes=1-", f"If-Range: {tag}").body == DATA[::-1]
+    assert get("/data", "Range: bytes=1-", f"If-Match: {tag}").status == 412
+
+
+@pytest.mark.parametrize(
+    ("asked", "first", "last"),
+    [("0-0", 0, 0), ("990-", 990, 999), ("5-5000", 5, 999), ("-10", 990, 999), ("-200000", 0, 999)],
+)
+def test_one_range_is_clamped(get: Get, asked: str, first: int, last: int) -> None:
+    answer = get("/data", f"Range: bytes={asked}")
+    assert (answer.status, answer.body) == (206, DATA[first : last + 1])
+    assert answer.headers["content-range"] == f"bytes {first}-{last}/1000"
+
+
+@pytest.mark.parametrize("asked", ["0-1,5-6", "\xff-", "-", "", "9-1", "0-" + "9" * 5000])
+def test_other_ranges_get_the_whole_file(get: Get, asked: str) -> None:
+    answer = get("/data", f"Range: bytes={asked}")
+    assert (answer.status, answer.body) == (200, DATA)
+
+
+@pytest.mark.parametrize("asked", ["1000-", "1000-2000", "-0"])
+def test_a_range_beyond_the_end_is_refused(get: Get, asked: str) -> None:
+    answer = get("/data", f"Range: bytes={asked}")
+    assert (answer.status, answer.headers["content-range"]) == (416, "bytes */1000")
+
+
+def test_head_gives_the_length_alone(get: Get) -> None:
+    answer = get("/data", method=b"HEAD")
+    assert (answer.status, answer.headers["content-length"], answer.body) == (200, "1000", b"")
+
+
+# -- large files --
+
+
+def stalled_download(node: MemoryNode, public: Path, more: bytes = b"") -> Connection:
+    """Request a large file as a client whose buffer is full after each write."""
+    (public / "large").write_bytes(LARGE)
+    client = Connection(node, node.site)
+    transport, write = client.transport, client.transport.write
+
+    def fill(data: bytes) -> None:
+        write(data)
+        if transport.producer is not None:
+            transport.producer.pauseProducing()
+
+    transport.write = fill  # type: ignore[method-assign]  # A real transport pauses like this.
+    client.deliver(b"GET /large HTTP/1.1\r\nHost: localhost\r\n" + more + b"\r\n")
+    return client
+
+
+def read_on(client: Connection) -> bytes:
+    """Take what was sent, and let the node send more."""
+    data = client.taken()
+    assert client.transport.producer is not None
+    client.transport.producer.resumeProducing()
+    client.node.settle()
+    return data
+
+
+def test_a_large_range_is_sent_whole(get: Get, public: Path) -> None:
+    (public / "large").write_bytes(LARGE)
+    assert get("/large", "Range: bytes=7-900000").body == LARGE[7:900001]
+
+
+def test_a_slow_client_gets_a_file_piece_by_piece(node: MemoryNode, public: Path) -> None:
+    client = stalled_download(node, public, b"\r\nGET /docs/ HTTP/1.1\r\nHost: localhost\r\n")
+    pieces = []
+    for _ in range(20):
+        pieces.append(read_on(client))
+        node.clock.advance(40)
+        if pieces[-1].endswith(b"docs/index.html"):
+            break
+    assert max(map(len, pieces)) < 70_000
+    body = b"".join(pieces).partition(b"\r\n\r\n")[2]
+    assert body.startswith(LARGE + b"HTTP/1.1 200 ")
+    assert body.endswith(b"docs/index.html")
+
+
+def test_a_client_that_stops_reading_is_closed(node: MemoryNode, public: Path) -> None:
+    client = stalled_download(node, public)
+    node.clock.advance(65)
+    assert client.closed
+    assert LARGE.startswith(client.taken().partition(b"\r\n\r\n")[2])
+
+
+@pytest.mark.parametrize("change", [lambda path: path.write_bytes(LARGE[::-1]), os.mkfifo, id])
+def test_a_download_is_aborted_when_its_file_is_replaced_or_removed(
+    node: MemoryNode, public: Path, change: Callable[[Path], object]
+) -> None:
+    client = stalled_download(node, public)
+    (public / "large").rename(public / "old")
+    change(public / "large")
+    read_on(client)
+    assert (client.taken(), client.transport.aborted) == (b"", True)
+    assert "nuntwist_download_failures_total 1.0" in node.monitoring.text().decode()
+
+
+def test_a_file_that_cannot_be_opened_gets_an_error(
+    get: Get, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(*arguments: object) -> int:
+        raise OSError(24, "Too many open files")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "open", refuse)
+        answer = get("/data")
+    assert (answer.status, answer.headers.get("etag")) == (503, None)
+
+
+def test_downloads_behind_a_proxy_count_for_their_client(public: Path) -> None:
+    policy = PolicySettings(per_address=1, proxies=("192.168.1.1",))
+    node, behind = MemoryNode(policy=policy, public=str(public)), b"X-Forwarded-For: 10.0.0.1"
+    client = stalled_download(node, public, behind + b"\r\n")
+    assert node.request(b"GET", b"", b"/data", behind)[0].startswith(b"HTTP/1.1 429 ")
+    client.close()
+    assert node.request(b"GET", b"", b"/data", behind)[1] == DATA
