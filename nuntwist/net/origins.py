@@ -1,12 +1,17 @@
-"""The origins whose pages may connect by WebSocket and send commands over HTTP.
+"""The web pages that may use a node, by the ``Origin`` and ``Host`` headers of their requests.
 
-Only a configured list refuses an origin. Without one every request is taken, whatever its
-``Origin`` header holds: some programs send one, too, in forms that no browser knows (Java clients
-on Tyrus send ``HOST:PORT``).
+A configured list names the origins that are allowed. Without a list, a node with credentials takes
+every request in the classic language, whatever its ``Origin`` header holds: some programs send one,
+too, in forms that no browser knows (Java clients on Tyrus send ``HOST:PORT``).
+
+A node without credentials has a password that every page knows, so it takes only pages of this
+machine, and those on the list. It also checks ``Host``. A site can make its own name resolve to
+this machine (DNS rebinding), and a browser sends no ``Origin`` with a GET to the page's own site.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Sequence
 from typing import Final
 from urllib.parse import urlsplit
@@ -16,9 +21,26 @@ from nuntwist.net.proxy import parse_address
 
 NULL: Final = "null"
 """The origin of pages from a file, and of sandboxed frames."""
+FOREIGN_HOST: Final = (
+    "a node without credentials answers only as localhost or by its IP address; set NUN_USER and"
+    " NUN_PWD, or add the name to NUN_ALLOWED_ORIGINS"
+)
+"""Why a request is refused for its ``Host`` header."""
 _FILE: Final = "file://"
 """What some browsers send in place of ``null`` for pages from a file."""
 _PORTS: Final = {"https": 443, "http": 80}
+_AUTHORITY: Final = re.compile(r"(?:[a-z][a-z0-9+.-]*://)?(?:\[([0-9a-f:.]+)]|([\w.-]+))(?::\d+)?")
+
+
+def _host_name(text: str) -> str:
+    """Give the name or the address in an origin or a ``Host`` header; empty if it is invalid."""
+    match = _AUTHORITY.fullmatch(text.lower())
+    return "" if match is None else match[1] or match[2]
+
+
+def _is_fixed(name: str) -> bool:
+    """Whether no DNS server decides which machine a name stands for."""
+    return name == "localhost" or parse_address(name) is not None
 
 
 def full_origin(origin: str) -> str:
@@ -48,15 +70,29 @@ def sent_origin(headers: Iterable[bytes]) -> str | None:
 class Origins:
     """The pages that may connect, and send commands.
 
-    :param allowed: their origins, in lower case; empty for all.
+    :param allowed: their origins, in lower case; empty if there is no list.
+    :param local_only: whether the node has no credentials; see the module.
     :ivar own_ports: the HTTP ports of this node. Its own page comes from there and may connect.
     """
 
-    def __init__(self, allowed: Sequence[str] = ()) -> None:
+    def __init__(self, allowed: Sequence[str] = (), local_only: bool = False) -> None:
         self.own_ports: set[int] = set()
+        self.local_only = local_only
         self._any = not allowed
         self._null = NULL in allowed
         self._allowed = frozenset(full_origin(one) for one in allowed if one != NULL)
+        self._names = frozenset(filter(None, map(_host_name, set(allowed) - {NULL})))
+
+    def admit_host(self, host: str | None, has_tls: bool = False) -> bool:
+        """Whether the node answers under the name in a ``Host`` header.
+
+        :param host: the header; None or empty where there is none, which no browser does.
+        :param has_tls: whether the request came over TLS, where a browser has checked the name.
+        """
+        if not self.local_only or not host or has_tls:
+            return True
+        name = _host_name(host)
+        return _is_fixed(name) or name in self._names
 
     def admit(self, origin: str | None, host: str | None = None, has_tls: bool = False) -> bool:
         """Whether a page of an origin may send commands.
@@ -65,8 +101,12 @@ class Origins:
         :param host: the Host header of the same request.
         :param has_tls: whether the request came over TLS.
         """
-        if self._any or origin is None:
+        if not self.admit_host(host, has_tls):
+            return False
+        if origin is None:
             return True
+        if self._any:
+            return not self.local_only or is_loopback(_host_name(origin))
         if origin == NULL or origin.startswith(_FILE):
             return self._null
         try:
@@ -80,7 +120,7 @@ class Origins:
         Without a list these are the pages of this node, and of the machine of the browser: no other
         page is to use a token that its visitor does not know of.
         """
-        if not self._any or origin is None:
+        if self.local_only or not self._any or origin is None:
             return self.admit(origin, host, has_tls)
         try:
             page, asked = urlsplit(origin.lower()), urlsplit(f"//{(host or '').lower()}")
@@ -99,7 +139,5 @@ class Origins:
         page, asked = urlsplit(origin.lower()), urlsplit(f"//{(host or '').lower()}")
         if page.hostname is None or page.hostname != asked.hostname:
             return False
-        # No DNS server decides which machine these are.
-        is_fixed = page.hostname == "localhost" or parse_address(page.hostname) is not None
         port = page.port or _PORTS.get(page.scheme)
-        return port in self.own_ports and (has_tls or is_fixed)
+        return port in self.own_ports and (has_tls or _is_fixed(page.hostname))

@@ -36,7 +36,7 @@ from nuntwist.language.framing import is_plain, is_text, parts_of, split_command
 from nuntwist.language.replies import FRAMES, frame
 from nuntwist.net.connection import ClientConnection
 from nuntwist.net.limits import ConnectionPolicy
-from nuntwist.net.origins import Origins, sent_origin
+from nuntwist.net.origins import FOREIGN_HOST, Origins, sent_origin
 from nuntwist.net.proxy import headers_in
 from nuntwist.net.timeouts import set_socket_options
 from nuntwist.net.tls import NO_TLS, TLS_RECORD, TLS_SPOKEN
@@ -224,8 +224,12 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
         self._is_json = JSON_PROTOCOL in request.protocols or is_json_path(request.path)
         origins = self.factory.origins
         admit = origins.admit_page if self._is_json else origins.admit
-        if not admit(self._origin, request.headers.get("host"), has_tls):
-            peer = client or peer_name(self.transport)
+        asked = request.headers.get("host")
+        peer = client or peer_name(self.transport)
+        if not origins.admit_host(asked, has_tls):
+            policy.report("pages_refused", f"{peer}, for the host {asked!s:.100}", FOREIGN_HOST)
+            raise ConnectionDeny(400, FOREIGN_HOST)
+        if not admit(self._origin, asked, has_tls):
             policy.report("pages_refused", f"{peer}, of the origin {self._origin!s:.100}")
             raise ConnectionDeny(400, "pages of this origin may not connect")
         if not policy.connections.add_client(client):
@@ -519,7 +523,8 @@ def _configured_protocol(longest: int) -> type:
 class WebSocketFactory(WebSocketServerFactory):
     """Makes the protocol of each WebSocket connection.
 
-    :param origins: of the pages that may connect, in lower case; empty for all.
+    :param origins: of the pages that may connect, in lower case; empty if there is no list.
+    :param local_only: whether the node has no credentials, and takes only pages of this machine.
     :ivar clients: the connections that are past their handshake.
     """
 
@@ -532,12 +537,13 @@ class WebSocketFactory(WebSocketServerFactory):
         policy: ConnectionPolicy,
         reactor: Any,
         origins: Sequence[str] = (),
+        local_only: bool = False,
     ) -> None:
         # Without versions.
         super().__init__(server="nuntwist", reactor=reactor)
         self.pipeline = pipeline
         self.policy = policy
-        self.origins = Origins(origins)
+        self.origins = Origins(origins, local_only)
         self.clients: set[WebSocketProtocol] = set()
         self.protocol = _configured_protocol(pipeline.limits.line)
 

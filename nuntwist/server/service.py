@@ -297,13 +297,12 @@ class NodeService(Service):
         self._closing.callback(listeners.close)
         peers = self._replicas.accept_peer
         self._lines = TcpFactory(pipeline, policy, peers, bool(config.peer_ca))
-        self._frames = WebSocketFactory(pipeline, policy, self._reactor, config.allowed_origins)
+        allowed, local_only = config.allowed_origins, not config.credentials_configured
+        self._frames = WebSocketFactory(pipeline, policy, self._reactor, allowed, local_only)
         monitoring = self._monitoring = Monitoring(
             lambda: self.node.replica_set, self.node.catalogue, self._lines, self._frames
         )
-        answers = HttpResource(
-            pipeline, config.allowed_origins, monitoring.by_path, config.public_dir
-        )
+        answers = HttpResource(pipeline, allowed, monitoring.by_path, config.public_dir, local_only)
         self._rest = answers.rest
         self._site = HttpSite(answers, policy, self._reactor, config.max_body, pipeline)
         self._site.frames = self._frames

@@ -37,7 +37,7 @@ from nuntwist.language.framing import TOO_LONG, parts_of, split_commands
 from nuntwist.language.replies import MARKED, first_messages
 from nuntwist.net.connection import RateLimiter
 from nuntwist.net.limits import ConnectionPolicy
-from nuntwist.net.origins import Origins, sent_origin
+from nuntwist.net.origins import FOREIGN_HOST, NULL, Origins, sent_origin
 from nuntwist.net.tls import NO_TLS, TLS_RECORD, TLS_SPOKEN
 from nuntwist.net.web.public import MODULES, module_response, page_response
 from nuntwist.net.web.request import Problem, count_client
@@ -418,9 +418,10 @@ class HttpConnection(HTTPChannel):
 class HttpResource(Resource):
     """What the HTTP port serves.
 
-    :param origins: of the pages that may send commands, in lower case; empty for all.
+    :param origins: of the pages that may send commands, in lower case; empty if there is no list.
     :param others: what answers other paths than ``/``.
     :param public: the directory whose files are served; None for none.
+    :param local_only: whether the node has no credentials, and takes only pages of this machine.
     """
 
     isLeaf = True
@@ -431,12 +432,13 @@ class HttpResource(Resource):
         origins: Sequence[str] = (),
         others: Mapping[bytes, Callable[[Request], int]] | None = None,
         public: str | None = None,
+        local_only: bool = False,
     ) -> None:
         super().__init__()
         self.rest = RestApi(pipeline)
         self._files = None if public is None else PublicFiles(public)
         self._pipeline = pipeline
-        self.origins = Origins(origins)
+        self.origins = Origins(origins, local_only)
         self._others = others or {}
 
     def render(self, request: Request) -> Any:
@@ -444,9 +446,12 @@ class HttpResource(Resource):
         if path in self._others:
             return self._others[path](request)
         is_rest = path.startswith(b"/v1/") and path not in MODULES
+        asked = (request.getHeader(b"host") or b"").decode("latin-1")
+        if not self.origins.admit_host(asked, request.isSecure()):
+            return _refuse_host(request, asked, is_rest)
         is_preflight = method == b"OPTIONS" and request.getHeader(b"origin") is not None
         if is_rest or is_preflight or method == b"POST":
-            return self._admit(request, is_rest)
+            return self._admit(request, asked, is_rest)
         if method not in (b"GET", b"HEAD"):
             request.setHeader(b"allow", METHODS)
             return _refuse(request, 405, b"this method is not supported: " + USAGE)
@@ -461,14 +466,19 @@ class HttpResource(Resource):
             return answer(request, 200, *page_response())
         return _refuse(request, 404, b"nothing here: " + USAGE)
 
-    def _admit(self, request: Request, is_rest: bool) -> int:
-        """Check the origin of a request for data, and run it; or allow it, in a preflight."""
+    def _admit(self, request: Request, asked: str, is_rest: bool) -> int:
+        """Check the origin of a request for data, and run it; or allow it, in a preflight.
+
+        :param asked: its Host header.
+        """
         channel: Any = request.channel
         policy: ConnectionPolicy = channel.site.policy
         headers = request.requestHeaders
         behind, peer = _client_of(request)
         origin = sent_origin(headers.getRawHeaders(b"origin", []))
-        asked = (request.getHeader(b"host") or b"").decode("latin-1")
+        if self.origins.local_only and request.getHeader(b"sec-fetch-site") == b"cross-site":
+            # An <img> or a <script> names no origin, yet its page learns whether it has loaded.
+            origin = origin or NULL
         admit = self.origins.admit_page if is_rest else self.origins.admit
         if is_rest:
             for name, value in (*shared_text(request, ()), *REST_HEADERS):
@@ -501,6 +511,16 @@ def _client_of(request: Request) -> tuple[str | None, str]:
     forwarded = request.requestHeaders.getRawHeaders(b"x-forwarded-for", [])
     behind = channel.site.policy.trusted.client_behind(host, forwarded)
     return behind, behind or host or UNIX
+
+
+def _refuse_host(request: Request, asked: str, is_rest: bool) -> int:
+    channel: Any = request.channel
+    client = f"{_client_of(request)[1]}, for the host {asked:.100}"
+    channel.site.policy.report("pages_refused", client, FOREIGN_HOST)
+    if not is_rest:
+        return _refuse(request, 403, FOREIGN_HOST.encode() + b"\n")
+    Problem(403, "forbidden", FOREIGN_HOST).send(request)
+    return NOT_DONE_YET
 
 
 def _refuse(request: Request, code: int, text: bytes) -> int:
