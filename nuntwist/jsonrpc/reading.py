@@ -121,7 +121,7 @@ class Reading:
 
         # The client knows more than this node, so it must not get the older state here. Either
         # this node is behind, or the log has lost the position. A linearizable read tells which.
-        def refuse(reason: Failure) -> None:
+        def refuse(reason: Failure) -> Deferred[Reply]:
             reason.trap(CommandError)
             raise CommandError(NOT_CAUGHT_UP)
 
@@ -131,7 +131,8 @@ class Reading:
             self._call_later(0.0, later.callback, None)
             return later.addCallback(lambda _: self._watch(client, request))
 
-        return self._pipeline.concerns.when_linearizable().addCallbacks(watch_later, refuse)
+        confirmed: Deferred[Any] = self._pipeline.concerns.when_linearizable()
+        return confirmed.addCallbacks(watch_later, refuse)
 
     def _watch(self, client: Session, request: Watch) -> Deferred[Reply]:
         database, audience, journal = selected(client), _audience(client), self._journal

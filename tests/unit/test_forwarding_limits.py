@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import json
+import random
+import re
 from itertools import count
 
 import pytest
 
+from nuntwist.database.limits import Limits, Quota
 from nuntwist.testing import PageConnection, client_frame
-from tests.unit.forwarding_set import answers, at, formed
+from tests.unit.forwarding_set import answers, at, formed, rest
 from tests.unit.memory_set import MemorySet
 
 BIG = 300_000
@@ -65,3 +68,39 @@ def test_a_busy_primary_runs_the_beginning_of_a_request_and_the_rest_follows_in_
     nodes.run(1.0)
     assert [client.received() for client in clients] == ["ok \n" * 100] * 3
     assert clients[0].ask("get-safe k0") == "value-version 100 99\nok \n"
+
+
+def hostile_line(chance: random.Random) -> bytes:
+    """A write of either dialect that is likely to be malformed, forbidden or over a limit."""
+    key = chance.choice(["k", "n", "other", "$x", "$$token", "k" * 50, "a*", "", "k1", "k2", "k3"])
+    value = chance.choice(["1", "x" * 300, "x" * 700, "{", '{"a":1}', "9" * 30, "[" * 100])
+    word = chance.choice(["set", "set-safe", "increment", "remove", "merge", "replicate d", "get"])
+    line = f"{word} {key} {value}"
+    if chance.random() < 0.1:
+        return line.encode() + chance.randbytes(4).replace(b"\n", b"")
+    return line.encode()
+
+
+def hostile_message(chance: random.Random) -> bytes:
+    method, _, rest = hostile_line(chance).partition(b" ")
+    key, _, value = rest.partition(b" ")
+    more = chance.choice([b"", b',"if_exists":false', b',"ttl_ms":-1', b',"ephemeral":true'])
+    value = b'"%b"' % value if value.startswith(b"x") else value
+    return b'{"id":1,"method":"%b","params":{"key":"%b","value":%b%b}}' % (method, key, value, more)
+
+
+@pytest.mark.parametrize("is_json", [False, True], ids=["classic", "json"])
+def test_a_secondary_answers_hostile_writes_as_the_primary_does(is_json: bool) -> None:
+    heard = []
+    for place in (1, 2):
+        nodes = formed(MemorySet(limits=Limits(line=600, key=40, quota=Quota(5, 900))))
+        nodes.nodes[1].admin("use-db d t", "set-permissions all rwix k*,n*")
+        nodes.run(0.1)
+        chance, client = random.Random(1), nodes.nodes[place].tcp()
+        lines = [(hostile_message if is_json else hostile_line)(chance) for _ in range(600)]
+        login = b'hello v1\n{"method":"login","params":{"database":"d","token":"t"}}'
+        client.deliver(b"\n".join([login if is_json else b"use-db d t", *lines, b""]))
+        heard.append(re.sub(r'"version":"[^"]*"', "", rest(nodes, client)))
+        assert nodes.primary() == 1
+    assert heard[0] == heard[1]
+    assert all(word in heard[0] for word in ("too long", "quota", "permission denied"))

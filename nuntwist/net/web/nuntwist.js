@@ -347,6 +347,8 @@ export class Database {
     await Promise.all([
       known.length && this.#fetch(known, this.#position),
       ...others.map((one) => this.#fetch([one])),
+      // A node that is cut off refuses watches, so a page without any asks for an empty one.
+      patterns.length || this.#ask("watch", { patterns }).catch(() => {}),
     ]);
     if (socket !== this.#socket) return;
     this.#failures = 0;
