@@ -15,6 +15,7 @@ timeouts           one timer for many connections; how connections are closed
 proxy, origins     the clients behind a proxy; the web pages that may send commands
 peer               one connection to another node: handshake, messages, heartbeats
 peer_connections   all of them: accepted, made, and made again
+clock              the timers of a node, which follow the monotonic clock
 fast               transports that send at once, and a faster loop for Twisted's epoll reactor
 ================== ===============================================================================
 

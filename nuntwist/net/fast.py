@@ -18,6 +18,9 @@ requests:
 
 On a busy node several iterations are run before the reactor looks at its timers again, which it
 still does within a few milliseconds.
+
+Other services in the process are served by the reactor's own code as before. An iteration that
+somebody else has replaced is left alone, and the reactor gets its own back when the node stops.
 """
 
 from __future__ import annotations
@@ -191,37 +194,48 @@ class FastPort(tcp.Port):
         super().doRead()
 
 
-def fast_loop(reactor: Any) -> FastLoop | None:
-    """Make the replacement for the loop of a reactor; None where it is not the epoll reactor."""
+def fast_loop(reactor: Any, call_later: Callable[..., Any]) -> FastLoop | None:
+    """Make the replacement for the loop of a reactor; None where it is not the epoll reactor.
+
+    :param call_later: IReactorTime.callLater of the node's clock.
+    """
     if not hasattr(select, "epoll"):
         return None
     from twisted.internet.epollreactor import EPollReactor
 
-    return FastLoop(reactor) if isinstance(reactor, EPollReactor) else None
+    # A subclass may have an iteration of its own.
+    return FastLoop(reactor, call_later) if type(reactor) is EPollReactor else None
 
 
 class FastLoop:
     """The iterations of one epoll reactor.
 
     :param reactor: left as it is until :meth:`install`.
+    :param call_later: IReactorTime.callLater of the node's clock.
     """
 
-    def __init__(self, reactor: Any) -> None:
+    def __init__(self, reactor: Any, call_later: Callable[..., Any]) -> None:
         self._reactor = reactor
+        self._call_later = call_later
         self._is_running = False
         self._next_bulk = 0
         self._calls: list[Callable[[], None]] = []
 
     def install(self) -> None:
-        """Replace the reactor's iteration, from the next one on."""
-        self._reactor.doIteration = self._run
+        """Replace the reactor's iteration, from the next one on, unless it is replaced already."""
+        vars(self._reactor).setdefault("doIteration", self._run)
+
+    def uninstall(self) -> None:
+        """Give the reactor its own iteration back."""
+        if self._reactor.doIteration == self._run:
+            del self._reactor.doIteration
 
     def call_at_end(self, call: Callable[[], None]) -> None:
         """Call at the end of this iteration; soon, if none is running."""
         if self._is_running:
             self._calls.append(call)
         else:
-            self._reactor.callLater(0.0, call)
+            self._call_later(0.0, call)
 
     def _run(self, delay: float | None) -> None:
         self._is_running = True
@@ -241,7 +255,7 @@ class FastLoop:
             if self._calls:
                 calls, self._calls = self._calls, []
                 for call in calls:
-                    self._reactor.callLater(0.0, call)
+                    self._call_later(0.0, call)
 
     def _read_ready(self, delay: float | None) -> bool:
         reactor = self._reactor

@@ -42,6 +42,7 @@ from nuntwist.engine.arbitration import DecidedConflicts
 from nuntwist.errors import CommandError, CorruptData, StartError, counted, damaged_file
 from nuntwist.files import DiskFiles, InThread
 from nuntwist.logs import AuditFile
+from nuntwist.net.clock import ConnectingReactor, MonotonicClock
 from nuntwist.net.fast import fast_loop
 from nuntwist.net.limits import ConnectionPolicy, PolicySettings
 from nuntwist.net.listeners import SPARE, Listeners
@@ -96,7 +97,8 @@ class NodeService(Service):
     def __init__(self, config: NodeConfig, reactor: Any) -> None:
         self.config = config
         self._reactor = reactor
-        self._fast_loop = fast_loop(reactor)
+        self._clock = MonotonicClock(reactor)
+        self._fast_loop = fast_loop(reactor, self._clock.callLater)
         self._started = False
         self._stopping = False
 
@@ -107,11 +109,11 @@ class NodeService(Service):
 
         :raise StartError: the node cannot start.
         """
-        # Twisted's own clock is wall time: setting the clock would fire or delay every timer.
-        self._reactor.seconds = time.monotonic
         for warning in self.config.warnings:
             self._log.warn("{warning}", warning=warning)
         with contextlib.ExitStack() as self._closing:
+            self._clock.start()
+            self._closing.callback(self._clock.stop)
             self._build()
             self._recover()
             self._begin_audit()
@@ -151,7 +153,7 @@ class NodeService(Service):
         return fitting
 
     def _build(self) -> None:
-        config, reactor = self.config, self._reactor
+        config = self.config
         files = self._files = DiskFiles(config.dbs_dir)
         files.lock()
         self._closing.callback(files.unlock)
@@ -190,7 +192,7 @@ class NodeService(Service):
                 threads=THREADS,
             ),
             wall=time.time,
-            call_later=reactor.callLater,
+            call_later=self._clock.callLater,
             seconds=time.monotonic,
             call_at_end=None if self._fast_loop is None else self._fast_loop.call_at_end,
             limits=_limits(config),
@@ -261,9 +263,10 @@ class NodeService(Service):
         known = [self._oplog.last.epoch, *(one.epoch for one in self._storage.held.values())]
         try:
             self._identity.raise_epoch(Epoch(max(known).number, 0))
-            world = real_world(self.config, self._reactor, self._writing)
+            connecting = ConnectingReactor(self._reactor, self._clock)
+            world = real_world(self.config, connecting, self._writing)
             self._replicas = Replicas(
-                self.config, self.node, self._identity, self._files, self._reactor, world
+                self.config, self.node, self._identity, self._files, self._clock, world
             )
         except OSError as error:
             raise StartError(
@@ -291,22 +294,22 @@ class NodeService(Service):
         certificates.check_authority()
         settings = policy_settings(config, self._allowed_connections())
         policy = self._policy = ConnectionPolicy(
-            self.node.counters, self._reactor.callLater, time.monotonic, settings
+            self.node.counters, self._clock.callLater, time.monotonic, settings
         )
         listeners = self._listeners = Listeners(self._reactor, policy, certificates, config.peer_ca)
         self._closing.callback(listeners.close)
         peers = self._replicas.accept_peer
         self._lines = TcpFactory(pipeline, policy, peers, bool(config.peer_ca))
         allowed, local_only = config.allowed_origins, not config.credentials_configured
-        self._frames = WebSocketFactory(pipeline, policy, self._reactor, allowed, local_only)
+        self._frames = WebSocketFactory(pipeline, policy, self._clock, allowed, local_only)
         monitoring = self._monitoring = Monitoring(
             lambda: self.node.replica_set, self.node.catalogue, self._lines, self._frames
         )
         answers = HttpResource(pipeline, allowed, monitoring.by_path, config.public_dir, local_only)
         self._rest = answers.rest
-        self._site = HttpSite(answers, policy, self._reactor, config.max_body, pipeline)
+        self._site = HttpSite(answers, policy, self._clock, config.max_body, pipeline)
         self._site.frames = self._frames
-        figures = HttpSite(monitoring, policy, self._reactor, 0, pipeline)
+        figures = HttpSite(monitoring, policy, self._clock, 0, pipeline)
         # Other nodes, and monitoring, also connect when there are too many clients.
         plan = (
             ("TCP", "NUN_TCP_ADDR", config.tcp_endpoints, self._lines, SPARE),
@@ -334,8 +337,9 @@ class NodeService(Service):
         self._started = True
         if self._fast_loop is not None:
             self._fast_loop.install()
+            self._closing.callback(self._fast_loop.uninstall)
         node, seconds = self.node, self.config.declutter_seconds
-        self._schedule = Schedule(node.snapshots, self._reactor, seconds)
+        self._schedule = Schedule(node.snapshots, self._clock, seconds)
         # If the log begins after snapshots of another storage, take new snapshots now.
         base, covered = self._oplog.base, node.catalogue.admin.saved_index
         self._schedule.start(at_once=base > 0 and covered < base)
@@ -348,12 +352,12 @@ class NodeService(Service):
             self._schedule,
             node.pipeline.commit,
         )
-        self._deleted_files.start(self._reactor)
-        self._decided = DecidedConflicts(node.pipeline, node.catalogue, time.time, self._reactor)
+        self._deleted_files.start(self._clock)
+        self._decided = DecidedConflicts(node.pipeline, node.catalogue, time.time, self._clock)
         self._decided.start()
-        self._certificates.start(self._reactor)
+        self._certificates.start(self._clock)
         self._log_timer = LoopingCall(self._oplog.tick)
-        self._log_timer.clock = self._reactor
+        self._log_timer.clock = self._clock
         self._log_timer.start(TICK_SECONDS, now=False)
         self._reactor.callWhenRunning(self._take_signals)
 
@@ -426,7 +430,7 @@ class NodeService(Service):
         # Wait for closing connections too: the end of the process would reset a connection with
         # unread input, and the client would lose its last answers.
         while (counters.connections or self._policy.closing) and time.monotonic() < until:
-            yield deferLater(self._reactor, 0.01)
+            yield deferLater(self._clock, 0.01)
         if counters.connections:
             self._log.warn(
                 "{count} clients did not read their last answers within {seconds} s",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import select
 import signal
 import subprocess
 import sys
@@ -12,9 +13,13 @@ import sysconfig
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from datetime import datetime
 from pathlib import Path
+from urllib.request import urlopen
 
 import pytest
+
+from tests.ports import free_ports
 
 ROOT = Path(__file__).parents[2]
 TWISTD = (sys.executable, "-c", "from twisted.scripts.twistd import run; run()")
@@ -170,3 +175,49 @@ def test_a_daemon_logs_to_a_file_in_our_format(tmp_path: Path) -> None:
         time.sleep(0.05)
     assert not (tmp_path / "twistd.pid").exists()
     assert "stopping on SIGTERM" in log.read_text()
+
+
+NEIGHBOUR = """
+import sys
+from twisted.application.internet import TCPServer
+from twisted.application.service import Application
+from twisted.internet import reactor
+from twisted.web import server, static
+from nuntwist.tap import make_tac_service
+
+application = Application("both")
+before = dict(vars(reactor))
+make_tac_service(sys.argv[1:]).setServiceParent(application)
+page = static.Data(b"next door", "text/plain")
+page.isLeaf = True
+site = server.Site(page, logPath="access.log")
+web = TCPServer(int("{port}"), site, interface="127.0.0.1")
+web.setServiceParent(application)
+
+def say(word):
+    methods = [name for name in vars(reactor) if callable(getattr(type(reactor), name, None))]
+    print(word, *(name for name in methods if name not in before), file=sys.__stdout__, flush=True)
+
+reactor.callLater(0.2, say, "fired")
+reactor.addSystemEventTrigger("after", "shutdown", say, "stopped")
+"""
+
+
+def test_a_node_leaves_the_time_of_its_neighbours_alone(tmp_path: Path) -> None:
+    """The neighbours print which methods of the reactor are replaced."""
+    (port,) = free_ports(1)
+    (tmp_path / "both.tac").write_text(NEIGHBOUR.format(port=port))
+    process = started("-n", "--pidfile=", "-y", "both.tac", cwd=tmp_path)
+    assert process.stdout is not None
+    try:
+        assert select.select([process.stdout], [], [], 30)[0], "the earlier timer never fired"
+        assert process.stdout.readline() in ("fired\n", "fired doIteration\n")
+        with urlopen(f"http://127.0.0.1:{port}/", timeout=30) as answer:
+            assert answer.read() == b"next door"
+        process.send_signal(signal.SIGTERM)
+        output, errors = process.communicate(timeout=60)
+    finally:
+        process.kill()
+    assert (process.returncode, output) == (0, "stopped\n"), errors
+    logged = (tmp_path / "access.log").read_text().partition("[")[2].partition("]")[0]
+    assert abs(datetime.strptime(logged, "%d/%b/%Y:%H:%M:%S %z").timestamp() - time.time()) < 3600

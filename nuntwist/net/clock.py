@@ -1,0 +1,154 @@
+"""The timers of a node, which follow the monotonic clock.
+
+``reactor.callLater`` follows the wall clock: a step forwards fires its timers early, and a step
+backwards delays them. Elections, leases and timeouts must not depend on that. Other services in the
+process expect wall time from the reactor, so the node keeps its timers in a heap of its own, and
+asks the reactor for one call, the *alarm*, when the first of them is due.
+
+An alarm that comes early finds nothing due and is set again. An alarm that comes late is noticed by
+a thread, which wakes the reactor.
+"""
+
+from __future__ import annotations
+
+import math
+import select
+import threading
+from collections.abc import Callable
+from heapq import heapify, heappop, heappush
+from itertools import count
+from time import monotonic
+from typing import Any, Final
+
+from twisted.internet import error
+from twisted.internet.base import DelayedCall
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.logger import Logger
+from zope.interface import implementer
+
+CHECK_SECONDS: Final = 0.05
+"""How often the thread looks for a late alarm. A step of the wall clock delays a timer by about
+this much at most."""
+SPARE: Final = 50
+"""Cancelled timers that the heap may keep, beyond one for each pending timer."""
+
+
+@implementer(IReactorTime)
+class MonotonicClock:
+    """An ``IReactorTime`` whose timers are not affected when the wall clock is set.
+
+    :param reactor: runs the timers in its thread; it is not changed.
+    """
+
+    _log = Logger()
+    seconds = staticmethod(monotonic)
+
+    def __init__(self, reactor: Any) -> None:
+        self._reactor = reactor
+        # A timer that was cancelled, or moved to an earlier time, leaves a stale entry behind.
+        self._heap: list[tuple[float, int, DelayedCall]] = []
+        self._stale = 0
+        self._numbers = count()
+        self._alarm: IDelayedCall | None = None
+        self._alarm_at = math.inf
+        self._is_waking = False
+        self._thread: threading.Thread | None = None
+
+    def start(self) -> None:
+        """Start the thread that notices a late alarm."""
+        self._thread = threading.Thread(target=self._watch, name="clock", daemon=True)
+        self._thread.start()
+
+    def stop(self) -> None:
+        """Let that thread end. Pending timers are still called."""
+        self._thread = None
+
+    def callLater(
+        self, delay: float, callable: Callable[..., Any], *args: object, **kwargs: object
+    ) -> DelayedCall:
+        """Call a function after ``delay`` seconds, in a later iteration of the reactor."""
+        call = DelayedCall(
+            monotonic() + delay, callable, args, kwargs, self._forget, self._move, monotonic
+        )
+        self._add(call)
+        return call
+
+    def getDelayedCalls(self) -> list[DelayedCall]:
+        """Return the pending timers."""
+        return list(dict.fromkeys(call for _, _, call in self._heap if call.active()))
+
+    def _add(self, call: DelayedCall) -> None:
+        heappush(self._heap, (call.time, next(self._numbers), call))
+        if call.time < self._alarm_at:
+            self._set_alarm(call.time)
+
+    def _move(self, call: DelayedCall) -> None:
+        self._forget(call)
+        self._add(call)
+
+    def _forget(self, call: DelayedCall) -> None:
+        self._stale += 1
+        if self._stale > SPARE + len(self._heap) // 2:
+            self._heap[:] = [one for one in self._heap if one[2].active() and one[0] == one[2].time]
+            heapify(self._heap)
+            self._stale = 0
+
+    def _set_alarm(self, time: float) -> None:
+        if self._alarm is not None and self._alarm.active():
+            self._alarm.cancel()
+        self._alarm, self._alarm_at = None, time
+        if time < math.inf:
+            self._alarm = self._reactor.callLater(max(0.0, time - monotonic()), self._run)
+
+    def _run(self) -> None:
+        """Call the timers that are due. Those that they start wait for the next iteration."""
+        heap, now, newest = self._heap, monotonic(), next(self._numbers)
+        # The alarm is set once, at the end.
+        self._alarm_at, self._is_waking = -math.inf, False
+        while heap and heap[0][0] <= now and heap[0][1] < newest:
+            time, _, call = heappop(heap)
+            if call.cancelled or call.called or time != call.time:
+                self._stale -= 1
+            elif call.delayed_time > 0.0:
+                call.activate_delay()
+                self._add(call)
+            else:
+                call.called = 1
+                try:
+                    call.func(*call.args, **call.kw)
+                except BaseException:
+                    # As in the reactor, the other timers go on whatever one of them raises.
+                    self._log.failure("a timer has failed")
+        self._set_alarm(heap[0][0] if heap else math.inf)
+
+    def _watch(self) -> None:
+        while self._thread is threading.current_thread():
+            if -math.inf < self._alarm_at <= monotonic() and not self._is_waking:
+                self._is_waking = True
+                self._reactor.callFromThread(self._run)
+            # On some systems the timeout of a lock follows the wall clock; that of select does not.
+            select.select([], [], [], CHECK_SECONDS)
+
+
+class ConnectingReactor:
+    """Stands in for a reactor in client endpoints, so that their timeouts follow a node's clock.
+
+    The connections that it makes use the reactor itself.
+    """
+
+    def __init__(self, reactor: Any, clock: MonotonicClock) -> None:
+        self._reactor = reactor
+        self.callLater, self.seconds = clock.callLater, clock.seconds
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._reactor, name)
+
+    def connectTCP(
+        self, host: str, port: int, factory: Any, timeout: float = 30.0, bindAddress: Any = None
+    ) -> Any:
+        """Connect to a port; see ``IReactorTCP``."""
+        connector = self._reactor.connectTCP(host, port, factory, None, bindAddress)
+        # The connector cancels this timer when the attempt ends, as it would cancel its own.
+        fail = connector.transport.failIfNotConnected
+        connector.timeoutID = self.callLater(timeout, fail, error.TimeoutError())
+        return connector
