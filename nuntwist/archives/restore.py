@@ -8,7 +8,8 @@ of ``$admin``. Staged databases of an unfinished restore are dropped when
 a node becomes primary.
 
 The mode ``merge`` is different: entries are set in the existing databases as they come, like the
-writes of a client.
+writes of a client. An entry that replaces another gets a higher version, and its lifetime, which
+names the version, is changed to match.
 
 Open conflicts are restored only into a new database with the strategy ``arbiter``, under its own
 name. Everywhere else they are left out, and their keys get an ordinary version, because a key in
@@ -43,9 +44,10 @@ from nuntwist.database.database import (
     TOKEN_KEY,
     Database,
 )
+from nuntwist.database.lifetimes import Lifetime
 from nuntwist.database.versions import version_of
 from nuntwist.engine.apply import StateMachine
-from nuntwist.engine.expiry import AT_ONCE
+from nuntwist.engine.expiry import AT_ONCE, set_lifetime
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.engine.retries import RESTORED
 from nuntwist.errors import CommandError, CorruptData
@@ -99,6 +101,8 @@ class Restore:
         self._staged: dict[bytes, Database] = {}
         self._in_resolution: list[tuple[Database, bytes]] = []
         self._lifetimes: list[tuple[Database, Op]] = []
+        # For each merged key that got another version: the one in the archive, and the new one.
+        self._renumbered: dict[Database, dict[bytes, tuple[int, int]]] = {}
         self._left_out = 0
         self._target: Database | None = None
         self._admin: dict[bytes, Op] | None = None
@@ -237,6 +241,12 @@ class Restore:
                 held = version_of(database.find(key))
                 if held == IN_RESOLUTION:
                     raise CommandError(b"a conflict is open on the key " + shorten(key))
+                renumbered = self._renumbered.setdefault(database, {})
+                if version <= held:
+                    renumbered[key] = version, held + 1
+                else:
+                    # An import may name a key twice.
+                    renumbered.pop(key, None)
                 pipeline.change(database, SET, key, value, max(version, held + 1))
 
     def _set_conflict(self, database: Database, op: Op, merging: bool) -> None:
@@ -297,9 +307,20 @@ class Restore:
 
     def _set_lifetimes(self) -> Iterator[None]:
         for count, (database, op) in enumerate(self._lifetimes, 1):
-            self._pipeline.change(database, SET, op[KEY], op[VALUE])
+            self._set_lifetime(database, op[KEY].removeprefix(LIFETIME_PREFIX), op[VALUE])
             if count % AT_ONCE == 0:
                 yield None
+
+    def _set_lifetime(self, database: Database, key: bytes, stored: bytes | None) -> None:
+        """Give a restored entry the lifetime that it has in the archive."""
+        lifetime, entry = Lifetime.decode(stored), database.find(key)
+        if lifetime is None or entry is None:
+            return
+        renumbered = self._renumbered.get(database, {}).get(key)
+        archived, restored = renumbered or (lifetime.version, lifetime.version)
+        # The lifetime may be that of an earlier entry, or a client has written the key meanwhile.
+        if archived == lifetime.version and restored == version_of(entry):
+            set_lifetime(self._pipeline, database, entry, lifetime.expires, lifetime.owner)
 
     def _commit_all(self) -> None:
         """Make all databases appear, with one batch.

@@ -12,7 +12,7 @@ import os
 import random
 from base64 import b64encode
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from itertools import islice
@@ -27,7 +27,7 @@ from nuntwist.cli.exec import parts_of
 from nuntwist.cli.output import CliError, complain, flush, interruptible, say, shown
 from nuntwist.cluster.election.hard_state import FILE_NAME, Identity
 from nuntwist.cluster.full_sync import state_file
-from nuntwist.database.database import is_secret
+from nuntwist.database.database import LIFETIME_PREFIX, is_secret
 from nuntwist.errors import CorruptData, counted
 from nuntwist.files import DiskFiles, Files
 from nuntwist.interfaces import SnapshotHeader
@@ -214,7 +214,12 @@ def replay(node: RemoteNode, file: str) -> int:
     change. Removals are not replayed. The status is 1 where some entries were not written.
     """
     answers: Counter[str] = Counter()
-    commands = map(_command, _latest(os.path.expanduser(file)))
+    latest = _latest(os.path.expanduser(file))
+    commands = (
+        _command(op, latest.get((number, LIFETIME_PREFIX + key)))
+        for (number, key), op in latest.items()
+        if not key.startswith(b"$")
+    )
     with interruptible("Interrupted; some entries may have been written."):
         for batch in batches(commands, REPLAYED_AT_ONCE):
             answers.update(map(first_line, parts_of(node.send(";".join(batch)))))
@@ -225,20 +230,21 @@ def replay(node: RemoteNode, file: str) -> int:
     return int(bool(answers))
 
 
-def _latest(path: str) -> Iterable[Op]:
-    """The last entry of each key."""
+def _latest(path: str) -> dict[tuple[int, bytes], Op]:
+    """The last entry of each key, by the id of its database and the key."""
     directory, name = os.path.split(path)
     latest: dict[tuple[int, bytes], Op] = {}
     for found in operations(DiskFiles(directory or ".", create=False), name=name or "."):
-        if isinstance(found, Logged) and found.op[KIND] == SET and found.op[KEY][:1] != b"$":
+        if isinstance(found, Logged) and found.op[KIND] == SET:
             latest[found.op[DATABASE], found.op[KEY]] = found.op
         elif isinstance(found, Logged) and found.op[KIND] == REMOVE:
             latest.pop((found.op[DATABASE], found.op[KEY]), None)
-    return latest.values()
+    return latest
 
 
-def _command(op: Op) -> str:
-    texts = [b64encode(text).decode() for text in (op[KEY], op[VALUE] or b"")]
+def _command(op: Op, lifetime: Op | None) -> str:
+    ends = None if lifetime is None else lifetime[VALUE]
+    texts = [b64encode(text or b"").decode() for text in (op[KEY], op[VALUE], ends)]
     return f"replay {op[DATABASE]} {op[STAMP]} {op[VERSION]} {' '.join(texts)}".rstrip()
 
 

@@ -21,7 +21,7 @@ from nuntwist.archives.sources import line_of
 from nuntwist.cli.client import Refused, RemoteNode, word
 from nuntwist.cli.files import S3, STANDARD, reading, writing
 from nuntwist.cli.output import CliError, complain, interruptible, progress, say, shown
-from nuntwist.database.database import CONNECTIONS_KEY
+from nuntwist.database.database import CONNECTIONS_KEY, LIFETIME_PREFIX
 from nuntwist.errors import counted
 from nuntwist.values import KEY, Op
 
@@ -146,17 +146,20 @@ def export(node: RemoteNode, names: list[str], secure: bool, force: bool, file: 
 
         def take(_: bytes, entries: list[Op]) -> None:
             nonlocal keys, size
-            lines = [
-                f"{line_of(op)}\n"
-                for op in entries
-                if op[KEY] != CONNECTIONS_KEY and (secure or not op[KEY].startswith(b"$$"))
-            ]
+            lines = [f"{line_of(op)}\n" for op in entries if _is_exported(op[KEY], secure)]
             text = "".join(lines).encode()
             keys, size = keys + len(lines), size + len(text)
             write(text)
 
         _fetch(node, names, take)
     _print_summary(file, counted(keys, "key"), size, began)
+
+
+def _is_exported(key: bytes, secure: bool) -> bool:
+    # Without its lifetime, a key that should end would be permanent after an import.
+    if key.startswith(b"$$"):
+        return secure or key.startswith(LIFETIME_PREFIX)
+    return key != CONNECTIONS_KEY
 
 
 def _print_summary(file: str, what: str, size: int, began: float) -> None:

@@ -27,6 +27,7 @@ from nuntwist.database.database import (
     Database,
     is_secret,
 )
+from nuntwist.database.lifetimes import Lifetime
 from nuntwist.database.permissions import check_list
 from nuntwist.database.versions import (
     ANY_VERSION,
@@ -189,29 +190,43 @@ class Writing:
             raise CommandError(b"the server alone writes keys that begin with " + prefix)
 
     def replay(
-        self, client: Session, number: int, stamp: int, version: int, key: bytes, value: bytes
+        self,
+        client: Session,
+        number: int,
+        stamp: int,
+        version: int,
+        key: bytes,
+        value: bytes,
+        ends: bytes,
     ) -> Outcome:
         """Write an operation that a failover has cut off the log, unless the key has changed since.
 
         With the strategy ``newer`` the stamps decide, otherwise the versions, as with ``set-safe``.
         The write gets a new version and a new stamp.
+
+        :param ends: the stored lifetime of the key, in base64; empty if it has none.
         """
         database = self.catalogue.by_id.get(number)
         if database is None:
             # One that is created again under its name has another number.
             raise CommandError(NO_DATABASE_TO_REPLAY)
-        key, value = _decoded(key), _decoded(value)
+        key, value, lifetime = _decoded(key), _decoded(value), Lifetime.decode(_decoded(ends))
         if key.startswith(b"$"):
             raise CommandError(b"keys that begin with $ are not replayed")
         entry = database.find(key)
         if database.strategy != b"newer":
             # -1 would mean any version; version 0 was written to a key that did not exist.
             asked = version - 1 if version > 0 or entry is None else CONFLICTING
-            return self.write_key(client, database, key, value, asked)
-        # Removals are forgotten, except for the time of the latest one.
-        if stamp <= (database.removed_stamp if entry is None else entry[STAMP]):
+        elif stamp <= (database.removed_stamp if entry is None else entry[STAMP]):
+            # Removals are forgotten, except for the time of the latest one.
             raise CommandError(b"a later change is there")
-        return self.write_key(client, database, key, value, ANY_VERSION)
+        else:
+            asked = ANY_VERSION
+        outcome = self.write_key(client, database, key, value, asked)
+        changed = database.find(key) if outcome is OK else None
+        if changed is not None and lifetime is not None and lifetime.version == version:
+            set_lifetime(self.pipeline, database, changed, lifetime.expires, lifetime.owner)
+        return outcome
 
 
 def _sum(database: Database, key: bytes, amount: int) -> bytes:

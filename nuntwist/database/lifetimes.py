@@ -32,6 +32,12 @@ class Lifetime(NamedTuple):
         """As it is stored."""
         return b"%d %d %b" % self
 
+    @classmethod
+    def decode(cls, value: bytes | None) -> Lifetime | None:
+        """Parse a stored lifetime; None if the text is not one, as an import may bring any text."""
+        stored = None if value is None else _STORED.fullmatch(value)
+        return None if stored is None else cls(int(stored[1]), int(stored[2]), stored[3])
+
 
 class Lifetimes:
     """The lifetimes in one database.
@@ -59,12 +65,10 @@ class Lifetimes:
             del keys[key]
             if not keys:
                 del self.by_owner[old.owner]
-        # An import may bring any text.
-        stored = None if value is None else _STORED.fullmatch(value)
-        if stored is None:
+        new = Lifetime.decode(value)
+        if new is None:
             return None
-        version, expires, owner = stored.groups()
-        new = self.by_key[key] = Lifetime(int(version), int(expires), owner)
-        if owner:
-            self.by_owner.setdefault(owner, {})[key] = None
+        self.by_key[key] = new
+        if new.owner:
+            self.by_owner.setdefault(new.owner, {})[key] = None
         return new

@@ -271,7 +271,7 @@ TABLE: tuple[Command, ...] = (
     ),
     _row("restore-drop ID", "admin waits", "Ends a restore early."),
     _row(
-        "replay DB-ID STAMP VERSION KEY64 [VALUE64]", "admin writes",
+        "replay DB-ID STAMP VERSION KEY64 [VALUE64] [LIFETIME64]", "admin writes",
         "Writes an entry that a failover has cut off; use nun-db oplog replay.",
     ),
     _row("list-commands", "admin", "Lists the words of all commands."),
