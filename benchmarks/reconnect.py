@@ -63,7 +63,7 @@ def _with_signed_token(number: int) -> bytes:
         "db": DATABASE.decode(),
         "sub": f"visitor-{number}",
         "exp": time.time() + 3600,
-        "permissions": "r news",
+        "permissions": "r =news",
     }
     return b"use-db %b jwt %b" % (DATABASE, jwt.encode(claims, SECRET).encode())
 

@@ -1,8 +1,9 @@
 """Permission lists: what a user may do with which key.
 
-A list reads ``rw some*,other|i count|r *``: groups separated by ``|``, each of them letters, a
+A list reads ``rwl cards/*,=title|i =count``: groups separated by ``|``, each of them letters, a
 space, and patterns separated by commas. The letters are r (read), w (write), i (increment), x
-(remove), l (list) and a (arbiter: decide conflicts).
+(remove), l (list) and a (arbiter: decide conflicts). The patterns are those of the command ``keys``
+(see :func:`matches`), and ``=KEY``, which covers exactly one key.
 
 A list without ``l`` allows all keys to be listed, as before that letter existed. A list with ``l``
 allows only the keys that match one of its patterns. The pattern ``-`` with ``l`` alone matches no
@@ -17,6 +18,7 @@ from nuntwist.errors import CommandError
 
 LETTERS = b"rwixla"
 _NO_KEY = b"-"
+_EXACT = b"="
 MOST_PATTERNS = 1_000
 """How many patterns a list may have. Each command compares its key with all of them: with so many a
 read takes some 0.4 ms."""
@@ -43,8 +45,20 @@ def matching(pattern: bytes, keys: Iterable[bytes]) -> list[bytes]:
     return [key for key in keys if pattern in key]
 
 
-def _overlap(one: bytes, other: bytes) -> bool:
-    return one.startswith(other) or other.startswith(one)
+def _covers(pattern: bytes, key: bytes) -> bool:
+    """Whether a pattern of a permission list covers a key."""
+    # The star is tested first. A classic ``watch a*`` is authorised like a read of the key ``a*``,
+    # so a pattern that covered only that key would open all keys that begin with ``a``.
+    if pattern.endswith(b"*"):
+        return key.startswith(pattern[:-1])
+    return key == pattern[1:] if pattern.startswith(_EXACT) else matches(pattern, key)
+
+
+def _covers_any(pattern: bytes, prefix: bytes) -> bool:
+    """Whether a pattern of a permission list covers any key that begins with a prefix."""
+    if pattern.endswith(b"*"):
+        return pattern[:-1].startswith(prefix) or prefix.startswith(pattern[:-1])
+    return not pattern.startswith(_EXACT) or pattern[1:].startswith(prefix)
 
 
 def check_list(text: bytes) -> None:
@@ -96,7 +110,7 @@ class Permissions:
 
     def lists(self, key: bytes) -> bool:
         """Whether a key may be listed."""
-        return self._listing is None or any(matches(pattern, key) for pattern in self._listing)
+        return self._listing is None or any(_covers(pattern, key) for pattern in self._listing)
 
     def names(self, letter: bytes) -> bool:
         """Whether it gives a permission for any key."""
@@ -107,8 +121,7 @@ class Permissions:
         return any(
             letter in letters
             and any(
-                (not pattern.endswith(b"*") and (letters, pattern) != (b"l", _NO_KEY))
-                or (pattern.endswith(b"*") and _overlap(pattern[:-1], prefix))
+                (letters, pattern) != (b"l", _NO_KEY) and _covers_any(pattern, prefix)
                 for pattern in patterns
             )
             for letters, patterns in self._groups
@@ -119,6 +132,6 @@ class Permissions:
         for letters, patterns in self._groups:
             if letter in letters:
                 for pattern in patterns:
-                    if matches(pattern, key):
+                    if _covers(pattern, key):
                         return True
         return False

@@ -148,9 +148,9 @@ class Writing:
     def _check_key(self, client: Session, key: bytes, one: Operation) -> None:
         if key.startswith(b"$"):
             raise CommandError(b"forbidden: keys that begin with $ belong to the server")
-        # A lifetime takes the value away, which the right to increment does not allow.
+        # A lifetime removes the key later, so it needs the right to remove.
         ends = one.ephemeral or one.ttl_ms is not None
-        if not client.may(_RIGHTS[one.op], key) or (ends and not client.may(b"w", key)):
+        if not client.may(_RIGHTS[one.op], key) or (ends and not client.may(b"x", key)):
             raise CommandError(b"permission denied")
         if len(key) > self._limits.key:
             raise CommandError(b"key too long: the limit is %d bytes" % self._limits.key)

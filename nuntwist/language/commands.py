@@ -207,7 +207,7 @@ TABLE: tuple[Command, ...] = (
     ),
     _row(
         "set-permissions NAME LIST...", "admin database writes waits",
-        "Sets what a user (or all) may do: rw some*,other|i count|r *|l -",
+        "Sets what a user (or all) may do: rwxl cards/*,=title|i =count",
         "permission list is mandatory",
     ),
     _row(
