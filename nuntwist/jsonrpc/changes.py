@@ -122,7 +122,7 @@ class Changes:
                 if isinstance(audience, Audience) and audience.sees(key, is_named):
                     audiences.setdefault(audience, {}).update(clients)
         for audience, clients in audiences.items():
-            others = [c for c in clients if not (name and c.page and c.page.client == name)]
+            others = [c for c in clients if not (name and c.page and c.page.name == name)]
             ready = [c for c in others if not c.paused and c.unsent <= BEHIND]
             self._pipeline.counters.messages_dropped += len(others) - len(ready)
             self._write(ready, audience.wrap(message))

@@ -29,16 +29,28 @@ _ERRORS: Final[Sequence[tuple[bytes, int, str]]] = (
     (b"-32602", -32602, "invalid"),
     (b"not_found:", 404, "not_found"),
     (b"conflict:", 409, "conflict"),
+    (b"Invalid version!", 409, "conflict"),
+    (b"An conflitct happend", 409, "conflict"),
+    (b"$$conflitct unresolved", 409, "conflict"),
+    (b"database already exists", 409, "conflict"),
+    (b"unauthorized:", 401, "unauthorized"),
     (b"Invalid token", 401, "unauthorized"),
     (b"error no-db-selected", 401, "unauthorized"),
     (b"Not a valid database name", 404, "not_found"),
+    (b"no such ", 404, "not_found"),
     (b"forbidden:", 403, "forbidden"),
     (b"permission denied", 403, "forbidden"),
     (b"Not auth", 403, "forbidden"),
     (b"To read security keys", 403, "forbidden"),
+    (b"$$token key cannot", 403, "forbidden"),
+    (b"$connections cannot", 403, "forbidden"),
+    (b"conflict keys cannot", 403, "forbidden"),
+    (b"the server alone writes", 403, "forbidden"),
     (b"too_large:", 413, "too_large"),
     (b"quota", 413, "too_large"),
     (b"key too long", 413, "too_large"),
+    (b"name too long", 413, "too_large"),
+    (b"permission list too long", 413, "too_large"),
     (b"value too long", 413, "too_large"),
     (b"command too long", 413, "too_large"),
     (b"too many watches", 413, "too_large"),
@@ -49,6 +61,9 @@ _ERRORS: Final[Sequence[tuple[bytes, int, str]]] = (
     (b"interrupted:", 503, "unavailable"),
     (b"outcome_unknown:", 504, "outcome_unknown"),
     (b"this node has not caught up", 503, "unavailable"),
+    (b"this node takes no part", 503, "unavailable"),
+    (b"this node is no longer primary", 503, "unavailable"),
+    (b"key is in conflict resolution", 503, "unavailable"),
     (b"no primary", 503, "unavailable"),
     (b"not primary", 503, "unavailable"),
     (b"internal error", 500, "internal"),
@@ -99,7 +114,7 @@ def error_of(reply: Reply) -> tuple[int, str, str]:
     )
     if text.startswith(_OWN):
         text = text.partition(b" ")[2]
-    elif kind == "not_found":
+    elif text.startswith(b"Not a valid database name"):
         # The classic text speaks of the name.
         text = b"there is no such database"
     elif text.endswith(b"no-db-selected"):
@@ -146,7 +161,7 @@ def speak_json(client: Session, wrap: Callable[[bytes], bytes]) -> JsonEncoding:
     :param wrap: puts a message into a frame or line of the transport.
     """
     client.encoding = encoding = JsonEncoding(wrap)
-    client.page, client.audience = Page(b"", b"", b""), Audience(wrap)
+    client.page, client.audience = Page(b"", b""), Audience(wrap)
     return encoding
 
 
@@ -196,7 +211,7 @@ class JsonEncoding(Encoding):
         """Events of the classic language: of tokens, lost rights and conflicts."""
         word, _, rest = message.decode("utf-8", "replace").rstrip("\n").partition(" ")
         if word == "unwatched":
-            return self.wrap(ended(rest.split(), "rights"))
+            return self.wrap(ended([one for one in rest.split(" ") if one], "rights"))
         if word == "cut-off":
             return self.wrap(ended(["*"], "no primary"))
         if word == "token-expired":

@@ -91,6 +91,8 @@ def _sets(
         name, once = message.params.key, message.params.once
         if not name or not name.isprintable() or " " in name or name[0] == "$" or name[-1] == "*":
             break
+        if "." in name and (name[0] == "." or "/." in name):
+            break
         key, version = name.encode(), 0
         shard = database.shards[hash(key) & MASK]
         old = shard.get(key)

@@ -21,7 +21,6 @@ MOST_OPERATIONS: Final = 1_000
 MOST_PATTERNS: Final = 1_000
 """Patterns of one request."""
 EMPTY: Final = Raw()
-Name = Annotated[str, Meta(max_length=100)]
 Count = Annotated[int, Meta(ge=0, lt=2**53)]
 
 
@@ -114,14 +113,13 @@ class Publish(Struct, forbid_unknown_fields=True):
 class Login(Struct, forbid_unknown_fields=True):
     """Select a database.
 
-    :ivar client: the public name of the page.
-    :ivar session: a secret name, by which the page goes on after a reconnect.
+    :ivar session: a secret name, by which the page goes on after a reconnect. Its hash is the
+        public name of the page.
     """
 
     database: str
     token: str
     user: str = ""
-    client: Name = ""
     session: str = ""
 
 
@@ -185,7 +183,7 @@ class Method(NamedTuple):
 # fmt: off
 METHODS: Final = {
     "login": Method(
-        LOGIN, Login, "database token [user] [client] [session]",
+        LOGIN, Login, "database token [user] [session]",
         "resumed time user rights message_limit", "Selects a database, or renews the token.",
     ),
     "get": Method(
@@ -219,8 +217,12 @@ def parse(text: bytes) -> parser.Request:
     """
     try:
         message = _message(text)
+    except ValidationError as error:
+        # The decoder stops at the first wrong type, and the text after that may be malformed.
+        _check_syntax(text)
+        raise _refused(-32600, error) from None
     except (MsgspecError, ValueError, RecursionError) as error:
-        raise _refused(-32600 if isinstance(error, ValidationError) else -32700, error) from None
+        raise _refused(-32700, error) from None
     if not is_id(bytes(message.id)):
         raise _refused(-32600, f"an id is a number, or a string of up to {LONGEST_ID} bytes")
     name = message.method
@@ -246,6 +248,13 @@ def parse(text: bytes) -> parser.Request:
             raise _refused(-32602, "give either `key` or `pattern`")
         command = LIST if params.key is None else GET
     return parser.Request(command, (params,))
+
+
+def _check_syntax(text: bytes) -> None:
+    try:
+        json.decode(text, type=Raw)
+    except (MsgspecError, ValueError, RecursionError) as error:
+        raise _refused(-32700, error) from None
 
 
 def _refused(code: int, why: object) -> CommandError:

@@ -9,23 +9,26 @@ ends the sessions of nodes that it cannot reach.
 from __future__ import annotations
 
 from collections.abc import Callable
-from hashlib import blake2b
+from hashlib import sha256
 from typing import Any, Final
 
 from msgspec import json
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
+from twisted.python.failure import Failure
 
 from nuntwist.commands.common import selected
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import Database
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.engine.retries import Retries
+from nuntwist.errors import CommandError
+from nuntwist.jsonrpc.encoding import error_of
 from nuntwist.jsonrpc.exchange import Exchange
 from nuntwist.jsonrpc.parser import Login
 from nuntwist.language.commands import BY_WORD
 from nuntwist.language.parser import Request
-from nuntwist.language.replies import Reply
+from nuntwist.language.replies import Reply, failure
 from nuntwist.sessions.session import Page, Session
 
 NODE_SECONDS: Final = 10.0
@@ -84,20 +87,27 @@ class Presence:
         given = tuple(text.encode("utf-8", "replace") for text in (request.database, *names))
 
         def checked(reply: Reply) -> Reply:
-            if reply.error is not None or client.closed:
-                return reply
-            return self._joined(client, request)
+            if reply.error is None:
+                return reply if client.closed else self._joined(client, request)
+            # The request was well-formed, so what is invalid is the token.
+            is_invalid = error_of(reply)[1] == "invalid"
+            return failure(b"unauthorized: " + reply.error) if is_invalid else reply
+
+        def refused(reason: Failure) -> Reply | Failure:
+            error = reason.value
+            return checked(failure(error.message)) if isinstance(error, CommandError) else reason
 
         outcome = self._pipeline.dispatcher.outcome(client, Request(BY_WORD[b"use-db"], given))
         if isinstance(outcome, Deferred):
-            return outcome.addCallback(checked)
+            return outcome.addCallbacks(checked, refused)
         return checked(outcome)  # type: ignore[arg-type]  # it writes no listing
 
     def _joined(self, client: Session, request: Login) -> Reply:
-        # The name of a session lets others go on with it, so only its hash is kept.
-        name = blake2b(request.session.encode("utf-8", "replace"), digest_size=16).hexdigest()
+        # The secret name lets others go on with the session, so only its hash is kept. The hash is
+        # the public name: every node and the client derive the same, and nobody else can claim it.
+        name = sha256(request.session.encode("utf-8", "replace")).hexdigest()[:32]
         session = name.encode() if request.session else b""
-        self._name(client, session, request.client.encode())
+        self._name(client, session)
         listed = None if client.audience is None else client.audience.permissions
         answer = {
             "resumed": Retries(self._pipeline, selected(client)).find(session) is not None,
@@ -108,11 +118,11 @@ class Presence:
         }
         return Reply((json.encode(answer),))
 
-    def _name(self, client: Session, name: bytes, public: bytes) -> None:
+    def _name(self, client: Session, name: bytes) -> None:
         """Name a session; an earlier connection with the same name is closed."""
         if client.page is not None and self._connected.get(client.page.name) is client:
             del self._connected[client.page.name]
-        client.page = Page(name, public, self._address)
+        client.page = Page(name, self._address)
         if name:
             before, self._connected[name] = self._connected.get(name), client
             if before is not None:

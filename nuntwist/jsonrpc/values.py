@@ -26,6 +26,7 @@ _FIRST: Final = frozenset(b'{["-0123456789tfn')
 _SPACE: Final = b" \t\r\n"
 _CONTROL: Final = re.compile(rb"[\x00-\x1f\x7f]")
 _NOT_IN_KEYS: Final = re.compile(r"[\s\x00-\x1f\x7f]")
+_DOT_SEGMENT: Final = re.compile(r"(?:^|/)\.\.?(?:/|$)")
 _DIGITS: Final = 309
 """Only a whole number with so many digits can be beyond the range of a double."""
 _LONG_NUMBER: Final = re.compile(rb"(?<![0-9.eE+-])-?([0-9]{%d,}+)(?![.eE])" % _DIGITS)
@@ -120,14 +121,27 @@ def merge(value: bytes, patch: bytes) -> bytes:
 
 
 def key_of(text: str) -> bytes:
-    """A key as it is stored.
+    """Return the stored form of a key to read or remove, which a classic client may have made.
 
-    :raise CommandError: it is none.
+    :raise CommandError: if no dialect can make such a key.
+    """
+    if not text or " " in text or "\n" in text:
+        raise CommandError(b"invalid: a key is not empty, and has no spaces or line breaks")
+    return text.encode()
+
+
+def writable_key_of(text: str) -> bytes:
+    """Return the stored form of a key that gets a value or a message.
+
+    :raise CommandError: if this dialect does not write such a key.
     """
     if not text or text.endswith("*") or _NOT_IN_KEYS.search(text):
         raise CommandError(
             b"invalid: a key has no spaces or control characters, and no * at its end"
         )
+    # HTTP libraries resolve these segments, so the URL of such a key would name another key.
+    if _DOT_SEGMENT.search(text):
+        raise CommandError(b"invalid: a key has no segment . or .. between its slashes")
     return text.encode()
 
 

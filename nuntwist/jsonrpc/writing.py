@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Raw, json
 
 from nuntwist.commands.common import depends_on, refuse_over_quota, selected
-from nuntwist.database.database import Database
+from nuntwist.database.database import CONFLICT_PREFIX, CONNECTIONS_KEY, Database
 from nuntwist.database.lifetimes import Lifetime
 from nuntwist.engine.expiry import Expiry, set_lifetime
 from nuntwist.engine.retries import Kept, Retries
@@ -29,7 +29,15 @@ from nuntwist.jsonrpc.parser import (
     Transaction,
     operations_of,
 )
-from nuntwist.jsonrpc.values import key_of, members_of, merge, to_json, to_text, version_of
+from nuntwist.jsonrpc.values import (
+    key_of,
+    members_of,
+    merge,
+    to_json,
+    to_text,
+    version_of,
+    writable_key_of,
+)
 from nuntwist.language.parser import parse_number
 from nuntwist.language.replies import OK, Reply, failure
 from nuntwist.sessions.session import Session
@@ -122,7 +130,7 @@ class Writing:
         for place, one in enumerate(operations):
             where = b"" if one is request else b'"index":%d' % place
             try:
-                key = key_of(one.key)
+                key = writable_key_of(one.key) if _gives_value(one) else key_of(one.key)
                 if key in keys:
                     raise CommandError(b"invalid: a transaction may have one operation a key")
                 keys.add(key)
@@ -146,13 +154,14 @@ class Writing:
         return _answer(client, request, changed)
 
     def _check_key(self, client: Session, key: bytes, one: Operation) -> None:
-        if key.startswith(b"$"):
+        if key.startswith(b"$") and (_gives_value(one) or _is_servers(key)):
             raise CommandError(b"forbidden: keys that begin with $ belong to the server")
         # A lifetime removes the key later, so it needs the right to remove.
         ends = one.ephemeral or one.ttl_ms is not None
         if not client.may(_RIGHTS[one.op], key) or (ends and not client.may(b"x", key)):
             raise CommandError(b"permission denied")
-        if len(key) > self._limits.key:
+        # An import may have brought a longer key.
+        if len(key) > self._limits.key and _gives_value(one):
             raise CommandError(b"key too long: the limit is %d bytes" % self._limits.key)
         if one.ttl_ms is not None and not 0 < one.ttl_ms <= LONGEST_TTL:
             raise CommandError(b"invalid: ttl_ms must be above 0, and a hundred years at most")
@@ -163,7 +172,7 @@ class Writing:
         """The text to store; None for ``remove`` and ``check``."""
         if one.op != "check" and entry is not None and entry[VERSION] == IN_RESOLUTION:
             raise CommandError(b"unavailable: an arbiter has yet to decide about this key")
-        if one.op in ("remove", "check"):
+        if not _gives_value(one):
             return None
         held = None if entry is None else entry[VALUE]
         if one.renew and held is not None:
@@ -217,11 +226,11 @@ class Writing:
 
     def publish(self, client: Session, request: Publish) -> Reply:
         """Log a message, so that each node tells those who watch the key there."""
-        database, key = _writable(client), key_of(request.key)
+        database, key = _writable(client), writable_key_of(request.key)
         as_set = Operation(request.key, value=request.value)
         self._check_key(client, key, as_set)
         text = to_json(self._new_value(as_set, None) or b"")
-        sender = b"" if client.page is None else client.page.client
+        sender = b"" if client.page is None else client.page.name
         value = json.encode([sender.decode(), Raw(text)])
         op = self._pipeline.journal.add(PUBLISH, database.number, key, value)
         self._pipeline.changes.publish(database, op)
@@ -241,6 +250,15 @@ def _writable(client: Session) -> Database:
     if database.name == b"$admin":
         raise CommandError(b"forbidden: $admin is changed by commands")
     return database
+
+
+def _gives_value(one: Operation) -> bool:
+    return one.op not in ("remove", "check")
+
+
+def _is_servers(key: bytes) -> bool:
+    """Whether a key that begins with ``$`` is the server's; a classic client can make others."""
+    return key == CONNECTIONS_KEY or key.startswith((b"$$", CONFLICT_PREFIX))
 
 
 def _is_own(client: Session, lifetime: Lifetime | None) -> bool:

@@ -104,13 +104,11 @@ class ForwardedCommands:
 class Page(NamedTuple):
     """Names of a session of the JSON dialect.
 
-    :ivar name: of the session, by which it goes on after a reconnect; empty for none.
-    :ivar client: the public name.
+    :ivar name: the public name of the session, which is a hash of its secret name; empty for none.
     :ivar node: the address of the node that it is connected to.
     """
 
     name: bytes
-    client: bytes
     node: bytes
 
     @property

@@ -53,6 +53,16 @@ afterEach(() => {
   sockets = [];
 });
 
+test("a message comes from the id of its page", async () => {
+  const listener = open(), senders = [open(), open(), open()], heard = new Map();
+  const ids = senders.map((page) => page.id);
+  listener.listen("from/*", (key, value, from) => heard.set(value, from));
+  await online(listener);
+  senders.forEach((page, at) => online(page).then(() => page.publish("from/" + at, at)));
+  await until(() => heard.size === ids.length);
+  assert.deepEqual(ids.map((_, at) => heard.get(at)), ids);
+});
+
 test("calls before the connection wait for it, in order", async () => {
   const page = open();
   const seen = follow(page, "early/*"), same = follow(page, "early/*");

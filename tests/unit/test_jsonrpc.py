@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from hashlib import sha256
 from typing import Any
 
 import pytest
@@ -213,13 +214,13 @@ def test_ephemeral_keys_end_with_their_session(node: MemoryNode) -> None:
 
 
 def test_messages_reach_those_who_watch(node: MemoryNode) -> None:
-    one, two = node.page("board", client="one"), node.page("board", client="two")
+    one, two = node.page("board", session="one"), node.page("board", session="two")
     for page in (one, two):
         page.call("watch", patterns=["cursors/*"])
         page.changes()
     assert one.call("publish", key="cursors/one", value=[1, 2]) == {}
     two.messages()
-    message = {"key": "cursors/one", "value": [1, 2], "from": "one"}
+    message = {"key": "cursors/one", "value": [1, 2], "from": sha256(b"one").hexdigest()[:32]}
     assert [each["params"] for each in two.told] == [message]
     assert one.told == []
 

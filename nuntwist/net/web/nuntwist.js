@@ -160,15 +160,15 @@ export const connect = (settings) => new Database(settings);
 
 /** A database, as a page sees it. */
 export class Database {
+  #session = random();
   /** The public name of this page. */
-  id = random().slice(0, 12);
+  id = publicName(this.#session);
   /** @type {Status} */
   status = "connecting";
   /** Called with each new status. @type {(status: Status) => void} */
   onstatus = () => {};
 
   #settings;
-  #session = random();
   /** @type {WebSocket | undefined} */
   #socket;
   /** Whether the login was answered. */
@@ -307,7 +307,7 @@ export class Database {
     const token = getToken ? await getToken() : this.#settings.token;
     if (socket !== this.#socket) throw new Error("the connection was lost meanwhile");
     if (getToken && !token) throw new Error("getToken gave no token");
-    const names = { client: this.id, session: this.#session };
+    const names = { session: this.#session };
     this.#isLoggingIn = true;
     try {
       const answer = await this.#ask("login", { database, token, user, ...names });
@@ -909,4 +909,30 @@ export class Database {
       if (matches(pattern, key)) safely(() => tell(key, structuredClone(value), from));
     }
   }
+}
+
+/** The public name that a node gives to a session: the first half of the SHA-256 (FIPS 180-4) of
+ * its secret name. `crypto.subtle` is asynchronous, and missing on plain http.
+ * @param {string} secret Up to 55 ASCII characters, which make one block. */
+function publicName(secret) {
+  const primes = /** @type {number[]} */ ([]);
+  for (let n = 2; primes.length < 64; n++) if (primes.every((prime) => n % prime)) primes.push(n);
+  const fraction = (/** @type {number} */ root) => ((root % 1) * 2 ** 32) | 0;
+  const rotate = (/** @type {number} */ word, /** @type {number} */ by) => (word >>> by) | (word << -by);
+  const words = new Int32Array(64);
+  [...secret, "\x80"].forEach((one, at) => (words[at >> 2] |= one.charCodeAt(0) << (24 - 8 * (at % 4))));
+  words[15] = 8 * secret.length;
+  for (let at = 16; at < 64; at++) {
+    const [x, y] = [words[at - 15], words[at - 2]];
+    words[at] = words[at - 16] + words[at - 7] +
+      (rotate(x, 7) ^ rotate(x, 18) ^ (x >>> 3)) + (rotate(y, 17) ^ rotate(y, 19) ^ (y >>> 10));
+  }
+  const start = primes.slice(0, 8).map((prime) => fraction(Math.sqrt(prime)));
+  const end = primes.reduce(([a, b, c, d, e, f, g, h], prime, at) => {
+    const first = h + (rotate(e, 6) ^ rotate(e, 11) ^ rotate(e, 25)) + ((e & f) ^ (~e & g)) +
+      fraction(Math.cbrt(prime)) + words[at];
+    const second = (rotate(a, 2) ^ rotate(a, 13) ^ rotate(a, 22)) + ((a & b) ^ (a & c) ^ (b & c));
+    return [(first + second) | 0, a, b, c, (d + first) | 0, e, f, g];
+  }, start);
+  return end.slice(0, 4).map((word, at) => ((word + start[at]) >>> 0).toString(16).padStart(8, "0")).join("");
 }

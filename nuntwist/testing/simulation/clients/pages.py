@@ -104,7 +104,7 @@ class Page(Client):
     def split(self, data: bytes) -> tuple[list[Any], bytes]:
         if not self._is_open:
             self._is_open, data = True, data.partition(b"\r\n\r\n")[2]
-            names = {"client": f"page {self.number}", "session": self.session.name}
+            names = {"session": self.session.name}
             self._ask("login", "login", database=DATABASE, token=TOKEN, user=self._user, **names)
         return split_frames(data)
 
