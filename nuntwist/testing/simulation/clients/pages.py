@@ -46,7 +46,7 @@ class Session:
     :ivar last: the number of the last write.
     :ivar increments: how often it has begun to increment its own counter.
     :ivar sums: the answers to these.
-    :ivar due: by the number of each of these writes, the sum that it gives if all run in order.
+    :ivar indexes: by the number of each answered write that changed a key, its index in the log.
     :ivar presence: its ephemeral key.
     """
 
@@ -55,7 +55,7 @@ class Session:
         self.writes: dict[int, tuple[str, dict[str, Any]]] = {}
         self.last = self.increments = 0
         self.sums: set[int] = set()
-        self.due: dict[int, int] = {}
+        self.indexes: dict[int, int] = {}
         self.counter = f"count/{name}"
         self.presence = f"online/{name}"
 
@@ -280,7 +280,6 @@ class Page(Client):
     def _increment(self) -> None:
         self.session.increments += 1
         self._write("increment", key=self.session.counter)
-        self.session.due[self.session.last] = self.session.increments
 
     def _transact(self) -> None:
         operations: list[dict[str, Any]]
@@ -310,15 +309,21 @@ class Page(Client):
         method, _ = self.session.writes.pop(number)
         if kind is not None and (method, kind) != ("merge", "not_found"):
             self._fail(f"got an error for {method}: {error}")
+        if self.plan.keeps_all and kind is None and result["version"] is not None:
+            self._check_order(number, _index(result["version"]))
         if method == "increment":
             value = result["value"]
             if self.plan.keeps_all and value in self.session.sums:
                 self._fail(f"got {value} twice for {self.session.counter}")
-            if self.plan.keeps_all and value != self.session.due[number]:
-                self._fail(f"got {value} for increment {self.session.due[number]}: out of order")
             if value > self.session.increments:
                 self._fail(f"has incremented {self.session.counter} too often: {value}")
             self.session.sums.add(value)
+
+    def _check_order(self, number: int, index: int) -> None:
+        for other, its_index in self.session.indexes.items():
+            if (other < number) != (its_index < index):
+                self._fail(f"had its writes {other} and {number} run out of order")
+        self.session.indexes[number] = index
 
     def _forgotten(self) -> None:
         """The table of sessions does not have this one, so the page has to begin anew."""
