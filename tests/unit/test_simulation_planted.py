@@ -415,6 +415,7 @@ def plan(*faults: str, base: str = "usual", seconds: float = 3.0, **more: Any) -
 QUIET = plan(seconds=0.5)
 PAGES = plan(base="pages", seconds=1.0)
 DEPOSE = plan("depose", seconds=2.5)
+PAGES_DEPOSED = plan("depose", base="pages", seconds=6.0)
 AHEAD = plan("crash-ahead", seconds=6.0)
 RESTORE = plan("restore", seconds=5.0)
 DISPUTES = plan("depose", base="arbiters", seconds=2.5)
@@ -455,7 +456,7 @@ CASES: Final[list[tuple[Callable[[Patch], None], str, Plan]]] = [
     (revive_the_lease, LACKS, plan("restore-voter")),
     (ignore_the_position, "sees other values", PAGES),
     (compare_no_epochs, WRONG_PICTURE, plan("depose", base="pages-primary")),
-    (run_writes_in_any_order, "out of order", plan("depose", base="pages")),
+    (run_writes_in_any_order, "out of order", replace(PAGES_DEPOSED, pages=10, writers=0)),
     (send_a_page_twice, WRONG_PICTURE, PAGES),
     (show_all_keys, "sees other values", PAGES),
     (split_a_transaction, "a part of a transaction", PAGES),

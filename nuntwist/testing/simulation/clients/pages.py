@@ -204,9 +204,11 @@ class Page(Client):
 
     def _act(self) -> None:
         chance, session = self.chance, self.session
-        for number in self._again:
-            self._send(number)
-        self._again.clear()
+        # Not always at once, so that later writes get the chance to overtake these.
+        if chance.random() < 0.5:
+            for number in sorted(self._again):
+                self._send(number)
+            self._again.clear()
         if not self.is_writing:
             if session.writes and chance.random() < 0.05:
                 self.give_up()
