@@ -222,9 +222,14 @@ def test_a_set_goes_on_with_one_full_disk_and_recovers_from_three(tmp_path: Path
         nodes.kill(first)
         nodes.start(first)
         assert reads(other)
-        assert not any(map(writes, processes))
+        assert not any(writes(one) for one in processes if one is not processes[first])
+        with processes[first].tcp() as client:
+            # Without a primary the restarted node cannot catch up, and says so.
+            assert client.ask("use-db d tok")[0].startswith(b"error unavailable: ")
 
         for one in disks:
             (one / "ballast").unlink()
+        wait_until(lambda: nodes.role(first) != "StartingUp", "a primary", WITHIN)
+        nodes.wait_until_equal()
         wait_until(lambda: all(map(writes, processes)), "writes on all nodes", WITHIN)
         assert all(map(reads, processes))
