@@ -9,8 +9,8 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
-from nuntwist.jsonrpc.parser import METHODS
-from nuntwist.language.commands import TABLE, Command, Needs
+from nuntwist.dialects.classic.commands import TABLE, Command, Needs
+from nuntwist.dialects.jsonrpc.parser import METHODS
 from nuntwist.settings import SETTINGS
 
 PAGES = sorted((Path(__file__).parent / "reference").glob("*.md"))

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from nuntwist.access.permissions import check_list
 from nuntwist.database.database import (
     CONFLICT_PREFIX,
     CONNECTIONS_KEY,
@@ -19,9 +20,8 @@ from nuntwist.database.database import (
     USER_PREFIX,
     Database,
 )
-from nuntwist.database.permissions import check_list
+from nuntwist.dialects.classic.parser import SHOWN, shorten
 from nuntwist.errors import CommandError, NuntwistError
-from nuntwist.language.parser import SHOWN, shorten
 from nuntwist.values import IN_RESOLUTION, INDEX, KEY, SET, VALUE, VERSION, Op
 
 LARGEST: Final = 8 << 20

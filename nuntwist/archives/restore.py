@@ -46,12 +46,12 @@ from nuntwist.database.database import (
 )
 from nuntwist.database.lifetimes import Lifetime
 from nuntwist.database.versions import version_of
-from nuntwist.engine.apply import StateMachine
-from nuntwist.engine.expiry import AT_ONCE, set_lifetime
+from nuntwist.dialects.classic.parser import shorten
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.engine.retries import RESTORED
+from nuntwist.engine.state_machine import StateMachine
 from nuntwist.errors import CommandError, CorruptData
-from nuntwist.language.parser import shorten
+from nuntwist.operations.expiry import AT_ONCE, set_lifetime
 from nuntwist.values import (
     ADMIN_ID,
     CREATE_DATABASE,

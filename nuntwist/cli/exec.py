@@ -17,9 +17,9 @@ import click
 
 from nuntwist.cli.client import INVALID, RemoteNode, word
 from nuntwist.cli.output import CliError, complain, interruptible, say
+from nuntwist.dialects.classic.framing import split_commands
+from nuntwist.dialects.classic.parser import parse
 from nuntwist.errors import CommandError
-from nuntwist.language.framing import split_commands
-from nuntwist.language.parser import parse
 
 STRATEGIES = click.Choice(["none", "newer", "arbiter"])
 LARGEST_KEYS: Final = 1 << 20
@@ -168,7 +168,7 @@ def signing_keys(
 
 def _keys_in(path: str) -> str:
     """Read and check keys before anything is sent: a private key does not leave this machine."""
-    from nuntwist.sessions.signed_tokens import keys_from
+    from nuntwist.access.signed_tokens import keys_from
 
     with open(path, "rb") as file:
         content = file.read(LARGEST_KEYS + 1)

@@ -25,6 +25,7 @@ from typing import Final
 import click
 
 from nuntwist import __version__
+from nuntwist.access.secrets import hash_secret
 from nuntwist.archives import sources
 from nuntwist.archives.entries import WrongEntry, entry
 from nuntwist.archives.format import DatabaseHead, Head, archive_of
@@ -43,7 +44,6 @@ from nuntwist.cli.transfer import (
 from nuntwist.database.catalogue import ADMIN_NAME
 from nuntwist.database.database import CONNECTIONS_KEY, TOKEN_KEY, is_secret
 from nuntwist.errors import counted
-from nuntwist.security import hash_secret
 from nuntwist.values import Op
 
 COST: Final = 14

@@ -19,9 +19,9 @@ from itertools import chain
 from typing import Any, Protocol, TypeAlias
 from zlib import crc32
 
+from nuntwist.access.permissions import Permissions
 from nuntwist.database.lifetimes import Lifetime, Lifetimes
 from nuntwist.database.limits import Usage
-from nuntwist.database.permissions import Permissions
 from nuntwist.errors import CommandError
 from nuntwist.values import ADMIN_ID, INDEX, KEY, SET, STAMP, VALUE, Op, permanent_dicts
 

@@ -6,7 +6,7 @@ The way of ``set k v`` from a socket to the log and to the watchers of ``k``:
    (``pipeline``).
 2. ``fast_path`` takes plain ``get`` and ``set``. For all other commands the ``Dispatcher``
    (``dispatch``) parses the line, checks permissions and calls the handler in
-   :mod:`nuntwist.commands`.
+   :mod:`nuntwist.operations`.
 3. The handler calls ``Pipeline.change``. The operation gets an index and joins the *batch*
    (``journal``), and is applied to the database in memory. The event ``changed`` is added to the
    output of each session that watches ``k``, and ``ok`` to that of the writer.

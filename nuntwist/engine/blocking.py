@@ -24,13 +24,13 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from nuntwist.database.listing import Listing
-from nuntwist.engine.background import Streams
+from nuntwist.dialects.classic import parser
+from nuntwist.dialects.classic.parser import TIMEOUT_MS, Concern
+from nuntwist.dialects.classic.replies import NO_LONGER_PRIMARY, Reply, failure
 from nuntwist.engine.dispatch import Dispatcher, Outcome
 from nuntwist.engine.journal import Journal
+from nuntwist.engine.long_answers import Streams
 from nuntwist.errors import CommandError
-from nuntwist.language import parser
-from nuntwist.language.parser import TIMEOUT_MS, Concern
-from nuntwist.language.replies import NO_LONGER_PRIMARY, Reply, failure
 from nuntwist.sessions.session import Session
 
 NOT_MET: Final = b"outcome unknown: write concern not met in %d ms"

@@ -15,12 +15,10 @@ from collections.abc import Callable, Sequence
 from twisted.internet.defer import Deferred
 
 from nuntwist.database.listing import Listing
-from nuntwist.engine.journal import Currency, Journal
-from nuntwist.errors import CommandError
-from nuntwist.language import parser
-from nuntwist.language.commands import Command, Needs
-from nuntwist.language.framing import TOO_LONG
-from nuntwist.language.replies import (
+from nuntwist.dialects.classic import parser
+from nuntwist.dialects.classic.commands import Command, Needs
+from nuntwist.dialects.classic.framing import TOO_LONG
+from nuntwist.dialects.classic.replies import (
     DENIED,
     NO_DATABASE,
     NOT_ADMIN,
@@ -30,6 +28,8 @@ from nuntwist.language.replies import (
     Reply,
     failure,
 )
+from nuntwist.engine.journal import Currency, Journal
+from nuntwist.errors import CommandError
 from nuntwist.sessions.audit import Audit
 from nuntwist.sessions.session import Session
 

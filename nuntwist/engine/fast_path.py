@@ -10,7 +10,7 @@ from line to line.
 It takes lines only under these conditions, and stops before the first line that does not meet them;
 the general path then takes that line:
 
-- the chunk is plain (see :class:`nuntwist.language.framing.Chunk`), so a line needs no
+- the chunk is plain (see :class:`nuntwist.dialects.classic.framing.Chunk`), so a line needs no
   cleaning and its key is no ``$`` key;
 - the session may read and write every plain key of its database, and that is not ``$admin``,
   some of whose keys belong to the server;
@@ -32,8 +32,8 @@ from typing import Protocol
 from nuntwist.counters import Counters
 from nuntwist.database.database import MASK, Database
 from nuntwist.database.limits import Limits
+from nuntwist.dialects.classic.replies import EMPTY, FRAMES, LINES, frame_head
 from nuntwist.engine.journal import Currency, Journal
-from nuntwist.language.replies import EMPTY, FRAMES, LINES, frame_head
 from nuntwist.sessions.output import Delivery
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import Subscriptions

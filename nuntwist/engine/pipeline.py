@@ -31,16 +31,16 @@ from nuntwist.counters import Counters
 from nuntwist.database.database import LIFETIME_PREFIX, SESSION_PREFIX, Database
 from nuntwist.database.limits import Limits
 from nuntwist.database.versions import version_of
+from nuntwist.dialects.classic import parser
+from nuntwist.dialects.classic.commands import Command
+from nuntwist.dialects.classic.framing import Chunk
+from nuntwist.dialects.classic.replies import NO_LONGER_PRIMARY, Reply, failure
 from nuntwist.engine import fast_path
-from nuntwist.engine.background import Streams
 from nuntwist.engine.blocking import BlockingCommands, WriteConcerns, is_blocking
 from nuntwist.engine.dispatch import Dispatcher
 from nuntwist.engine.journal import Journal
+from nuntwist.engine.long_answers import Streams
 from nuntwist.interfaces import IOplog
-from nuntwist.language import parser
-from nuntwist.language.commands import Command
-from nuntwist.language.framing import Chunk
-from nuntwist.language.replies import NO_LONGER_PRIMARY, Reply, failure
 from nuntwist.sessions.lifecycle import Connections
 from nuntwist.sessions.output import Delivery
 from nuntwist.sessions.session import Session
@@ -56,7 +56,7 @@ _log = Logger()
 
 
 class Changes(Protocol):
-    """Tells the sessions of the JSON dialect; see :mod:`nuntwist.jsonrpc.changes`."""
+    """Tells the sessions of the JSON dialect; see :mod:`nuntwist.engine.changes`."""
 
     def before_answer(self, client: Session) -> None:
         """Send a watcher the changes of the request that is about to be answered."""

@@ -13,8 +13,8 @@ from typing import Protocol
 
 from twisted.internet.defer import Deferred
 
-from nuntwist.language.commands import Command
-from nuntwist.language.parser import Request
+from nuntwist.dialects.classic.commands import Command
+from nuntwist.dialects.classic.parser import Request
 from nuntwist.sessions.session import Session
 from nuntwist.values import Epoch, Op
 

@@ -18,8 +18,8 @@ from typing import Final
 from msgspec import Raw, Struct, json
 
 from nuntwist.database.database import SESSION_PREFIX, Database
+from nuntwist.dialects.classic.replies import Reply
 from nuntwist.engine.pipeline import Pipeline
-from nuntwist.language.replies import Reply
 from nuntwist.values import REMOVE, SET, STAMP, stamp_milliseconds
 
 MOST: Final = 100_000

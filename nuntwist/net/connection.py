@@ -14,10 +14,10 @@ from typing import Any, Final
 from twisted.internet.interfaces import IPushProducer
 from zope.interface import implementer
 
+from nuntwist.dialects.classic.framing import Chunk
+from nuntwist.dialects.classic.replies import Encoding
+from nuntwist.dialects.jsonrpc.encoding import JsonEncoding
 from nuntwist.engine.pipeline import Pipeline
-from nuntwist.jsonrpc.encoding import JsonEncoding
-from nuntwist.language.framing import Chunk
-from nuntwist.language.replies import Encoding
 from nuntwist.net.fast import FastTransport
 from nuntwist.net.limits import ConnectionPolicy
 from nuntwist.sessions.session import Session

@@ -20,12 +20,12 @@ from typing import Any, Final
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from nuntwist.access.login_throttle import address_of
 from nuntwist.addresses import peer_name
 from nuntwist.counters import Counters
 from nuntwist.net.proxy import TrustedProxies
 from nuntwist.net.timeouts import CLOSING_SECONDS, PONG_SECONDS, Closing, Timeout
 from nuntwist.net.tls import failed_tls
-from nuntwist.sessions.login_throttle import address_of
 
 LOG_SECONDS: Final = 60.0
 """Time between two log lines for the same reason."""

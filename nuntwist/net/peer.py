@@ -28,6 +28,7 @@ from twisted.internet.protocol import Protocol, connectionDone
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from nuntwist.access.login_throttle import LoginThrottle
 from nuntwist.addresses import in_short, peer_name
 from nuntwist.cluster.transport.frames import FrameError, FrameReader, Idle, Message, encode
 from nuntwist.cluster.transport.handshake import (
@@ -39,7 +40,6 @@ from nuntwist.cluster.transport.handshake import (
 )
 from nuntwist.net.timeouts import set_socket_options
 from nuntwist.net.tls import error_text
-from nuntwist.sessions.login_throttle import LoginThrottle
 
 HANDSHAKE_SECONDS: Final = 5.0
 """The timeout of a handshake."""

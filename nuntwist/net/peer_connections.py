@@ -11,7 +11,7 @@ of an attempt that was not answered counts towards it: behind a firewall that dr
 is all of it, so the end of a partition is noticed with the next attempt.
 
 Any client can begin the handshake of a node, so the number of open ones is limited. Wrong secrets
-are throttled by address as wrong logins are (:mod:`nuntwist.sessions.login_throttle`), but
+are throttled by address as wrong logins are (:mod:`nuntwist.access.login_throttle`), but
 separately: without ``NUN_CLUSTER_SECRET`` the secret is the password of the administrator.
 """
 
@@ -31,6 +31,7 @@ from twisted.internet.protocol import Factory
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from nuntwist.access.login_throttle import LoginThrottle
 from nuntwist.addresses import client_endpoint, in_short, peer_name
 from nuntwist.cluster.membership.peers import LinkTable
 from nuntwist.cluster.transport.handshake import (
@@ -50,7 +51,6 @@ from nuntwist.net.peer import (
     PeerProtocol,
 )
 from nuntwist.net.tls import ENDPOINT_ERRORS, VERIFY_FAILED, error_text
-from nuntwist.sessions.login_throttle import LoginThrottle
 
 _log = Logger()
 

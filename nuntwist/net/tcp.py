@@ -26,10 +26,10 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from nuntwist.addresses import peer_name
+from nuntwist.dialects.classic.framing import LineFramer
+from nuntwist.dialects.classic.replies import LINES
+from nuntwist.dialects.jsonrpc.encoding import line, speak_json
 from nuntwist.engine.pipeline import Pipeline
-from nuntwist.jsonrpc.encoding import line, speak_json
-from nuntwist.language.framing import LineFramer
-from nuntwist.language.replies import LINES
 from nuntwist.net.connection import ClientConnection
 from nuntwist.net.fast import FastTransport
 from nuntwist.net.limits import ConnectionPolicy

@@ -30,17 +30,17 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from nuntwist.addresses import peer_name
+from nuntwist.dialects.classic.framing import is_plain, is_text, parts_of, split_commands
+from nuntwist.dialects.classic.replies import FRAMES, frame
+from nuntwist.dialects.jsonrpc.encoding import speak_json
 from nuntwist.engine.pipeline import Pipeline
-from nuntwist.jsonrpc.encoding import speak_json
-from nuntwist.language.framing import is_plain, is_text, parts_of, split_commands
-from nuntwist.language.replies import FRAMES, frame
 from nuntwist.net.connection import ClientConnection
+from nuntwist.net.http.site import HEAD_TOO_LARGE, plain_response
 from nuntwist.net.limits import ConnectionPolicy
 from nuntwist.net.origins import FOREIGN_HOST, Origins, sent_origin
 from nuntwist.net.proxy import headers_in
 from nuntwist.net.timeouts import set_socket_options
 from nuntwist.net.tls import NO_TLS, TLS_RECORD, TLS_SPOKEN
-from nuntwist.net.web.http import HEAD_TOO_LARGE, plain_response
 from nuntwist.sessions.session import SIGNED_OUT, SILENT
 
 # Autobahn formats and colours the arguments of debug lines that are never logged, which takes a

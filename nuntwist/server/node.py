@@ -12,41 +12,44 @@ from typing import Any
 
 from twisted.logger import Logger
 
+from nuntwist.access.login_throttle import LoginThrottle
+from nuntwist.access.secrets import ScryptSecrets
+from nuntwist.access.signed_tokens import SigningKeys
 from nuntwist.archives.restore import Restore
 from nuntwist.archives.transfers import Transfers
 from nuntwist.cluster.full_sync import state_file
-from nuntwist.commands import handlers
-from nuntwist.commands.archives import Archives
-from nuntwist.commands.cluster import Cluster
-from nuntwist.commands.conflicts import Conflicts
-from nuntwist.commands.connection import Connection
-from nuntwist.commands.databases import Databases
-from nuntwist.commands.reading import Reading
-from nuntwist.commands.status import Status
-from nuntwist.commands.users import Users
-from nuntwist.commands.writing import Writing
 from nuntwist.counters import Counters, NodeInfo
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.clock_skew import ForeignStamps
 from nuntwist.database.database import Database
 from nuntwist.database.lifetimes import Lifetime
 from nuntwist.database.limits import Limits
-from nuntwist.engine.access import Access
-from nuntwist.engine.apply import StateMachine
+from nuntwist.dialects.jsonrpc import parser
+from nuntwist.engine import fast_path_json as fast_path
 from nuntwist.engine.arbitration import Arbitration
+from nuntwist.engine.changes import Changes
 from nuntwist.engine.dispatch import Handler
-from nuntwist.engine.expiry import Expiry
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.engine.recovery import Recovery
 from nuntwist.engine.replica_set import ReplicaSet
+from nuntwist.engine.revocation import Access
+from nuntwist.engine.state_machine import StateMachine
 from nuntwist.files import Files
 from nuntwist.interfaces import IOplog, IStorage
-from nuntwist.jsonrpc import fast_path, parser, reading, writing
-from nuntwist.jsonrpc.changes import Changes
-from nuntwist.jsonrpc.presence import Presence
-from nuntwist.security import ScryptSecrets
-from nuntwist.sessions.login_throttle import LoginThrottle
-from nuntwist.sessions.signed_tokens import SigningKeys
+from nuntwist.operations import handlers
+from nuntwist.operations import watches as reading
+from nuntwist.operations import writer as writing
+from nuntwist.operations.archives import Archives
+from nuntwist.operations.cluster import Cluster
+from nuntwist.operations.conflicts import Conflicts
+from nuntwist.operations.databases import Databases
+from nuntwist.operations.expiry import Expiry
+from nuntwist.operations.logins import Connection
+from nuntwist.operations.presence import Presence
+from nuntwist.operations.reads import Reading
+from nuntwist.operations.status import Status
+from nuntwist.operations.users import Users
+from nuntwist.operations.writes import Writing
 from nuntwist.snapshots.snapshotter import Snapshotter
 from nuntwist.values import Epoch, StampClock
 

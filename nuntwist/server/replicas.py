@@ -10,6 +10,7 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
+from nuntwist.access.login_throttle import LoginThrottle
 from nuntwist.cluster.election.hard_state import Identity
 from nuntwist.cluster.election.kinds import find_election
 from nuntwist.cluster.election.states import Timing
@@ -20,12 +21,11 @@ from nuntwist.cluster.membership.members import CHECK_SECONDS, SetOptions
 from nuntwist.cluster.replication.replica import Replica
 from nuntwist.cluster.transport.handshake import Peer, peer_key
 from nuntwist.config import NodeConfig
+from nuntwist.dialects.classic.parser import TIMEOUT_MS, Concern
 from nuntwist.errors import StartError
 from nuntwist.files import Files, InThread
-from nuntwist.language.parser import TIMEOUT_MS, Concern
 from nuntwist.net.peer_connections import PeerConnections, peer_endpoint
 from nuntwist.server.node import Node
-from nuntwist.sessions.login_throttle import LoginThrottle
 
 CONNECT_SECONDS = 2
 """The timeout of a connection attempt."""

@@ -32,6 +32,7 @@ from twisted.python.threadpool import ThreadPool
 from zope.interface import implementer
 
 from nuntwist import __version__
+from nuntwist.access.secrets import ScryptSecrets
 from nuntwist.addresses import listening_name
 from nuntwist.cluster.election.hard_state import Identity
 from nuntwist.cluster.full_sync import state_file
@@ -44,16 +45,15 @@ from nuntwist.files import DiskFiles, InThread
 from nuntwist.logs import AuditFile
 from nuntwist.net.clock import ConnectingReactor, MonotonicClock
 from nuntwist.net.fast import fast_loop
+from nuntwist.net.http.monitoring import Monitoring
+from nuntwist.net.http.site import HttpResource, HttpSite
 from nuntwist.net.limits import ConnectionPolicy, PolicySettings
 from nuntwist.net.listeners import SPARE, Listeners
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.timeouts import PING_SECONDS
 from nuntwist.net.tls import Certificates
-from nuntwist.net.web.http import HttpResource, HttpSite
-from nuntwist.net.web.monitoring import Monitoring
 from nuntwist.net.websocket import WebSocketFactory
 from nuntwist.oplog.log import FileOplog
-from nuntwist.security import ScryptSecrets
 from nuntwist.server import notify
 from nuntwist.server.deleted_files import DeletedFiles
 from nuntwist.server.node import Node

@@ -23,10 +23,10 @@ from twisted.python.failure import Failure
 
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import PERMISSION_PREFIX, SIGNED
+from nuntwist.dialects.classic.commands import Command, Kind, Needs
+from nuntwist.dialects.classic.parser import SHOWN, Request, shorten
+from nuntwist.dialects.classic.replies import INVALID, STILL_VALID, Reply
 from nuntwist.errors import CommandError
-from nuntwist.language.commands import Command, Kind, Needs
-from nuntwist.language.parser import SHOWN, Request, shorten
-from nuntwist.language.replies import INVALID, STILL_VALID, Reply
 from nuntwist.sessions.session import Session
 
 NAMESPACE: Final = "nuntwist.audit"

@@ -14,15 +14,15 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeAlias
 
+from nuntwist.access.permissions import Permissions
 from nuntwist.database.database import ALL_USERS, SERVER_PREFIXES
-from nuntwist.database.permissions import Permissions
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IDelayedCall
 
     from nuntwist.database.database import Database
-    from nuntwist.language.parser import Concern
-    from nuntwist.language.replies import Encoding
+    from nuntwist.dialects.classic.parser import Concern
+    from nuntwist.dialects.classic.replies import Encoding
 
 
 class Event(bytes):

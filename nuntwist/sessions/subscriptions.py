@@ -24,8 +24,8 @@ from twisted.logger import Logger
 from nuntwist.counters import Counters
 from nuntwist.database.database import Database, is_secret
 from nuntwist.database.limits import Limits
+from nuntwist.dialects.classic.replies import HIDDEN
 from nuntwist.errors import CommandError
-from nuntwist.language.replies import HIDDEN
 from nuntwist.sessions.output import Delivery
 from nuntwist.sessions.session import Audience, Session
 from nuntwist.values import INDEX, KEY, VALUE, VERSION, Op
@@ -78,7 +78,7 @@ def _may_read(client: Session, database: Database, key: bytes) -> bool:
 class Subscriptions:
     """The subscriptions of all sessions of a node.
 
-    :ivar noted: changes for :mod:`nuntwist.jsonrpc.changes` to send, each with sessions that watch
+    :ivar noted: changes for :mod:`nuntwist.engine.changes` to send, each with sessions that watch
         and may read its key.
     :ivar total: bytes of all subscriptions.
     :ivar count: how many subscriptions there are; ``watchers`` is how many sessions have some.

@@ -25,23 +25,23 @@ from twisted.internet.error import ConnectionDone
 from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 
+from nuntwist.access.secrets import ScryptSecrets
 from nuntwist.cluster.election.hard_state import Identity
 from nuntwist.cluster.full_sync import state_file
 from nuntwist.config import NodeConfig
 from nuntwist.counters import NodeInfo
 from nuntwist.database.limits import Limits
+from nuntwist.dialects.classic.replies import frame
 from nuntwist.files import Files, MemoryFiles
 from nuntwist.interfaces import IOplog, IStorage
-from nuntwist.language.replies import frame
+from nuntwist.net.http.monitoring import Monitoring
+from nuntwist.net.http.site import HttpResource, HttpSite
 from nuntwist.net.limits import ConnectionPolicy, PolicySettings
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.timeouts import Timeout
-from nuntwist.net.web.http import HttpResource, HttpSite
-from nuntwist.net.web.monitoring import Monitoring
 from nuntwist.net.websocket import WebSocketFactory, frame_size
 from nuntwist.oplog.log import FileOplog
 from nuntwist.oplog.record import HEAD_SIZE
-from nuntwist.security import ScryptSecrets
 from nuntwist.server.node import Node
 from nuntwist.server.replicas import Replicas, World
 from nuntwist.snapshots.storage.disk import DiskStorage

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import base64
 
-from nuntwist import security
+from nuntwist.access import secrets as security
 from nuntwist.archives import sources
 from nuntwist.archives.entries import HIGHEST_VERSION
 from nuntwist.archives.format import DatabaseHead, Head, Piece, Reader, Writer
 from nuntwist.archives.sources import WrongLine, line_of, read_lines
+from nuntwist.dialects.classic.parser import parse_number
 from nuntwist.errors import CorruptData
 from nuntwist.files import MemoryFiles
-from nuntwist.language.parser import parse_number
 from nuntwist.oplog.log import FileOplog
 from nuntwist.testing import MemoryNode
 from nuntwist.values import IN_RESOLUTION, KEY, SET, VALUE, VERSION, Op

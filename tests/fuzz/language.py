@@ -2,11 +2,18 @@
 
 from __future__ import annotations
 
-from nuntwist.database.permissions import Permissions, matches
+from nuntwist.access.permissions import Permissions, matches
+from nuntwist.dialects.classic.commands import (
+    BY_WORD,
+    INT64_MAX,
+    INT64_MIN,
+    VERSION_MAX,
+    VERSION_MIN,
+    Kind,
+)
+from nuntwist.dialects.classic.framing import TOO_LONG, LineFramer, split_commands
+from nuntwist.dialects.classic.parser import LONGEST_MS, parse, parse_concern, parse_number
 from nuntwist.errors import CommandError
-from nuntwist.language.commands import BY_WORD, INT64_MAX, INT64_MIN, VERSION_MAX, VERSION_MIN, Kind
-from nuntwist.language.framing import TOO_LONG, LineFramer, split_commands
-from nuntwist.language.parser import LONGEST_MS, parse, parse_concern, parse_number
 from tests.fuzz.target import tried, ways_to_cut
 
 LIMIT = 64

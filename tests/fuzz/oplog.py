@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from nuntwist import security
+from nuntwist.access import secrets as security
 from nuntwist.database.database import CONNECTIONS_KEY, SHARDS
 from nuntwist.database.limits import Limits
+from nuntwist.dialects.classic.parser import parse_number
 from nuntwist.errors import CorruptData, StartError
 from nuntwist.files import MemoryFiles
-from nuntwist.language.parser import parse_number
 from nuntwist.oplog.inspect import Logged, operations, segment_reports
 from nuntwist.oplog.log import FileOplog
 from nuntwist.oplog.record import encode

@@ -7,9 +7,9 @@ import hashlib
 import hmac
 import math
 
-from nuntwist.database.permissions import Permissions
+from nuntwist.access.permissions import Permissions
+from nuntwist.access.signed_tokens import Claims, Keys, check, keys_from
 from nuntwist.errors import CommandError
-from nuntwist.sessions.signed_tokens import Claims, Keys, check, keys_from
 from tests.fuzz.language import LONGEST_ERROR
 
 SECRET = b"0123456789abcdef0123456789abcdef"

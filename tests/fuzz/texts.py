@@ -7,7 +7,8 @@ import math
 import re
 from typing import Any
 
-from nuntwist import security
+from nuntwist.access import secrets as security
+from nuntwist.access.login_throttle import address_of
 from nuntwist.addresses import (
     client_endpoint,
     host_and_port,
@@ -23,7 +24,6 @@ from nuntwist.cli.import_data import _Copy
 from nuntwist.cli.output import CliError
 from nuntwist.config import SETTINGS, make_config
 from nuntwist.errors import ConfigError
-from nuntwist.sessions.login_throttle import address_of
 from tests.fuzz.target import put, tried
 
 SHORT = 2_000

@@ -9,6 +9,8 @@ from pathlib import Path
 
 from twisted.internet.defer import execute
 
+from nuntwist.access.secrets import hash_secret
+from nuntwist.access.signed_tokens import keys_from
 from nuntwist.archives import sources
 from nuntwist.archives.entries import entry
 from nuntwist.archives.format import DatabaseHead
@@ -19,13 +21,11 @@ from nuntwist.cluster.full_sync.messages import SyncBegin
 from nuntwist.cluster.membership.members import Hello, MemberList, Membership
 from nuntwist.cluster.replication.messages import Append, LogSummary
 from nuntwist.cluster.transport.frames import encode as framed
+from nuntwist.dialects.classic.replies import OK, Reply
 from nuntwist.files import MemoryFiles
 from nuntwist.interfaces import SnapshotHeader
-from nuntwist.language.replies import OK, Reply
 from nuntwist.oplog.record import encode
 from nuntwist.oplog.segment import BASE, SEGMENT_HEAD, write_base
-from nuntwist.security import hash_secret
-from nuntwist.sessions.signed_tokens import keys_from
 from nuntwist.snapshots.storage.disk import DiskStorage
 from nuntwist.snapshots.storage.manifest import Part, Snapshot
 from nuntwist.snapshots.storage.manifest import encode as encode_manifest

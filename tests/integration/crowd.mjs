@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
-import { connect } from "../../nuntwist/net/web/nuntwist.js";
+import { connect } from "../../nuntwist/web/nuntwist.js";
 
 const nodes = process.argv.slice(2), ROOMS = 20;
 const until = async (holds) => {

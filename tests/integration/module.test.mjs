@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { createHmac } from "node:crypto";
 import { afterEach, mock, test } from "node:test";
-import { connect, REMOVE } from "../../nuntwist/net/web/nuntwist.js";
+import { connect, REMOVE } from "../../nuntwist/web/nuntwist.js";
 
 const url = process.env.NUNTWIST_URL;
 const pages = [];

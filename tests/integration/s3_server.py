@@ -15,10 +15,10 @@ from typing import Any, Self
 
 from twisted.internet.defer import execute
 
+from nuntwist.access.secrets import hash_secret
 from nuntwist.archives.format import Reader
 from nuntwist.files import MemoryFiles
 from nuntwist.interfaces import SnapshotHeader
-from nuntwist.security import hash_secret
 from nuntwist.snapshots.storage.disk import DiskStorage
 from nuntwist.snapshots.storage.manifest import Snapshot, decode
 from nuntwist.snapshots.storage.s3 import MANIFEST, BucketCopy, Prefix, connect

@@ -11,7 +11,7 @@ import pytest
 
 import nuntwist
 
-WEB = Path(nuntwist.__file__).parent / "net" / "web"
+WEB = Path(nuntwist.__file__).parent / "web"
 NPM = shutil.which("npm")
 PAGE = """
 import { connect, NuntwistError, REMOVE, type Status } from "nuntwist";
@@ -48,7 +48,7 @@ def run(command: list[str], directory: Path) -> str:
 
 
 def test_the_module_has_the_types_that_it_declares(tmp_path: Path) -> None:
-    """If this fails after a change of the module: ``npm run types`` in ``nuntwist/net/web``."""
+    """If this fails after a change of the module: ``npm run types`` in ``nuntwist/web``."""
     if NPM is None:
         pytest.skip("npm is not installed")
     package = json.loads((WEB / "package.json").read_text())

@@ -13,7 +13,7 @@ import pytest
 
 from nuntwist.counters import Counters
 from nuntwist.database.limits import Limits
-from nuntwist.language.replies import LINES
+from nuntwist.dialects.classic.replies import LINES
 from nuntwist.sessions.output import Delivery
 from nuntwist.sessions.session import Session
 from tests.integration.conftest import Start

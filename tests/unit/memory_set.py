@@ -15,9 +15,9 @@ from nuntwist.cluster.member import Member
 from nuntwist.cluster.membership.members import CHECK_SECONDS, SetOptions
 from nuntwist.cluster.transport.handshake import Handshake, Peer
 from nuntwist.database.limits import Limits
+from nuntwist.dialects.classic.parser import Concern
 from nuntwist.files import MemoryFiles
 from nuntwist.interfaces import IElectionKind, IOplog
-from nuntwist.language.parser import Concern
 from nuntwist.net.peer import PeerProtocol
 from nuntwist.oplog.log import FileOplog
 from nuntwist.server.replicas import installer_of, replica_of

@@ -13,8 +13,8 @@ import pytest
 from twisted.internet.task import Clock
 from twisted.logger import LogEvent, Logger, globalLogPublisher
 
-from nuntwist.language.commands import TABLE, Kind
-from nuntwist.language.parser import parse
+from nuntwist.dialects.classic.commands import TABLE, Kind
+from nuntwist.dialects.classic.parser import parse
 from nuntwist.logs import AUDIT_AGAIN_SECONDS, AuditFile
 from nuntwist.sessions.audit import Audit, shown
 from nuntwist.testing import MemoryNode

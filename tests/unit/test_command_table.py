@@ -4,7 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from nuntwist.language.commands import BY_WORD, TABLE, Command, Kind, Needs, help_line, help_message
+from nuntwist.dialects.classic.commands import (
+    BY_WORD,
+    TABLE,
+    Command,
+    Kind,
+    Needs,
+    help_line,
+    help_message,
+)
 from nuntwist.testing import MemoryNode
 
 each_command = pytest.mark.parametrize("command", TABLE, ids=lambda command: command.word)

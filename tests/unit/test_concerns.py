@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from nuntwist.cluster.replication.read_index import ReadIndexReply, ReadIndexRequest
+from nuntwist.dialects.classic.parser import Concern, parse_concern
 from nuntwist.errors import CommandError
-from nuntwist.language.parser import Concern, parse_concern
 from nuntwist.testing import LineConnection, MemoryNode
 from tests.unit.memory_set import MemorySet
 

@@ -16,12 +16,12 @@ import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
-from nuntwist.commands.conflicts import Conflicts
 from nuntwist.database.database import Database
 from nuntwist.database.limits import Limits
 from nuntwist.engine.arbitration import Arbitration
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.files import MemoryFiles
+from nuntwist.operations.conflicts import Conflicts
 from nuntwist.sessions.session import Session
 from nuntwist.testing import FrameConnection, LineConnection
 from nuntwist.values import IN_RESOLUTION, SET, VALUE, VERSION, Op

@@ -8,11 +8,11 @@ from unittest import mock
 import pytest
 from twisted.internet.defer import Deferred
 
+from nuntwist.dialects.classic.framing import TOO_LONG
+from nuntwist.dialects.classic.parser import Request
+from nuntwist.dialects.classic.replies import LINES, OK, Reply
 from nuntwist.engine.dispatch import Dispatcher
 from nuntwist.errors import CommandError
-from nuntwist.language.framing import TOO_LONG
-from nuntwist.language.parser import Request
-from nuntwist.language.replies import LINES, OK, Reply
 from nuntwist.sessions.session import GONE, Session
 
 

@@ -11,8 +11,8 @@ import pytest
 from docs import generate
 from nuntwist.config import ELSEWHERE, OF_NUNDB, SETTINGS
 from nuntwist.database.limits import OUTPUT_LIMIT, Limits
-from nuntwist.language.commands import BY_WORD, TABLE, Needs
-from nuntwist.language.parser import TIMEOUT_MS
+from nuntwist.dialects.classic.commands import BY_WORD, TABLE, Needs
+from nuntwist.dialects.classic.parser import TIMEOUT_MS
 from nuntwist.net.limits import PolicySettings
 from nuntwist.testing import EPOCH_2026, LineConnection, MemoryNode
 

@@ -6,8 +6,8 @@ import random
 
 import pytest
 
+from nuntwist.access.login_throttle import LoginThrottle
 from nuntwist.database.limits import Limits
-from nuntwist.sessions.login_throttle import LoginThrottle
 from nuntwist.testing import Connection, MemoryNode, client_frame
 from tests.cases import seeds
 from tests.unit.forwarding_set import NO_DATABASE, answers, at, formed, forwarder, rest

@@ -11,9 +11,9 @@ from nuntwist.cluster.election.kinds import FIXED
 from nuntwist.cluster.forwarding.executor import Executor
 from nuntwist.cluster.forwarding.forwarder import NOT_KEPT
 from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward, Outcome, RequestCipher
+from nuntwist.dialects.classic.replies import OK, Reply, failure
 from nuntwist.engine import retries
 from nuntwist.files import MemoryFiles
-from nuntwist.language.replies import OK, Reply, failure
 from nuntwist.testing import MemoryNode
 from nuntwist.values import KEY
 from tests.unit.forwarding_set import answers, at, formed, forwarder

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from nuntwist.language.parser import Concern
+from nuntwist.dialects.classic.parser import Concern
 from nuntwist.testing import LineConnection
 from tests.cases import one_measured, sample, seeds
 from tests.unit.forwarding_set import LateSet, at, formed, forwarder, rest, until_current

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from nuntwist.language.framing import TOO_LONG, LineFramer, is_plain, split_commands
+from nuntwist.dialects.classic.framing import TOO_LONG, LineFramer, is_plain, split_commands
 
 LIMIT = 8
 

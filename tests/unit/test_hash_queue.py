@@ -6,8 +6,8 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 
+from nuntwist.access.secrets import PER_ADDRESS, TOTAL, HashQueue
 from nuntwist.errors import CommandError
-from nuntwist.security import PER_ADDRESS, TOTAL, HashQueue
 
 
 class Threads:

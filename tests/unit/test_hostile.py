@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from twisted.logger import LogEvent, LogLevel, globalLogPublisher
 
 from nuntwist.database.limits import Limits
-from nuntwist.language.commands import BY_WORD
+from nuntwist.dialects.classic.commands import BY_WORD
 from nuntwist.testing import Connection, FrameConnection, LineConnection, MemoryNode, client_frame
 from tests.cases import CAMPAIGN
 

@@ -7,7 +7,7 @@ import re
 import pytest
 
 from nuntwist.database.limits import Limits
-from nuntwist.net.web.http import PLAIN_TEXT, TOO_SLOW, plain_response
+from nuntwist.net.http.site import PLAIN_TEXT, TOO_SLOW, plain_response
 from nuntwist.testing import Connection, LineConnection, MemoryNode
 from tests.unit.faulty import LateOplog
 

@@ -149,7 +149,7 @@ def test_there_is_no_import_circle() -> None:
         ("nuntwist.engine.x", "from nuntwist import cluster"),
         ("nuntwist.engine.x", "from ..oplog import files"),
         ("nuntwist.engine.x", "def f():\n    from nuntwist.server import x"),
-        ("nuntwist.language.x", "from nuntwist.engine.pipeline import Pipeline"),
+        ("nuntwist.dialects.classic.x", "from nuntwist.engine.pipeline import Pipeline"),
         ("nuntwist.values", "from nuntwist.errors import X"),
     ],
 )

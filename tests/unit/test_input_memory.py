@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.internet.address import IPv4Address
 
-from nuntwist.language.framing import MOST_PARTS, LineFramer
+from nuntwist.dialects.classic.framing import MOST_PARTS, LineFramer
 from nuntwist.net.limits import COUNTED_BYTES, InputMemory, PolicySettings
 from nuntwist.testing import Connection, MemoryNode, MemoryTransport, client_frame
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import gzip
 import re
 
-from nuntwist.jsonrpc.parser import METHODS
+from nuntwist.dialects.jsonrpc.parser import METHODS
 from nuntwist.testing import MemoryNode
 from tests.unit.test_docs import ROOT, blocks
 

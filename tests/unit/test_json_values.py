@@ -9,7 +9,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from nuntwist.jsonrpc.parser import METHODS
+from nuntwist.dialects.jsonrpc.parser import METHODS
 from nuntwist.testing import MemoryNode, client_frame
 
 ODD = [

@@ -11,8 +11,8 @@ import pytest
 from twisted.logger import capturedLogs
 
 from nuntwist.database.limits import Limits
+from nuntwist.engine import changes, history
 from nuntwist.errors import CorruptData
-from nuntwist.jsonrpc import changes, history
 from nuntwist.net.limits import PolicySettings
 from nuntwist.testing import EPOCH_2026, MemoryNode, PageConnection, client_frame
 from tests.unit.test_jsonrpc import kind

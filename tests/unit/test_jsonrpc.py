@@ -9,7 +9,8 @@ from typing import Any
 import pytest
 
 from nuntwist.database.limits import Limits, Quota
-from nuntwist.engine import expiry, retries
+from nuntwist.engine import retries
+from nuntwist.operations import expiry
 from nuntwist.testing import MemoryNode
 from tests.unit.test_backup import backup, restore
 

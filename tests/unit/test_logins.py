@@ -7,9 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.internet.task import Clock
 
-from nuntwist.commands.connection import TOO_MANY_FAILURES
-from nuntwist.database.limits import Limits
-from nuntwist.sessions.login_throttle import (
+from nuntwist.access.login_throttle import (
     ADDRESSES,
     FORGIVEN_SECONDS,
     GUESS_SECONDS,
@@ -20,6 +18,8 @@ from nuntwist.sessions.login_throttle import (
     LoginThrottle,
     address_of,
 )
+from nuntwist.database.limits import Limits
+from nuntwist.operations.logins import TOO_MANY_FAILURES
 from nuntwist.testing import PASSWORD, USER, LineConnection, MemoryNode
 
 
@@ -130,7 +130,7 @@ def test_an_address_has_few_guesses_at_what_was_right() -> None:
 
 
 def test_few_right_logins_are_remembered(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("nuntwist.sessions.login_throttle.REMEMBERED", 2)
+    monkeypatch.setattr("nuntwist.access.login_throttle.REMEMBERED", 2)
     _, logins = failing(1, 3)
     logins.wait("a:1")
     for name in (b"x", b"y", b"x", b"z"):

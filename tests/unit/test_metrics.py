@@ -13,7 +13,7 @@ from twisted.internet.defer import execute
 from nuntwist.counters import BOUNDS, EVENTS, Counters, Histogram
 from nuntwist.database.limits import Limits
 from nuntwist.files import MemoryFiles
-from nuntwist.net.web.monitoring import (
+from nuntwist.net.http.monitoring import (
     Monitoring,
 )
 from nuntwist.net.websocket import WebSocketFactory

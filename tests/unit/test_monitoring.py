@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 from twisted.internet.address import IPv4Address, IPv6Address, UNIXAddress
 
+from nuntwist.net.http.monitoring import ELSEWHERE
+from nuntwist.net.http.site import HttpSite
 from nuntwist.net.limits import PolicySettings
-from nuntwist.net.web.http import HttpSite
-from nuntwist.net.web.monitoring import ELSEWHERE
 from nuntwist.testing import Connection, MemoryNode
 from tests.unit.full_sync_pair import small_pieces
 from tests.unit.quiet_set import QuietSet

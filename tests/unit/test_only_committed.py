@@ -7,7 +7,7 @@ import random
 
 import pytest
 
-from nuntwist.language.parser import Concern
+from nuntwist.dialects.classic.parser import Concern
 from nuntwist.testing import Connection, LineConnection
 from tests.cases import seeds
 from tests.unit.forwarding_set import until_current

@@ -9,7 +9,7 @@ from hashlib import sha256
 
 import pytest
 
-from nuntwist.net.web.public import inline_blocks, module_response, page_response
+from nuntwist.net.http.public import inline_blocks, module_response, page_response
 
 BODY, HEADERS = page_response()
 

@@ -6,8 +6,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from nuntwist.errors import CommandError
-from nuntwist.language.commands import (
+from nuntwist.dialects.classic.commands import (
     BY_WORD,
     INT64_MAX,
     INT64_MIN,
@@ -17,7 +16,8 @@ from nuntwist.language.commands import (
     Command,
     Kind,
 )
-from nuntwist.language.parser import SHOWN, parse, parse_number, shorten
+from nuntwist.dialects.classic.parser import SHOWN, parse, parse_number, shorten
+from nuntwist.errors import CommandError
 
 WORDS = sorted(BY_WORD)
 

@@ -8,6 +8,12 @@ from collections.abc import Iterator
 import pytest
 from twisted.logger import LogEvent, globalLogPublisher
 
+from nuntwist.access.login_throttle import (
+    FIRST_PAUSE,
+    FORGIVEN_SECONDS,
+    LONGEST_PAUSE,
+    LoginThrottle,
+)
 from nuntwist.cluster.membership.peers import LinkTable
 from nuntwist.cluster.transport.frames import Idle, encode
 from nuntwist.cluster.transport.handshake import ITSELF, Handshake, Peer
@@ -20,12 +26,6 @@ from nuntwist.net.peer import (
 )
 from nuntwist.net.peer_connections import MAX_HANDSHAKES, PeerConnections
 from nuntwist.net.tcp import TcpFactory
-from nuntwist.sessions.login_throttle import (
-    FIRST_PAUSE,
-    FORGIVEN_SECONDS,
-    LONGEST_PAUSE,
-    LoginThrottle,
-)
 from nuntwist.testing import Connection, MemoryNode
 
 KEY = b"k" * 32

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nuntwist.database.permissions import Permissions, matches
+from nuntwist.access.permissions import Permissions, matches
 from nuntwist.errors import CommandError
 from nuntwist.testing import LineConnection, MemoryNode
 

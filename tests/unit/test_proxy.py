@@ -15,6 +15,7 @@ from twisted.python.failure import Failure
 
 from nuntwist.config import make_config
 from nuntwist.errors import ConfigError
+from nuntwist.net.http.site import HttpResource, HttpSite
 from nuntwist.net.limits import ConnectionLimit, ConnectionPolicy, PolicySettings
 from nuntwist.net.listeners import PortFactory
 from nuntwist.net.proxy import (
@@ -28,7 +29,6 @@ from nuntwist.net.proxy import (
     read_header,
 )
 from nuntwist.net.tcp import TcpFactory
-from nuntwist.net.web.http import HttpResource, HttpSite
 from nuntwist.net.websocket import WebSocketFactory
 from nuntwist.testing import MemoryNode, MemoryTransport
 

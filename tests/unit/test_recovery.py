@@ -12,13 +12,13 @@ from hypothesis import strategies as st
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.python.failure import Failure
 
+from nuntwist.access.secrets import ScryptSecrets
 from nuntwist.counters import NodeInfo
 from nuntwist.database.limits import Limits
 from nuntwist.errors import StartError, StorageUnavailable
 from nuntwist.files import MemoryFiles, Stopped
 from nuntwist.oplog.log import FileOplog
 from nuntwist.oplog.segment import segment_name
-from nuntwist.security import ScryptSecrets
 from nuntwist.server.node import Node
 from nuntwist.snapshots.storage.disk import DiskStorage
 from nuntwist.snapshots.storage.manifest import manifest_name

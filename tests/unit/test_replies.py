@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nuntwist.language.replies import (
+from nuntwist.dialects.classic.replies import (
     DENIED,
     FRAMES,
     LINES,

@@ -8,11 +8,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from nuntwist.access.permissions import matches
 from nuntwist.database import listing
 from nuntwist.database.database import Database
 from nuntwist.database.limits import Limits
 from nuntwist.database.listing import Listing
-from nuntwist.database.permissions import matches
 from nuntwist.testing import Connection, FrameConnection, LineConnection, MemoryNode
 from nuntwist.values import KEY, REMOVE, SET, Op
 from tests.unit.faulty import LateOplog

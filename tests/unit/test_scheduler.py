@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from nuntwist.language.replies import LINES
+from nuntwist.dialects.classic.replies import LINES
 from nuntwist.sessions.session import GONE, Session
 from nuntwist.testing import MemoryNode
 

@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 from twisted.internet.defer import Deferred, execute
 from twisted.logger import LogEvent, formatEvent, globalLogPublisher
 
-from nuntwist import security
-from nuntwist.security import PER_ADDRESS, TOO_MANY, ScryptSecrets, check_secret, hash_secret
+from nuntwist.access import secrets as security
+from nuntwist.access.secrets import PER_ADDRESS, TOO_MANY, ScryptSecrets, check_secret, hash_secret
 from nuntwist.testing import FrameConnection, LineConnection, MemoryNode
 
 STORED = hash_secret(b"right", b"salt" * 4, 1)

@@ -13,14 +13,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.internet.defer import execute
 
+from nuntwist.access.signed_tokens import LONGEST_TOKEN, MOST_KEYS, check, keys_from
 from nuntwist.cluster.forwarding.requests import ClientIdentity
+from nuntwist.dialects.classic.replies import DENIED, NO_DATABASE, Reply
+from nuntwist.dialects.classic.replies import OK as OK_REPLY
 from nuntwist.errors import CommandError
 from nuntwist.files import MemoryFiles
-from nuntwist.language.replies import DENIED, NO_DATABASE, Reply
-from nuntwist.language.replies import OK as OK_REPLY
 from nuntwist.oplog.log import FileOplog
 from nuntwist.sessions.audit import Audit
-from nuntwist.sessions.signed_tokens import LONGEST_TOKEN, MOST_KEYS, check, keys_from
 from nuntwist.testing import (
     EPOCH_2026,
     USER,

@@ -28,8 +28,10 @@ from nuntwist.cluster.replication.read_index import ReadIndex
 from nuntwist.cluster.replication.receiver import LogReceiver
 from nuntwist.cluster.replication.replica import Replica
 from nuntwist.cluster.replication.sender import last_index
-from nuntwist.commands.conflicts import Conflicts
+from nuntwist.dialects.classic.replies import OK
 from nuntwist.engine.arbitration import Arbitration
+from nuntwist.engine.changes import Changes
+from nuntwist.engine.history import History
 from nuntwist.engine.journal import Journal
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.engine.recovery import Recovery
@@ -37,10 +39,8 @@ from nuntwist.engine.retries import Kept
 from nuntwist.errors import CommandError
 from nuntwist.files import Files, MemoryFiles
 from nuntwist.interfaces import IOplog, Received
-from nuntwist.jsonrpc.changes import Changes
-from nuntwist.jsonrpc.history import History
-from nuntwist.language.replies import OK
 from nuntwist.net.tcp import TcpProtocol
+from nuntwist.operations.conflicts import Conflicts
 from nuntwist.oplog.segment import Segment
 from nuntwist.sessions.session import Audience
 from nuntwist.testing.simulation.clients.pages import Page

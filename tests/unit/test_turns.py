@@ -9,10 +9,10 @@ import pytest
 from twisted.internet.error import ConnectionDone
 from twisted.python.failure import Failure
 
-from nuntwist.commands import users
 from nuntwist.database.limits import Limits
 from nuntwist.net import websocket
-from nuntwist.net.web import http
+from nuntwist.net.http import site as http
+from nuntwist.operations import users
 from nuntwist.sessions import subscriptions
 from nuntwist.testing import Connection, MemoryNode, client_frame
 

@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from nuntwist.access.permissions import Permissions, matches
 from nuntwist.database.limits import Limits
-from nuntwist.database.permissions import Permissions, matches
 from nuntwist.testing import FrameConnection, LineConnection, MemoryNode, client_frame
 from tests.unit.forwarding_set import answers, at, formed
 from tests.unit.memory_set import MemorySet

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from nuntwist.language.parser import Concern
+from nuntwist.dialects.classic.parser import Concern
 from nuntwist.testing import MemoryNode, PageConnection, client_frame
 from tests.unit.forwarding_set import at, formed
 from tests.unit.memory_set import MemorySet

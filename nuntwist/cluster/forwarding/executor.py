@@ -21,12 +21,12 @@ from twisted.internet.defer import Deferred
 
 from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward, is_forwarded
 from nuntwist.database.catalogue import Catalogue
+from nuntwist.dialects.classic.parser import Request
+from nuntwist.dialects.classic.replies import LINES, Reply, failure
 from nuntwist.engine.blocking import is_blocking
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.engine.retries import Kept, Retries
 from nuntwist.errors import CommandError
-from nuntwist.language.parser import Request
-from nuntwist.language.replies import LINES, Reply, failure
 from nuntwist.sessions.session import GONE, Session, SignedToken
 from nuntwist.values import stamp_milliseconds
 

@@ -39,12 +39,12 @@ from nuntwist.cluster.forwarding.requests import (
     identity_of,
     kind_of,
 )
+from nuntwist.dialects.classic.commands import Command
+from nuntwist.dialects.classic.parser import Request
+from nuntwist.dialects.classic.replies import Reply, failure
 from nuntwist.engine.blocking import NOT_MET
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.engine.replica_set import WriteForwarder
-from nuntwist.language.commands import Command
-from nuntwist.language.parser import Request
-from nuntwist.language.replies import Reply, failure
 from nuntwist.sessions.session import ForwardedCommands, Session
 
 NO_PRIMARY: Final = b"no primary"

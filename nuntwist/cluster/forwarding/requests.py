@@ -12,11 +12,11 @@ from cryptography.hazmat.primitives.ciphers.aead import AESSIV
 from msgspec import structs
 
 from nuntwist.cluster.transport.frames import Message
+from nuntwist.dialects.classic.parser import Request, parse
+from nuntwist.dialects.classic.replies import Reply
 from nuntwist.engine.blocking import is_blocking
 from nuntwist.engine.dispatch import refusal_of
 from nuntwist.errors import CommandError
-from nuntwist.language.parser import Request, parse
-from nuntwist.language.replies import Reply
 from nuntwist.sessions.session import Page, Session
 
 REQUEST_ITEMS: Final = 256

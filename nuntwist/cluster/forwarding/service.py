@@ -17,8 +17,8 @@ from nuntwist.cluster.forwarding.forwarder import Forwarder
 from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward, Outcome, RequestCipher
 from nuntwist.cluster.membership.peers import Link, Peers
 from nuntwist.database.catalogue import Catalogue
+from nuntwist.dialects.classic.replies import Reply
 from nuntwist.engine.pipeline import Pipeline
-from nuntwist.language.replies import Reply
 
 WAIT_ROUNDS: Final = 1.0
 """How long a write waits for a primary, in election timeouts."""

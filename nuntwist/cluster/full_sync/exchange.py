@@ -16,8 +16,8 @@ from nuntwist.cluster.full_sync.state_file import StateLoader
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.clock_skew import ForeignStamps
 from nuntwist.database.database import CONNECTIONS_KEY, Database
-from nuntwist.engine.access import Access
 from nuntwist.engine.pipeline import Pipeline
+from nuntwist.engine.revocation import Access
 from nuntwist.values import IN_RESOLUTION, INDEX, REMOVE, STAMP, VALUE, VERSION, Op
 
 

@@ -21,8 +21,8 @@ from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.clock_skew import ForeignStamps
 from nuntwist.database.database import MEMBERS_KEY
 from nuntwist.engine import fast_path
-from nuntwist.engine.apply import StateMachine
 from nuntwist.engine.pipeline import Pipeline
+from nuntwist.engine.state_machine import StateMachine
 from nuntwist.errors import NeedsFullSync, StorageUnavailable
 from nuntwist.interfaces import Received
 from nuntwist.values import (

@@ -12,6 +12,7 @@ from typing import Any
 
 from twisted.internet.defer import Deferred, execute
 
+from nuntwist.access.secrets import ScryptSecrets
 from nuntwist.cluster.election.bully import Bully
 from nuntwist.cluster.election.hard_state import Identity
 from nuntwist.cluster.election.kinds import BullyElection
@@ -26,7 +27,6 @@ from nuntwist.net.limits import ConnectionPolicy
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.websocket import WebSocketFactory
 from nuntwist.oplog.log import FileOplog
-from nuntwist.security import ScryptSecrets
 from nuntwist.server.node import Node
 from nuntwist.server.replicas import Replicas, World
 from nuntwist.snapshots.storage.disk import DiskStorage

@@ -10,8 +10,8 @@ from typing import Any, Final, TypeAlias
 
 from msgspec import json
 
+from nuntwist.database.json_values import to_json, version_of
 from nuntwist.interfaces import Received
-from nuntwist.jsonrpc.values import to_json, version_of
 from nuntwist.values import DATABASE, INDEX, KEY, KIND, REMOVE, SET, VALUE
 
 Picture: TypeAlias = dict[str, tuple[str, Any]]

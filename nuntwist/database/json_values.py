@@ -1,0 +1,164 @@
+"""Stored texts and JSON values; keys, patterns and versions as pages write them.
+
+The classic language stores text. A text that is one JSON value is that value; any other text is a
+string. So a classic client that sets ``42`` or ``{"votes":2}`` and a page that sets the number or
+the object mean the same. A string is stored as its text, unless that would read as something else.
+"""
+
+from __future__ import annotations
+
+import re
+from array import array
+from itertools import accumulate
+from typing import Final
+
+from msgspec import MsgspecError, Raw, json
+
+from nuntwist.database.database import CONNECTIONS_KEY, is_secret
+from nuntwist.dialects.classic.replies import EMPTY, HIDDEN
+from nuntwist.errors import CommandError
+from nuntwist.values import INDEX, KEY, STAMP, VALUE, VERSION, Op
+
+DEEPEST: Final = 64
+"""Levels of brackets in a value."""
+_FIRST: Final = frozenset(b'{["-0123456789tfn')
+"""What a JSON value can begin with."""
+_SPACE: Final = b" \t\r\n"
+_CONTROL: Final = re.compile(rb"[\x00-\x1f\x7f]")
+_NOT_IN_KEYS: Final = re.compile(r"[\s\x00-\x1f\x7f]")
+_DOT_SEGMENT: Final = re.compile(r"(?:^|/)\.\.?(?:/|$)")
+_DIGITS: Final = 309
+"""Only a whole number with so many digits can be beyond the range of a double."""
+_LONG_NUMBER: Final = re.compile(rb"(?<![0-9.eE+-])-?([0-9]{%d,}+)(?![.eE])" % _DIGITS)
+_AS_ZEROS: Final = bytes.maketrans(b"123456789", b"0" * 9)
+_AS_STEPS: Final = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")
+_NO_BRACKETS: Final = bytes(set(range(256)) - set(b"[{]}"))
+_QUOTE, _BACKSLASH, _DELETE, _RETURN = b'"\\\x7f\r'
+_LARGEST: Final = int(1.7976931348623157e308)
+_members = json.Decoder(dict[str, Raw]).decode
+
+
+def is_json(text: bytes) -> bool:
+    """Whether a text is one JSON value (RFC 8259), without white space around it, at most
+    ``DEEPEST`` levels deep, with numbers in the range of a double."""
+    if not text or text[0] not in _FIRST or text[-1] in _SPACE:
+        return False
+    try:
+        json.decode(text)
+    except (MsgspecError, ValueError, RecursionError):
+        return False
+    return len(text) <= 2 * DEEPEST or _is_moderate(text)
+
+
+def _is_moderate(text: bytes) -> bool:
+    """Check the depth and the whole numbers of a value by its text, as a walk over a large value
+    would hold up the node."""
+    unescaped = text.replace(b"\\\\", b"").replace(b'\\"', b"")
+    bare = b"".join(unescaped.split(b'"')[::2])
+    steps = bare.translate(_AS_STEPS, _NO_BRACKETS)
+    if len(steps) > 2 * DEEPEST and max(accumulate(array("b", steps))) > DEEPEST:
+        return False
+    return b"0" * _DIGITS not in bare.translate(_AS_ZEROS) or all(
+        len(number) == _DIGITS and int(number) <= _LARGEST for number in _LONG_NUMBER.findall(bare)
+    )
+
+
+def to_json(text: bytes) -> bytes:
+    """The JSON value that a stored text means, on one line."""
+    if not is_json(text):
+        return json.encode(text.decode("utf-8", "replace"))
+    return text.replace(b"\r", b" ") if _RETURN in text else text
+
+
+def members_of(entry: Op) -> bytes:
+    """The members ``value`` and ``version`` for an entry."""
+    value = HIDDEN if is_secret(entry[KEY]) else entry[VALUE] or b""
+    return b'"value":%b,"version":"%b"' % (to_json(value), version_of(entry))
+
+
+def to_text(value: bytes) -> bytes:
+    """The text to store for a JSON value.
+
+    :param value: as it was sent; only its structure has been checked.
+    :raise CommandError: it is no value that could be read back.
+    """
+    if value[0] == _QUOTE:
+        if value.isascii() and _BACKSLASH not in value and _DELETE not in value:
+            text = value[1:-1]
+            return value if text == EMPTY or (value[1] in _FIRST and is_json(text)) else text
+        try:
+            string: str = json.decode(value, type=str)
+        except (MsgspecError, ValueError):
+            raise CommandError(b"invalid: the string is no Unicode text") from None
+        text = string.encode()
+        return (
+            json.encode(string) if text == EMPTY or _CONTROL.search(text) or is_json(text) else text
+        )
+    if not is_json(value):
+        raise CommandError(
+            b"invalid: a value may have %d levels, and numbers in the range of a double" % DEEPEST
+        )
+    return json.format(value, indent=-1)
+
+
+def merge(value: bytes, patch: bytes) -> bytes:
+    """Merge a patch into a value, as of RFC 7396. Both are JSON that :func:`is_json` accepts."""
+    if patch[:1] != b"{":
+        return patch
+    merged = _members(value) if value[:1] == b"{" else {}
+    for name, member in _members(patch).items():
+        new = bytes(member)
+        if new == b"null":
+            merged.pop(name, None)
+        elif new[:1] == b"{":
+            merged[name] = Raw(merge(bytes(merged.get(name, b"null")), new))
+        else:
+            merged[name] = member
+    return json.encode(merged)
+
+
+# -- keys and versions ---------------------------------------------------------------------------
+
+
+def key_of(text: str) -> bytes:
+    """Return the stored form of a key to read or remove, which a classic client may have made.
+
+    :raise CommandError: if no dialect can make such a key.
+    """
+    if not text or " " in text or "\n" in text:
+        raise CommandError(b"invalid: a key is not empty, and has no spaces or line breaks")
+    return text.encode()
+
+
+def writable_key_of(text: str) -> bytes:
+    """Return the stored form of a key that gets a value or a message.
+
+    :raise CommandError: if this dialect does not write such a key.
+    """
+    if not text or text.endswith("*") or _NOT_IN_KEYS.search(text):
+        raise CommandError(
+            b"invalid: a key has no spaces or control characters, and no * at its end"
+        )
+    # HTTP libraries resolve these segments, so the URL of such a key would name another key.
+    if _DOT_SEGMENT.search(text):
+        raise CommandError(b"invalid: a key has no segment . or .. between its slashes")
+    return text.encode()
+
+
+def pattern_of(text: str) -> bytes:
+    """A key, or a prefix and ``*``.
+
+    :raise CommandError: it is neither.
+    """
+    return b"*" if text == "*" else key_of(text.removesuffix("*")) + b"*" * text.endswith("*")
+
+
+def version_of(op: Op) -> bytes:
+    """The version of an entry: an opaque text that no other entry ever has.
+
+    An index can be used again after a failover, but not with the same stamp.
+    """
+    if op[KEY] == CONNECTIONS_KEY:
+        # It is in no log, and each node counts its versions.
+        return b"0-%b" % (op[VALUE] or b"")
+    return b"%d-%x" % (op[INDEX], op[STAMP] or op[VERSION])

@@ -1,0 +1,267 @@
+"""Ends the access of sessions: when users, tokens or permissions change, and when a signed token
+expires. The rights for a command are checked in :mod:`nuntwist.engine.dispatch`.
+
+A change of rights applies to existing sessions at once, and on each node of a set, when it applies
+the operation. A session whose permissions shrink loses the subscriptions that are no longer
+allowed, and is sent ``unwatched KEY`` for each. A session whose user was dropped or signed out is
+closed. Signing out is an operation of its own, on a key that begins with ``$$signed_out_``, because
+a new token alone leaves the sessions with the old one connected.
+
+Whether a key may be read is decided once for all sessions of a user. So the cost of a change
+depends on the number of watched keys, not on the number of watchers, except for those that lose a
+subscription. A session whose signed token contains a permission list is not affected by the
+permissions of its user.
+
+A signed token belongs to a session and a database. It stays when the session selects another
+database and still watches keys of this one. Some time before it expires the client is sent
+``token-expiring SECONDS``. It can then send ``use-db DB jwt TOKEN`` with a new token; only
+subscriptions that the new one does not allow end. Otherwise, when the token expires, the
+subscriptions end, the database is deselected, and the client is sent ``token-expired DB``. A
+request over HTTP gets no such messages. Expiry follows the wall clock, as the times in the token
+do. That clock may be set, so it is checked once a minute at least.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import Any, Final
+
+from twisted.logger import Logger
+
+from nuntwist.access.permissions import Permissions
+from nuntwist.access.signed_tokens import Claims
+from nuntwist.database.catalogue import Catalogue
+from nuntwist.database.database import (
+    ALL_USERS,
+    PERMISSION_PREFIX,
+    SIGNED,
+    SIGNED_OUT_PREFIX,
+    USER_PREFIX,
+    Database,
+)
+from nuntwist.dialects.classic.replies import MARKED
+from nuntwist.engine.arbitration import Arbitration
+from nuntwist.engine.pipeline import Pipeline
+from nuntwist.sessions.session import Audience, Session, SignedToken
+from nuntwist.sessions.subscriptions import all_watchers
+from nuntwist.values import KEY, VALUE, Op
+
+CHECK_SECONDS: Final = 60.0
+
+
+class Access:
+    """Ends sessions and subscriptions that are no longer allowed.
+
+    :ivar wall: wall time in seconds since 1970.
+    :param call_later: IReactorTime.callLater.
+    """
+
+    _log = Logger()
+
+    def __init__(
+        self,
+        pipeline: Pipeline,
+        catalogue: Catalogue,
+        arbitration: Arbitration,
+        wall: Callable[[], float],
+        call_later: Callable[..., Any],
+    ) -> None:
+        self._pipeline = pipeline
+        self._catalogue = catalogue
+        self._arbitration = arbitration
+        self.wall = wall
+        self._call_later = call_later
+        pipeline.on_secure_key = self.apply_change
+
+    def select(
+        self, client: Session, database: Database, user: bytes | None, claims: Claims | None = None
+    ) -> None:
+        """Select a database for a session whose credentials are right.
+
+        :param user: None with the database's own token.
+        :param claims: those of its signed token, if it has one.
+        """
+        self._pipeline.commit()
+        # The operation that created the database may not be visible yet.
+        client.needed = max(client.needed, database.number)
+        database.selected_at = self.wall()
+        if client.closed:
+            return
+        before = client.tokens.get(database)
+        self._pipeline.connections.select(client, database, user)
+        if claims is not None:
+            self._set_token(client, database, claims)
+        else:
+            client.drop_token(database)
+        if client.audience is not None:
+            self.review_page(client)
+        elif claims is not None or before is not None:
+            self._recheck_session(database, client)
+        database.review_arbiter(client)
+
+    # -- changed rights ----------------------------------------------------------------------
+
+    def review_page(self, client: Session) -> None:
+        """End all watches of a session of the JSON dialect if its database or its rights have
+        changed. With more rights its picture would lack keys; with fewer it would keep old ones."""
+        before, database = client.audience, client.database
+        if before is None or database is None:
+            return
+        listed = None if client.unrestricted() else client.permissions or Permissions()
+        scope = b"%d %d %b" % (database.number, client.admin, listed.text if listed else b"*")
+        if scope == before.scope:
+            if database in client.watching:
+                client.watched_as[database] = client.user
+            return
+        for watched, patterns in tuple(client.watching.items()):
+            self._pipeline.counters.watches_taken += len(patterns)
+            self._pipeline.tell(client, b"unwatched %b\n" % b" ".join(sorted(patterns)))
+            self._pipeline.subscriptions.unsubscribe_all(client, watched)
+        client.audience = Audience(before.wrap, scope, client.admin, listed)
+
+    def apply_change(self, database: Database, op: Op) -> None:
+        """An operation was applied: end the sessions and subscriptions that it no longer allows."""
+        key = op[KEY]
+        if key.startswith(PERMISSION_PREFIX):
+            name = key[len(PERMISSION_PREFIX) :]
+            self._end_watches(database, None if name == ALL_USERS else name)
+            self._arbitration.rights_changed(database)
+        elif key.startswith(USER_PREFIX) and op[VALUE] is None:
+            self._sign_out(database, key[len(USER_PREFIX) :])
+        elif key.startswith(SIGNED_OUT_PREFIX) and op[VALUE] is not None:
+            self._sign_out(database, key[len(SIGNED_OUT_PREFIX) :] or None)
+
+    def recheck_all(self) -> None:
+        """Check all sessions, after a full sync."""
+        for database in self._catalogue.by_id.values():
+            # The user of a signed token need not exist.
+            signed = [client for client in database.selected if database in client.tokens]
+            for user in {client.user for client in database.selected.keys() - signed}:
+                if user is not None and database.user_token(user) is None:
+                    self._sign_out(database, user)
+            for client in tuple(database.selected):
+                self.review_page(client)
+            for user in {client.watched_as[database] for client in all_watchers(database)}:
+                self._end_watches(database, user)
+        self._arbitration.send_again()
+
+    def apply_missed_sign_outs(self, database: Database, before: Database) -> None:
+        """Close the sessions that were signed out by an operation which came inside a full sync.
+
+        :param before: the database before it.
+        """
+        users = {client.user for client in database.selected}
+        users |= {client.watched_as[database] for client in all_watchers(database)}
+        for user in (*users, SIGNED):
+            key = SIGNED_OUT_PREFIX + (user or b"")
+            value = database.value(key)
+            if value is not None and value != before.value(key):
+                self._sign_out(database, user)
+
+    def _end_watches(self, database: Database, user: bytes | None) -> None:
+        """End the subscriptions that a user (None: the database's own token) no longer allows."""
+        for client in [one for one in database.selected if one.user == user]:
+            before, watches = client.audience, client.watch_count
+            self.review_page(client)
+            if client.audience is not before and not watches:
+                # A watch that was refused may be allowed now.
+                self._pipeline.tell(client, b"unwatched \n")
+        for client in tuple(database.arbiters):
+            if client.user == user:
+                self._recheck_arbiter(database, client)
+        listed = database.permissions.get(ALL_USERS if user is None else user)
+        if listed is None and user is None:
+            return
+        for key in tuple(database.watchers):
+            if listed is not None and listed.allow(b"r", key) and not key.startswith(b"$$"):
+                continue
+            for clients in tuple(database.watchers[key].values()):
+                for client in tuple(clients):
+                    if client.admin or client.watched_as[database] != user:
+                        continue
+                    if client.audience is None and client.permissions_in(database, user) is listed:
+                        self._end_watch(database, client, key)
+
+    def _recheck_session(self, database: Database, client: Session) -> None:
+        """Check the subscriptions of a session to a database that it has selected again, as another
+        user or with another permission list."""
+        if client in database.arbiters:
+            self._recheck_arbiter(database, client)
+        watched = client.watching.get(database, set())
+        if watched:
+            client.watched_as[database] = client.user
+        for key in tuple(watched):
+            if not client.admin and (key.startswith(b"$$") or not client.may(b"r", key)):
+                self._end_watch(database, client, key)
+
+    def _end_watch(self, database: Database, client: Session, key: bytes) -> None:
+        self._pipeline.subscriptions.unsubscribe(client, database, key)
+        self._pipeline.counters.watches_taken += 1
+        self._pipeline.tell(client, b"unwatched %b\n" % key)
+
+    def _recheck_arbiter(self, database: Database, client: Session) -> None:
+        if not client.may_arbitrate:
+            database.drop_arbiter(client)
+            self._log.warn(
+                "the permissions of the arbiter at {peer} were changed: it gets no more conflicts;"
+                " give it the permission a again, or connect another arbiter",
+                peer=client.peer,
+            )
+
+    def _sign_out(self, database: Database, user: bytes | None) -> None:
+        """Close the sessions of a user, or those with a signed token, except for admins."""
+        for client in tuple(database.selected):
+            if not client.admin and _is(client, database, client.user, user):
+                self._pipeline.counters.signed_out += 1
+                self._pipeline.connections.revoke(client)
+        for client in all_watchers(database):
+            # The session has selected another database since, and keeps that.
+            if not client.admin and _is(client, database, client.watched_as[database], user):
+                for key in tuple(client.watching[database]):
+                    self._end_watch(database, client, key)
+
+    # -- signed tokens -----------------------------------------------------------------------
+
+    def _set_token(self, client: Session, database: Database, claims: Claims) -> None:
+        """Give a session access to a database by a token, which replaces an earlier one."""
+        client.drop_token(database)
+        signed = client.tokens[database] = SignedToken(claims.permissions, claims.expires)
+        if client.encoding is not MARKED:
+            left = claims.expires - self.wall()
+            signed.told_at = claims.expires - min(self._pipeline.limits.token_warning, left / 2.0)
+        self._wait(client, database, signed)
+
+    def _wait(self, client: Session, database: Database, signed: SignedToken) -> None:
+        until = signed.expires if signed.told_at is None else signed.told_at
+        seconds = min(max(0.0, until - self.wall()), CHECK_SECONDS)
+        signed.timer = self._call_later(seconds, self._check, client, database, signed)
+
+    def _check(self, client: Session, database: Database, signed: SignedToken) -> None:
+        signed.timer = None
+        now = self.wall()
+        if self._catalogue.by_id.get(database.number) is not database:
+            # The database was dropped, and this session had neither selected nor watched it.
+            client.drop_token(database)
+            return
+        if signed.expires <= now:
+            self._end(client, database)
+            return
+        if signed.told_at is not None and signed.told_at <= now:
+            signed.told_at = None
+            left = math.ceil(signed.expires - now)
+            self._pipeline.tell(client, b"token-expiring %d\n" % left)
+        self._wait(client, database, signed)
+
+    def _end(self, client: Session, database: Database) -> None:
+        self._pipeline.counters.tokens_expired += 1
+        self._pipeline.subscriptions.unsubscribe_all(client, database)
+        if client.encoding is not MARKED:
+            self._pipeline.tell(client, b"token-expired %b\n" % database.name)
+        client.drop_token(database)
+        if client.database is database:
+            self._pipeline.connections.deselect(client)
+
+
+def _is(client: Session, database: Database, has: bytes | None, user: bytes | None) -> bool:
+    return database in client.tokens if user == SIGNED else has == user

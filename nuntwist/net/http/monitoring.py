@@ -1,0 +1,239 @@
+"""Monitoring over HTTP: ``/metrics``, ``/healthz`` and ``/readyz``.
+
+======== ===================================================================================
+/healthz 200 while the process answers
+/readyz  200 while clients can use this node, else 503 with the reason in one line
+/metrics metrics in the text format of Prometheus
+======== ===================================================================================
+
+The HTTP port answers ``/metrics`` to local requests only. The addresses in ``NUN_METRICS_ADDR``
+answer all three paths to every client, and take no commands.
+
+A request is local if its connection is local and no proxy has passed it on. For a trusted proxy the
+address of the client counts; a request through any other proxy is not local. Nor is a request with
+another name in its Host header: a page can let its own name lead to this machine (DNS rebinding).
+
+Metrics are read when they are asked for, from counters that the node keeps anyway. Their names
+follow the conventions of Prometheus: ``_total`` for what only grows, and base units (seconds,
+bytes).
+"""
+
+from __future__ import annotations
+
+import platform
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
+from itertools import accumulate
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+from prometheus_client import PROCESS_COLLECTOR, generate_latest
+from prometheus_client.core import (
+    CounterMetricFamily,
+    GaugeMetricFamily,
+    HistogramMetricFamily,
+    InfoMetricFamily,
+    Metric,
+)
+from twisted.web.resource import Resource
+from twisted.web.server import Request
+
+from nuntwist import __version__
+from nuntwist.addresses import in_short, is_loopback
+from nuntwist.counters import BOUNDS, EVENTS
+from nuntwist.database.catalogue import Catalogue
+from nuntwist.engine.replica_set import ReplicaSet, SetView
+from nuntwist.net.http.site import PLAIN_TEXT, answer
+from nuntwist.net.proxy import TrustedProxies
+from nuntwist.net.tcp import TcpFactory
+from nuntwist.net.websocket import WebSocketFactory
+from nuntwist.values import stamp_milliseconds
+
+CONTENT_TYPE: Final = b"text/plain; version=0.0.4; charset=utf-8"
+"""Of the format that every release of Prometheus reads."""
+ROUTES: Final = frozenset((b"/metrics", b"/healthz", b"/readyz"))
+FORWARDING: Final = (
+    *(b"x-forwarded-for", b"forwarded", b"x-real-ip", b"via"),
+    *(b"x-forwarded-host", b"x-forwarded-proto"),
+)
+"""Headers that only proxies add."""
+ELSEWHERE: Final = (
+    b"/metrics is for this machine only: set NUN_METRICS_ADDR to another address, and ask there\n"
+)
+UNKNOWN: Final = b"nothing here: GET /metrics, /healthz or /readyz\n"
+GET_ONLY: Final = b"this path takes GET and HEAD; POST commands to /\n"
+
+
+class Monitoring(Resource):
+    """Answers the three paths. As the resource of a site it answers every client.
+
+    :param replica_set: gives the set of this node.
+    :param lines: makes the connections over TCP, and ``frames`` those over WebSocket.
+    :ivar stopping: the node has begun to stop.
+    :ivar by_path: what answers each path on the HTTP port.
+    """
+
+    isLeaf = True
+
+    def __init__(
+        self,
+        replica_set: Callable[[], ReplicaSet],
+        catalogue: Catalogue,
+        lines: TcpFactory,
+        frames: WebSocketFactory,
+    ) -> None:
+        super().__init__()
+        self.replica_set, self.catalogue = replica_set, catalogue
+        self.lines, self.frames = lines, frames
+        self.pipeline, self.policy = lines.pipeline, lines.policy
+        self.stopping = False
+        self.by_path = dict.fromkeys(ROUTES, partial(self.render, only_local=True))
+
+    def render(self, request: Request, only_local: bool = False) -> int:
+        if request.path not in ROUTES:
+            return answer(request, 404, UNKNOWN)
+        if request.method not in (b"GET", b"HEAD"):
+            request.setHeader(b"allow", b"GET, HEAD")
+            return answer(request, 405, GET_ONLY)
+        if request.path == b"/healthz":
+            return answer(request, 200, b"ok\n")
+        if request.path == b"/readyz":
+            # A full or broken disk is no reason on a primary, because reads and watches go on.
+            reason = "this node is stopping" if self.stopping else self.replica_set().not_serving()
+            if reason is None:
+                return answer(request, 200, b"ready\n")
+            return answer(request, 503, f"not ready: {reason}\n".encode())
+        if only_local and not is_local_request(request, self.policy.trusted):
+            return answer(request, 403, ELSEWHERE)
+        headers = (*PLAIN_TEXT, (b"content-type", CONTENT_TYPE))
+        return answer(request, 200, self.text(), headers)
+
+    def text(self) -> bytes:
+        """All figures, as text for Prometheus."""
+        return generate_latest(self) + generate_latest(PROCESS_COLLECTOR)
+
+    def collect(self) -> Iterable[Metric]:
+        counters, view = self.pipeline.counters, self.replica_set().view()
+        versions = {"version": __version__, "python": platform.python_version()}
+        yield InfoMetricFamily(
+            "nuntwist_build", "The version of nuntwist, and of Python.", versions
+        )
+        commands = Counter(counters.commands)
+        commands.update(get=counters.gets, set=counters.sets)
+        yield _labelled(
+            CounterMetricFamily,
+            "commands",
+            "Commands of the clients of this node. A write that it forwards is counted here only.",
+            "command",
+            dict(sorted(commands.items())),
+        )
+        latency = counters.latency
+        yield HistogramMetricFamily(
+            "nuntwist_command_latency_seconds",
+            "Time from reading commands to sending their answers, for one read in 128. Commands"
+            " that wait for something else, such as logins and backups, are left out.",
+            list(zip([*map(str, BOUNDS), "+Inf"], accumulate(latency.buckets), strict=True)),
+            latency.sum,
+        )
+        tcp, websocket = len(self.lines.clients), len(self.frames.clients)
+        http = max(0, counters.connections - tcp - websocket)
+        yield _labelled(
+            GaugeMetricFamily,
+            "connections",
+            "Clients that are connected; for http, requests that are being answered.",
+            "transport",
+            {"tcp": tcp, "websocket": websocket, "http": http},
+        )
+        reasons: dict[str, dict[str, int]] = {}
+        for field, event in EVENTS.items():
+            count = getattr(counters, field)
+            if event["reason"]:
+                reasons.setdefault(event["metric"], {})[event["reason"]] = count
+            else:
+                yield CounterMetricFamily(f"nuntwist_{event['metric']}", event["help"], count)
+        for name, counts in reasons.items():
+            text = f"Connections that the node has {name.removeprefix('connections_')}."
+            yield _labelled(CounterMetricFamily, name, text, "reason", counts)
+        for name, text, value in self._gauges(view):
+            yield GaugeMetricFamily(f"nuntwist_{name}", text, value)
+        others = {in_short(one.address): one for one in view.replicas if not one.is_self}
+        lags = {name: one.lag for name, one in others.items() if one.lag is not None}
+        links = {name: float(one.connected) for name, one in others.items()}
+        lacks = "On the primary: operations that a replica does not have yet."
+        linked = "1 where this node is connected to a replica."
+        yield _labelled(GaugeMetricFamily, "replica_lag_operations", lacks, "replica", lags)
+        yield _labelled(GaugeMetricFamily, "replica_connected", linked, "replica", links)
+
+    def _gauges(self, view: SetView) -> Iterator[tuple[str, str, float]]:
+        """Single values: name, help text, value."""
+        pipeline, catalogue, counters = self.pipeline, self.catalogue, self.pipeline.counters
+        watched, journal = pipeline.subscriptions, pipeline.journal
+        oplog = journal.oplog
+        unfinished = self.policy.input_memory.total
+        yield "watchers", "Connections that watch at least one key.", watched.watchers
+        yield "watches", "Watched keys, counted once for each connection.", watched.count
+        yield "watches_bytes", "Memory of all watches.", watched.total
+        yield "output_pending_bytes", "Bytes that wait for slow clients.", pipeline.delivery.pending
+        yield "input_unfinished_bytes", "Bytes of commands that are not complete.", unfinished
+
+        databases = [one for one in catalogue.by_name.values() if one is not catalogue.admin]
+        keys = sum(len(shard) for database in databases for shard in database.shards)
+        yield "databases", "Databases, without $admin.", len(databases)
+        yield "keys", "Keys of all databases, those of the node itself included.", keys
+
+        refused = (journal.refusal or b"").startswith(b"storage unavailable")
+        failing = refused or oplog.refusal is not None
+        pending = max(0, view.last - journal.durable)
+        yield "log_size_bytes", "Size of the log on the disk.", oplog.size
+        yield "log_operations", "Operations that the log holds.", oplog.count
+        yield "log_last_index", "Index of the last operation in the log.", view.last
+        yield "log_committed_index", "Index up to which a majority has the log.", view.committed
+        yield "log_pending_operations", "Operations not as durable as NUN_DURABILITY asks.", pending
+        yield "log_failing", "1 while the disk is full or broken, so that writes fail.", failing
+
+        # After a restart the last snapshot is that of the process before.
+        last = max(counters.snapshot_at, stamp_milliseconds(catalogue.admin.saved_stamp) / 1e3)
+        if last:
+            name = "snapshot_last_success_timestamp_seconds"
+            yield name, "When snapshots succeeded last, in seconds since 1970.", last
+        took = counters.snapshot_seconds
+        yield "snapshot_duration_seconds", "How long the last round of snapshots took.", took
+
+        is_primary = any(one.is_self and one.role == "Primary" for one in view.replicas)
+        yield "is_primary", "1 where this node is the primary.", is_primary
+        yield "has_primary", "1 where this node knows a primary.", view.primary is not None
+        yield "epoch", "Number of the epoch; each new primary begins one.", view.epoch
+        behind = self.replica_set().behind()
+        if behind is not None:
+            text = "On a secondary: committed operations that it does not have yet."
+            yield "replication_lag_operations", text, behind
+
+
+def _labelled(kind: Any, name: str, text: str, label: str, values: Mapping[str, float]) -> Metric:
+    """A metric with a value for each value of its label."""
+    family = kind(f"nuntwist_{name}", text, labels=[label])
+    for key, value in values.items():
+        family.add_metric([key], value)
+    metric: Metric = family
+    return metric
+
+
+def is_local_request(request: Request, trusted: TrustedProxies) -> bool:
+    """Whether a request is local; see the module's header."""
+    host: str | None = getattr(request.getClientAddress(), "host", None)
+    headers = request.requestHeaders
+    if any(headers.hasHeader(name) for name in FORWARDING):
+        client = trusted.client_behind(host, headers.getRawHeaders(b"x-forwarded-for", []))
+        return client is not None and is_loopback(client)
+    if request.clientproto == b"HTTP/1.0":
+        # nginx speaks it, and with its short configuration adds no header at all.
+        return False
+    try:
+        name = urlsplit(
+            "//" + (request.getHeader(b"host") or b"localhost").decode("latin-1")
+        ).hostname
+    except ValueError:
+        return False
+    # A unix socket has no host, and is on this machine.
+    return (host is None or is_loopback(host)) and is_loopback(name or "")
