@@ -9,10 +9,13 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
-from nuntwist.dialects.classic.commands import TABLE, Command, Needs
-from nuntwist.dialects.jsonrpc.parser import METHODS
+from nuntwist.calls.call import Needs
+from nuntwist.dialects.classic.commands import TABLE, Command
+from nuntwist.operations.write_kinds import KINDS
 from nuntwist.settings import SETTINGS
+from nuntwist.testing import MemoryNode
 
+REGISTRY = MemoryNode().node.registry
 PAGES = sorted((Path(__file__).parent / "reference").glob("*.md"))
 PLACE = re.compile(r"(<!-- make docs: (\w+) -->\n).*?(<!-- end -->)", re.DOTALL)
 SECTIONS = {
@@ -38,8 +41,10 @@ def code(names: Iterable[str | None], between: str = ", ") -> str:
 
 def command_row(command: Command) -> str:
     text = command.help
-    if command.right:
-        text += f" Needs `{command.right}`."
+    operation = REGISTRY.operations[command.operation]
+    right = KINDS[command.kind].right if command.kind else operation.right
+    if right is not None and not operation.needs & Needs.ADMIN:
+        text += f" Needs `{right.decode()}`."
     if command.answer:
         text += f" Answer: {code(command.answer.split('|'), ' or ')}."
     return row(code([command.synopsis, *command.aliases]), text)
@@ -55,7 +60,8 @@ def commands() -> Iterator[str]:
     }
     groups: dict[str, list[Command]] = {title: [] for title in titles.values()}
     for command in TABLE:
-        title = "Between nodes, and for admins" if command.cluster else titles[command.needs]
+        needs = REGISTRY.operations[command.operation].needs
+        title = "Between nodes, and for admins" if command.cluster else titles[needs]
         groups.setdefault(title, []).append(command)
     for title, group in groups.items():
         yield head(title, ["command", "what it does"])
@@ -64,7 +70,7 @@ def commands() -> Iterator[str]:
 
 def methods() -> Iterator[str]:
     yield head("Methods", ["method", "parameters", "result", "what it does"])
-    for name, one in METHODS.items():
+    for name, one in REGISTRY.methods.items():
         yield row(code([name]), code(one.takes.split()), code(one.gives.split()), one.help)
 
 

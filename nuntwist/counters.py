@@ -69,6 +69,7 @@ class Counters:
     slowed: int = _event("rate_limited", "Waits of connections (NUN_COMMAND_RATE).")
     failed_downloads: int = _event("download_failures", "Public files that could not be sent.")
     resumes_failed: int = _event("resume_failures", "Failed reads of the log for a returning page.")
+    plugin_errors: int = _event("plugin_errors", "Exceptions in the code of plugins.")
     quota_refusals: int = _event("quota_refusals", "Writes refused because of a quota.")
     failed_logins: int = _event("failed_logins", "Logins with a wrong name, password or token.")
     delayed_logins: int = _event("delayed_logins", "Logins that waited after failures.")

@@ -1,10 +1,106 @@
-"""The exceptions that one part of nuntwist raises for another to handle, and words for messages.
+"""Errors: the value that refuses a request, and the exceptions that parts raise for each other.
 
-The text of a ``CommandError`` is sent to the client as it is. ``ConfigError`` and ``StartError``
-are for the operator: one sentence, and exit status 1.
+An :class:`Error` has a kind, by which code decides, and a message, which only people read. Each
+dialect encodes it in its own way. ``CommandError`` carries one out of the code that has found it.
+``ConfigError`` and ``StartError`` are for the operator: one sentence, and exit status 1.
 """
 
 from __future__ import annotations
+
+from enum import Enum
+from typing import Final
+
+from msgspec import Struct
+
+from nuntwist.values import Op
+
+SHOWN: Final = 64
+"""How many bytes of bad input an error message repeats."""
+
+
+class ErrorKind(Enum):
+    """Why a request has failed. The values are stable, and clients decide by them."""
+
+    INVALID = "invalid"
+    UNAUTHORIZED = "unauthorized"
+    FORBIDDEN = "forbidden"
+    NOT_FOUND = "not_found"
+    CONFLICT = "conflict"
+    TOO_LARGE = "too_large"
+    RATE_LIMITED = "rate_limited"
+    INTERNAL = "internal"
+    UNAVAILABLE = "unavailable"
+    OUTCOME_UNKNOWN = "outcome_unknown"
+
+    @property
+    def status(self) -> int:
+        """The HTTP status of this kind."""
+        return _STATUSES[self]
+
+
+_STATUSES: Final = dict(
+    zip(ErrorKind, (400, 401, 403, 404, 409, 413, 429, 500, 503, 504), strict=True)
+)
+
+
+class Error(Struct, frozen=True, array_like=True, tag=True, omit_defaults=True):
+    """Why a request has failed.
+
+    :ivar message: for people, in UTF-8.
+    :ivar code: names an error for which a dialect has a text or a number of its own.
+    :ivar retry: whether the client should connect again and repeat the request, as in a failover.
+    :ivar index: the place of the refused write in its transaction.
+    :ivar current: after a conflict, the entry that the key has, if the client may read it.
+    """
+
+    kind: ErrorKind
+    message: bytes
+    code: str = ""
+    retry: bool = False
+    index: int | None = None
+    current: Op | None = None
+
+    @property
+    def text(self) -> str:
+        """The message as text."""
+        return self.message.decode("utf-8", "replace")
+
+
+NO_DATABASE: Final = Error(ErrorKind.UNAUTHORIZED, b"log in first", "no_database")
+NO_SUCH_DATABASE: Final = Error(
+    ErrorKind.NOT_FOUND, b"there is no such database", "unknown_database"
+)
+NOT_ADMIN: Final = Error(ErrorKind.FORBIDDEN, b"Not auth")
+DENIED: Final = Error(ErrorKind.FORBIDDEN, b"permission denied", "denied")
+SECURE_KEY: Final = Error(ErrorKind.FORBIDDEN, b"permission denied", "secure_key")
+INTERNAL: Final = Error(ErrorKind.INTERNAL, b"internal error: see the log of the node")
+NO_PRIMARY: Final = Error(ErrorKind.UNAVAILABLE, b"no primary", retry=True)
+NOT_PRIMARY: Final = Error(ErrorKind.UNAVAILABLE, b"not primary", retry=True)
+NOT_CAUGHT_UP: Final = Error(
+    ErrorKind.UNAVAILABLE,
+    b"unavailable: this node has not caught up with its replica set",
+    retry=True,
+)
+
+
+def outcome_unknown(why: bytes) -> Error:
+    """Return the error for a write that may have been done, and can be repeated by its number."""
+    return Error(ErrorKind.OUTCOME_UNKNOWN, b"outcome unknown: " + why, retry=True)
+
+
+NO_LONGER_PRIMARY: Final = outcome_unknown(b"this node is no longer primary")
+
+
+def storage_unavailable(why: object) -> Error:
+    """Return the error for a request that needs a disk which is full or has failed."""
+    return Error(ErrorKind.UNAVAILABLE, f"storage unavailable: {why}".encode())
+
+
+def shorten(text: bytes, longest: int = SHOWN) -> bytes:
+    """Cut a text of a client to a length for an error message, between two characters."""
+    if len(text) <= longest:
+        return text
+    return text[:longest].decode("utf-8", "ignore").encode() + b"..."
 
 
 class NuntwistError(Exception):
@@ -12,14 +108,17 @@ class NuntwistError(Exception):
 
 
 class CommandError(NuntwistError):
-    """A command is refused; nothing has changed.
+    """A request is refused; nothing has changed.
 
-    :param message: the text of the answer ``error MESSAGE``, UTF-8.
+    :param error: the error, or only its message in UTF-8.
+    :param kind: goes with such a message.
+    :ivar error: the error.
     """
 
-    def __init__(self, message: bytes) -> None:
-        super().__init__(message.decode("utf-8", "replace"))
-        self.message = message
+    def __init__(self, error: Error | bytes, kind: ErrorKind = ErrorKind.INVALID) -> None:
+        self.error = error if isinstance(error, Error) else Error(kind, error)
+        self.message = self.error.message
+        super().__init__(self.error.text)
 
 
 class StorageUnavailable(NuntwistError):

@@ -355,6 +355,35 @@ class IElectionKind(Interface):
         """
 
 
+class ICommandProvider(Interface):
+    """A plugin that adds commands to the classic language, the JSON dialect and REST."""
+
+    name = Attribute("Its name in NUN_PLUGINS: str.")
+    commands = Attribute("Its commands: a sequence of nuntwist.plugins.Command.")
+
+
+class IWriteValidator(Interface):
+    """A plugin that is asked about writes before they are applied, on the primary.
+
+    It sees the writes of clients, arbiters and commands of plugins. It does not see a restore, nor
+    the end of a key with a TTL or of an ephemeral key.
+    """
+
+    name = Attribute("Its name in NUN_PLUGINS: str.")
+    database = Attribute("The name of the database whose writes it checks: str; None for all.")
+    patterns = Attribute("The keys whose writes it checks: a list of keys, or of prefixes with *.")
+
+    def validate(write: Any) -> None:
+        """Check a write. It must not wait, and must have no other effect: a write that it has
+        allowed may still be refused, for instance with the rest of its transaction.
+
+        :param write: a :class:`nuntwist.plugins.ProposedWrite`; call its ``replace`` to store
+            another value.
+        :raise nuntwist.plugins.Refused: to refuse the request. Any other exception refuses it too,
+            as an internal error.
+        """
+
+
 def find_plugin(kind: Any, built_in: Mapping[str, Any], name: str, asked: str) -> Any:
     """Find an implementation by name.
 

@@ -12,9 +12,8 @@ key: ``l -`` lists nothing.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
-from nuntwist.errors import CommandError
+from nuntwist.database.patterns import matches
+from nuntwist.errors import CommandError, ErrorKind
 
 LETTERS = b"rwixla"
 _NO_KEY = b"-"
@@ -22,27 +21,6 @@ _EXACT = b"="
 MOST_PATTERNS = 1_000
 """How many patterns a list may have. Each command compares its key with all of them: with so many a
 read takes some 0.4 ms."""
-
-
-def matches(pattern: bytes, key: bytes) -> bool:
-    """Whether a key matches a pattern: ``x*`` begins with x, ``*x`` ends with it, ``x`` contains
-    it; ``*`` is all."""
-    if pattern.endswith(b"*"):
-        return key.startswith(pattern[:-1])
-    if pattern.startswith(b"*"):
-        return key.endswith(pattern[1:])
-    return pattern in key
-
-
-def matching(pattern: bytes, keys: Iterable[bytes]) -> list[bytes]:
-    """The keys that match a pattern (see :func:`matches`), in a third of the time."""
-    if pattern.endswith(b"*"):
-        begin = pattern[:-1]
-        return [key for key in keys if key.startswith(begin)]
-    if pattern.startswith(b"*"):
-        end = pattern[1:]
-        return [key for key in keys if key.endswith(end)]
-    return [key for key in keys if pattern in key]
 
 
 def _covers(pattern: bytes, key: bytes) -> bool:
@@ -68,7 +46,10 @@ def check_list(text: bytes) -> None:
         has one.
     """
     if text.count(b",") + text.count(b"|") >= MOST_PATTERNS:
-        raise CommandError(b"permission list too long: the limit is %d patterns" % MOST_PATTERNS)
+        raise CommandError(
+            b"permission list too long: the limit is %d patterns" % MOST_PATTERNS,
+            ErrorKind.TOO_LARGE,
+        )
     Permissions(text)
     for group in text.split(b"|"):
         patterns = group.strip(b" ").partition(b" ")[2].split(b",")

@@ -30,7 +30,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.python.failure import Failure
 
-from nuntwist.errors import CommandError
+from nuntwist.errors import CommandError, Error, ErrorKind
 
 LENGTH: Final = 32
 """Bytes of a result of scrypt."""
@@ -47,7 +47,9 @@ reconnect at the same time.
 """
 TOTAL: Final = 1_000
 """Waiting checks of all addresses."""
-TOO_MANY: Final = b"too many logins are waiting: try again in a few seconds"
+TOO_MANY: Final = Error(
+    ErrorKind.RATE_LIMITED, b"too many logins are waiting: try again in a few seconds"
+)
 
 K = TypeVar("K")
 V = TypeVar("V")

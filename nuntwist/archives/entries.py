@@ -20,8 +20,7 @@ from nuntwist.database.database import (
     USER_PREFIX,
     Database,
 )
-from nuntwist.dialects.classic.parser import SHOWN, shorten
-from nuntwist.errors import CommandError, NuntwistError
+from nuntwist.errors import SHOWN, CommandError, NuntwistError, shorten
 from nuntwist.values import IN_RESOLUTION, INDEX, KEY, SET, VALUE, VERSION, Op
 
 LARGEST: Final = 8 << 20

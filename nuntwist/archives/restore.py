@@ -46,12 +46,11 @@ from nuntwist.database.database import (
 )
 from nuntwist.database.lifetimes import Lifetime
 from nuntwist.database.versions import version_of
-from nuntwist.dialects.classic.parser import shorten
-from nuntwist.engine.pipeline import Pipeline
+from nuntwist.engine.journal import Journal
 from nuntwist.engine.retries import RESTORED
+from nuntwist.engine.scheduler import Scheduler
 from nuntwist.engine.state_machine import StateMachine
-from nuntwist.errors import CommandError, CorruptData
-from nuntwist.operations.expiry import AT_ONCE, set_lifetime
+from nuntwist.errors import CommandError, CorruptData, ErrorKind, shorten
 from nuntwist.values import (
     ADMIN_ID,
     CREATE_DATABASE,
@@ -68,6 +67,8 @@ from nuntwist.values import (
 
 NEW, FORCE, MERGE = b"new", b"force", b"merge"
 MODES = (NEW, FORCE, MERGE)
+AT_ONCE = 100
+"""Lifetimes that are set in one turn."""
 ADMIN_BYTES = 32 << 20
 """The limit for all keys of ``$admin`` together, because they are written in one record."""
 
@@ -85,14 +86,16 @@ class Restore:
     def __init__(
         self,
         state: StateMachine,
-        pipeline: Pipeline,
+        journal: Journal,
+        scheduler: Scheduler,
+        commit: Callable[[], None],
         catalogue: Catalogue,
         take_if_due: Callable[[], Deferred[None]],
         mode: bytes,
         names: Collection[bytes],
     ) -> None:
         self._state = state
-        self._pipeline = pipeline
+        self._journal, self._scheduler, self._commit = journal, scheduler, commit
         self._catalogue = catalogue
         self._take_if_due = take_if_due
         self._mode = mode
@@ -137,7 +140,7 @@ class Restore:
         if self._busy or self._over:
             raise CommandError(b"the restore is busy: wait for the last answer")
         self._busy = True
-        self._pipeline.commit()
+        self._commit()
         try:
             yield
         except CorruptData as error:
@@ -146,8 +149,8 @@ class Restore:
             self._busy = False
 
     def _logged(self) -> Deferred[None]:
-        self._pipeline.commit()
-        return self._pipeline.journal.when_visible(self._pipeline.journal.index)
+        self._commit()
+        return self._journal.when_visible(self._journal.index)
 
     def _is_wanted(self, name: bytes) -> bool:
         return not self._names or name in self._names
@@ -177,9 +180,11 @@ class Restore:
         catalogue = self._catalogue
         if name == ADMIN_NAME:
             if self._admin_keys():
-                raise CommandError(b"database already exists: $admin holds keys")
+                raise CommandError(
+                    b"database already exists: $admin holds keys", ErrorKind.CONFLICT
+                )
         elif name in catalogue.by_name:
-            raise CommandError(b"database already exists: " + shorten(name))
+            raise CommandError(b"database already exists: " + shorten(name), ErrorKind.CONFLICT)
 
     def _admin_keys(self) -> list[bytes]:
         """The keys of ``$admin``, without those that only the server writes."""
@@ -211,10 +216,9 @@ class Restore:
     def _mark_restored(self, database: Database) -> None:
         """Record that the database has writes whose sessions it does not know."""
         if database.number != ADMIN_ID:
-            self._pipeline.change(database, SET, RESTORED, b"")
+            self._state.change(database, SET, RESTORED, b"")
 
     def _set(self, database: Database, entries: list[Op]) -> None:
-        pipeline = self._pipeline
         if self._catalogue.by_id.get(database.number) is not database:
             raise CommandError(b"the database was dropped meanwhile")
         merging = database.name in self._catalogue.by_name
@@ -236,7 +240,7 @@ class Restore:
             elif not merging:
                 if version == IN_RESOLUTION:
                     self._in_resolution.append((database, key))
-                pipeline.change(database, SET, key, value, version)
+                self._state.change(database, SET, key, value, version)
             elif key != TOKEN_KEY:
                 held = version_of(database.find(key))
                 if held == IN_RESOLUTION:
@@ -247,7 +251,7 @@ class Restore:
                 else:
                     # An import may name a key twice.
                     renumbered.pop(key, None)
-                pipeline.change(database, SET, key, value, max(version, held + 1))
+                self._state.change(database, SET, key, value, max(version, held + 1))
 
     def _set_conflict(self, database: Database, op: Op, merging: bool) -> None:
         value = op[VALUE] or b""
@@ -258,13 +262,13 @@ class Restore:
             message = conflict_in(name, op[KEY], value) if fits else None
             self._left_out += message is None
         if message is not None:
-            self._pipeline.change(database, SET, op[KEY], message, max(op[VERSION], 0))
+            self._state.change(database, SET, op[KEY], message, max(op[VERSION], 0))
 
     def _check_conflicts(self) -> None:
         """Make keys and conflicts consistent: each key in resolution has an open conflict, and each
         open conflict a key in resolution.
         """
-        change = self._pipeline.change
+        change = self._state.change
         for database, key in self._in_resolution:
             if key not in database.conflicts:
                 change(database, SET, key, database.value(key), 0)
@@ -286,7 +290,7 @@ class Restore:
             self._reader.finish()
             # After their keys: a time that is over would end before its key has come.
             if self._lifetimes:
-                await self._pipeline.streams.work(self._set_lifetimes())
+                await self._scheduler.work(self._set_lifetimes())
             self._check_conflicts()
             await self._logged()
             self._commit_all()
@@ -320,7 +324,7 @@ class Restore:
         archived, restored = renumbered or (lifetime.version, lifetime.version)
         # The lifetime may be that of an earlier entry, or a client has written the key meanwhile.
         if archived == lifetime.version and restored == version_of(entry):
-            set_lifetime(self._pipeline, database, entry, lifetime.expires, lifetime.owner)
+            self._state.set_lifetime(database, entry, lifetime.expires, lifetime.owner)
 
     def _commit_all(self) -> None:
         """Make all databases appear, with one batch.
@@ -340,9 +344,9 @@ class Restore:
         if self._admin is not None:
             for key in self._admin_keys():
                 if key not in self._admin:
-                    self._pipeline.change(catalogue.admin, REMOVE, key)
+                    self._state.change(catalogue.admin, REMOVE, key)
             for key, op in self._admin.items():
-                self._pipeline.change(catalogue.admin, SET, key, op[VALUE], max(op[VERSION], 0))
+                self._state.change(catalogue.admin, SET, key, op[VALUE], max(op[VERSION], 0))
 
     def close(self) -> None:
         """Drop the staged databases, unless they were committed."""

@@ -15,7 +15,7 @@ from twisted.logger import Logger
 
 from nuntwist.archives.backup import Backup
 from nuntwist.archives.restore import Restore
-from nuntwist.errors import CommandError
+from nuntwist.errors import CommandError, ErrorKind
 
 IDLE_SECONDS = 60.0
 """A transfer without a command for this long is ended."""
@@ -47,7 +47,7 @@ class Transfers(Generic[_T]):
         :raise CommandError: there are too many.
         """
         if len(self._under_way) >= AT_ONCE:
-            raise CommandError(f"too many {self._kind}s at once".encode())
+            raise CommandError(f"too many {self._kind}s at once".encode(), ErrorKind.RATE_LIMITED)
 
     def add(self, transfer: _T) -> int:
         """Add a transfer; give its number."""
@@ -63,7 +63,7 @@ class Transfers(Generic[_T]):
         """
         found = self._under_way.get(number)
         if found is None:
-            raise CommandError(f"no such {self._kind}".encode())
+            raise CommandError(f"no such {self._kind}".encode(), ErrorKind.NOT_FOUND)
         transfer, timer = found
         timer.reset(IDLE_SECONDS)
         return transfer

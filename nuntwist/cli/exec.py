@@ -18,7 +18,7 @@ import click
 from nuntwist.cli.client import INVALID, RemoteNode, word
 from nuntwist.cli.output import CliError, complain, interruptible, say
 from nuntwist.dialects.classic.framing import split_commands
-from nuntwist.dialects.classic.parser import parse
+from nuntwist.dialects.classic.parser import split
 from nuntwist.errors import CommandError
 
 STRATEGIES = click.Choice(["none", "newer", "arbiter"])
@@ -92,7 +92,7 @@ def split_sessions(commands: str, password: str) -> list[str]:
 
 def _names_user(text: bytes, password: bytes) -> bool:
     try:
-        command, arguments = parse(text)
+        command, arguments = split(text)
     except CommandError:
         return False
     if command.word != "use-db":

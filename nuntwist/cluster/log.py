@@ -31,6 +31,8 @@ class SetLog:
     sync_sender: SyncSender
     installer: Installer
     acknowledge: Callable[[], None]
+    has_arbiter: Callable[[int], bool]
+    arbiters_changed: Callable[[], None]
 
     def append(self, epoch: Epoch, ops: Sequence[Op], committed: int) -> int:
         if self.peers.is_alone:

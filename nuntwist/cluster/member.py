@@ -42,6 +42,7 @@ from nuntwist.cluster.status import ClusterStatus
 from nuntwist.cluster.transport.handshake import Peer
 from nuntwist.cluster.waiting_messages import WaitingMessages
 from nuntwist.engine.arbitration import Arbitration
+from nuntwist.engine.pipeline import Pipeline
 from nuntwist.interfaces import IElectionKind
 
 _CHANCE_BITS: Final = 20
@@ -68,6 +69,7 @@ class Member:
     def __init__(
         self,
         identity: Identity,
+        pipeline: Pipeline,
         replica: Replica,
         installer: Installer,
         arbitration: Arbitration,
@@ -76,7 +78,7 @@ class Member:
         clock: Any,
         chance: random.Random,
     ) -> None:
-        pipeline, catalogue, started = replica.pipeline, replica.catalogue, replica.info.process_id
+        catalogue, started = replica.catalogue, replica.info.process_id
         self.run = started << _CHANCE_BITS | chance.getrandbits(_CHANCE_BITS)
         self.running = self.withdrawn = False
         self.replica, self._kind = replica, kind
@@ -88,12 +90,21 @@ class Member:
         voter.election = Unopposed(voter) if peers.is_alone else kind.make(voter)
         # The log.
         self.sync_sender = sender = SyncSender(
-            catalogue, pipeline, self._own_epoch, peers.send, clock.callLater
+            catalogue,
+            pipeline.journal,
+            pipeline.scheduler,
+            pipeline.batches.commit,
+            pipeline.limits,
+            self._own_epoch,
+            peers.send,
+            clock.callLater,
         )
         peers.handlers |= {SyncRequest: sender.requested, SyncAck: sender.acknowledged}
         self.primary = primary = Primary(voter, replica, sender.offer)
         self._currency = CurrencyTracker(peers, replica)
-        self.secondary = secondary = Secondary(voter, replica, installer, self._currency.caught_up)
+        self.secondary = secondary = Secondary(
+            voter, replica, pipeline.scheduler, installer, self._currency.caught_up
+        )
         self.discovery = Discovery(voter, replica, primary, self._change_set)
         self.hand_over = HandOver(voter, replica, primary)
         # For clients.
@@ -102,11 +113,19 @@ class Member:
         self._read_index = ReadIndex(voter)
         forwarder = self.forwarding.forwarder
         pipeline.journal.log = SetLog(
-            oplog, peers, forwarder, self._read_index, sender, installer, self._durable
+            oplog,
+            peers,
+            forwarder,
+            self._read_index,
+            sender,
+            installer,
+            self._durable,
+            self._arbiters.has_arbiter,
+            self._arbiters.changed,
         )
         peers.on_in_sync = self._in_sync_changed
         # For operators.
-        self.state_check = StateCheck(peers, replica)
+        self.state_check = StateCheck(peers, replica, pipeline.scheduler)
         sender.on_sent = self.state_check.forget
         self.status = ClusterStatus(
             voter, replica, primary, secondary, self.discovery, self.hand_over

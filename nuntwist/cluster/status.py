@@ -10,6 +10,7 @@ from typing import Final
 from twisted.internet.defer import Deferred, inlineCallbacks
 from twisted.internet.task import deferLater
 
+from nuntwist.calls.results import ReplicaView, SetView
 from nuntwist.cluster.election.voter import Voter
 from nuntwist.cluster.hand_over import HandOver
 from nuntwist.cluster.membership.discovery import Discovery
@@ -18,8 +19,7 @@ from nuntwist.cluster.replication.primary import Primary
 from nuntwist.cluster.replication.replica import Replica
 from nuntwist.cluster.replication.secondary import Secondary
 from nuntwist.engine.journal import Currency
-from nuntwist.engine.replica_set import ReplicaView, SetView
-from nuntwist.errors import CommandError
+from nuntwist.errors import NO_PRIMARY, CommandError, Error, ErrorKind
 from nuntwist.values import DATABASE, INDEX, KEY, KIND, KIND_NAMES, REMOVE, STAMP, Op
 
 ALONE: Final = b"this node is alone: start it with NUN_REPLICATE_ADDR to be in a set"
@@ -54,7 +54,7 @@ class ClusterStatus:
             peers.number,
             None if peers.primary is None else peers.address_of(peers.primary),
             "primary" if self.primary.leads else state,
-            self.replica.pipeline.journal.committed,
+            self.replica.journal.committed,
             self.replica.last.index,
             peers.failed or self.secondary.trouble,
             sorted(self._replicas(), key=lambda replica: replica.address),
@@ -70,7 +70,7 @@ class ClusterStatus:
             return "a full sync from the primary is under way"
         if peers.in_sync_with is None and not self.primary.leads:
             return "this node is not in sync with its primary"
-        if self.replica.pipeline.journal.currency is not Currency.CURRENT:
+        if self.replica.journal.currency is not Currency.CURRENT:
             return "this node has not caught up with its primary"
         return None
 
@@ -205,7 +205,9 @@ class ClusterStatus:
             if peers.clock.seconds() >= until:
                 raise CommandError(self._why_not_joined(node, address).encode())
             yield deferLater(peers.clock, CHECK_SECONDS)
-        raise CommandError(b"this node is no longer primary: ask the next one")
+        raise CommandError(
+            b"this node is no longer primary: ask the next one", ErrorKind.UNAVAILABLE
+        )
 
     def _why_not_joined(self, node: int | None, address: str) -> str:
         hello = None if node is None else self.voter.peers.hellos.get(node)
@@ -242,9 +244,10 @@ class ClusterStatus:
 
     def _not_primary(self) -> CommandError:
         primary = self.view().primary
-        return CommandError(
-            b"no primary" if primary is None else b"not primary: ask " + primary.encode()
-        )
+        if primary is None:
+            return CommandError(NO_PRIMARY)
+        text = b"not primary: ask " + primary.encode()
+        return CommandError(Error(ErrorKind.UNAVAILABLE, text, retry=True))
 
 
 def _role(hello: Hello) -> str:

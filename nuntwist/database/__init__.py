@@ -1,4 +1,4 @@
-"""The data of a node, in memory: databases with their keys, versions, permissions and quotas.
+"""The data of a node, in memory: databases with their keys, versions, lifetimes and quotas.
 
 An *entry* is what a key holds: the operation that set it (:mod:`nuntwist.values`), with its value,
 version, index and stamp. A removed key leaves a *tombstone* until the removal is visible. Entries
@@ -11,7 +11,9 @@ same log has the same state.
 
 - ``database``, ``catalogue``  one database, and all of them
 - ``versions``               which version a write gets, and when it conflicts
-- ``permissions``            permission lists: what a user may do with which key
+- ``json_values``            stored texts as JSON values; keys and versions of the JSON dialect
+- ``lifetimes``              keys that end by themselves
+- ``patterns``               the patterns of the classic language
 - ``limits``                 quotas of databases, and all other limits of a node
 - ``listing``                lists the keys of a large database, sorted, in slices
 - ``view``                   reads a database as it was at one moment, for snapshots and backups;

@@ -15,10 +15,7 @@ databases.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
-from nuntwist.database.database import TOKEN_KEY, Database, Session, local_entry
-from nuntwist.database.lifetimes import Lifetime
+from nuntwist.database.database import TOKEN_KEY, Database, local_entry
 from nuntwist.database.limits import UNLIMITED, Quota
 from nuntwist.values import (
     ADMIN_ID,
@@ -50,15 +47,10 @@ class Catalogue:
     :ivar by_name: for commands.
     :ivar by_id: for operations: a database that is created again under the same name has another
         id.
-    :ivar on_arbiters: as of :class:`nuntwist.database.database.Database`, for all databases.
-    :ivar on_conflicts: likewise, and so is ``on_lifetime``.
     """
 
     def __init__(self, quota: Quota = UNLIMITED) -> None:
         self.quota = quota
-        self.on_arbiters: Callable[[Database, Session], None] = lambda database, client: None
-        self.on_conflicts: Callable[[Database, bytes, bytes], None] = lambda *about: None
-        self.on_lifetime: Callable[[Database, bytes, Lifetime], None] = lambda *about: None
         self.admin = Database(ADMIN_ID, ADMIN_NAME, b"newer")
         self.by_name: dict[bytes, Database] = {ADMIN_NAME: self.admin}
         self.by_id: dict[int, Database] = {ADMIN_ID: self.admin}
@@ -96,19 +88,11 @@ class Catalogue:
     def restore(self, number: int, name: bytes, strategy: bytes) -> Database:
         """Create an empty database by the header of a snapshot."""
         database = Database(number, name, strategy)
-        self.adopt(database)
+        self.by_id[number] = database
         database.usage = self.quota.usage()
         if not name.startswith(STAGED):
             self.by_name[name] = database
         return database
-
-    def adopt(self, database: Database) -> None:
-        """Add a database by its id. It reports its arbiters, conflicts and lifetimes here."""
-        self.by_id[database.number] = database
-        # The listeners may be set after the database was loaded.
-        database.on_arbiters = lambda *about: self.on_arbiters(*about)
-        database.on_conflicts = lambda *about: self.on_conflicts(*about)
-        database.on_lifetime = lambda *about: self.on_lifetime(*about)
 
     def drop(self, op: Op) -> Database | None:
         """Remove and return the database of a DROP_DATABASE operation."""

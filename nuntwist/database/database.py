@@ -13,16 +13,14 @@ begin with ``$``.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import chain
 from typing import Any, Protocol, TypeAlias
 from zlib import crc32
 
-from nuntwist.access.permissions import Permissions
-from nuntwist.database.lifetimes import Lifetime, Lifetimes
+from nuntwist.database.lifetimes import Lifetimes
 from nuntwist.database.limits import Usage
-from nuntwist.errors import CommandError
 from nuntwist.values import ADMIN_ID, INDEX, KEY, SET, STAMP, VALUE, Op, permanent_dicts
 
 SHARDS = 64
@@ -95,15 +93,10 @@ class Database:
     :ivar watchers: by key, then by encoding or audience, the sessions that watch the key.
     :ivar pattern_lengths: how many watched keys are patterns (``x*``), by their length.
     :ivar selected: the sessions that have selected it, in order.
-    :ivar permissions: parsed permission lists, by user name.
+    :ivar permissions: the permission lists, by user name.
     :ivar conflicts: by key in resolution, the keys of its open conflicts, oldest first.
     :ivar resolved: the keys of decided conflicts, until they are removed.
     :ivar arbiters: the sessions of this node that are arbiters.
-    :ivar on_arbiters: called with this database and a session that has become an arbiter, is none
-        any more, or has other permissions.
-    :ivar on_conflicts: called with this database, a key, and a conflict of it that was opened or
-        closed.
-    :ivar on_lifetime: called with this database, a key and its new lifetime.
     :ivar lifetimes: the keys that end by themselves.
     :ivar sessions: the keys with answers to numbered requests, and the bytes of each; those used
         last at the end. A plain dictionary would search for its first key after removals.
@@ -127,13 +120,10 @@ class Database:
     watchers: dict[bytes, dict[Any, dict[Session, None]]] = field(default_factory=dict)
     pattern_lengths: dict[int, int] = field(default_factory=dict)
     selected: dict[Session, None] = field(default_factory=dict)
-    permissions: dict[bytes, Permissions] = field(default_factory=dict)
+    permissions: dict[bytes, bytes] = field(default_factory=dict)
     conflicts: dict[bytes, list[bytes]] = field(default_factory=dict)
     resolved: dict[bytes, None] = field(default_factory=dict)
     arbiters: dict[Session, None] = field(default_factory=dict)
-    on_arbiters: Callable[[Database, Session], None] = lambda *about: None
-    on_conflicts: Callable[[Database, bytes, bytes], None] = lambda *about: None
-    on_lifetime: Callable[[Database, bytes, Lifetime], None] = lambda *about: None
     lifetimes: Lifetimes = field(default_factory=Lifetimes)
     sessions: OrderedDict[bytes, int] = field(default_factory=OrderedDict)
     session_bytes: int = 0
@@ -235,26 +225,6 @@ class Database:
         """The stored hash of a user's token; with None, that of the database's own token."""
         return self.value(TOKEN_KEY if user is None else USER_PREFIX + user)
 
-    def add_arbiter(self, client: Session) -> None:
-        """Make a session an arbiter."""
-        self.arbiters[client] = None
-        self.on_arbiters(self, client)
-
-    def review_arbiter(self, client: Session) -> None:
-        """The user or the permissions of a session have changed: check whether it may still be an
-        arbiter."""
-        if client in self.arbiters:
-            if client.may_arbitrate:
-                self.on_arbiters(self, client)
-            else:
-                self.drop_arbiter(client)
-
-    def drop_arbiter(self, client: Session) -> None:
-        """A session is no arbiter any more."""
-        if client in self.arbiters:
-            del self.arbiters[client]
-            self.on_arbiters(self, client)
-
     def exchange(self, other: Database) -> None:
         """Exchange the contents with another database. Open views follow their contents; sessions
         stay."""
@@ -290,28 +260,17 @@ class Database:
 
     def _index_special(self, key: bytes, value: bytes | None) -> None:
         if key.startswith(PERMISSION_PREFIX):
-            self._index_permissions(key[len(PERMISSION_PREFIX) :], value)
+            self.permissions.pop(key[len(PERMISSION_PREFIX) :], None)
+            if value is not None:
+                self.permissions[key[len(PERMISSION_PREFIX) :]] = value
         elif key.startswith(CONFLICT_PREFIX):
             self._index_conflict(key, value)
         elif key.startswith(LIFETIME_PREFIX):
-            about = key[len(LIFETIME_PREFIX) :]
-            lifetime = self.lifetimes.update(about, value)
-            if lifetime is not None:
-                self.on_lifetime(self, about, lifetime)
+            self.lifetimes.update(key[len(LIFETIME_PREFIX) :], value)
         elif key.startswith(SESSION_PREFIX):
             self.session_bytes += len(value or b"") - self.sessions.pop(key, 0)
             if value is not None:
                 self.sessions[key] = len(value)
-
-    def _index_permissions(self, user: bytes, value: bytes | None) -> None:
-        self.permissions.pop(user, None)
-        if value is None:
-            return
-        try:
-            self.permissions[user] = Permissions(value)
-        except CommandError:
-            # An invalid list allows nothing.
-            self.permissions[user] = Permissions()
 
     def _index_conflict(self, key: bytes, value: bytes | None) -> None:
         about = key[len(CONFLICT_PREFIX) :].rpartition(b"_")[0]
@@ -325,12 +284,10 @@ class Database:
             pending.append(key)
         if not pending:
             del self.conflicts[about]
-        self.on_conflicts(self, about, key)
 
 
 _CONTENT = frozenset(Database.__slots__) - {
-    *("arbiters", "number", "on_arbiters", "on_conflicts", "selected", "selected_at"),
-    *("on_lifetime", "pattern_lengths", "watchers"),
+    *("arbiters", "number", "selected", "selected_at", "pattern_lengths", "watchers")
 }
 """The attributes that follow from operations, and the views of them."""
 

@@ -7,18 +7,26 @@ the object mean the same. A string is stored as its text, unless that would read
 
 from __future__ import annotations
 
+import json as standard_json
 import re
 from array import array
+from functools import lru_cache
 from itertools import accumulate
 from typing import Final
 
 from msgspec import MsgspecError, Raw, json
 
 from nuntwist.database.database import CONNECTIONS_KEY, is_secret
-from nuntwist.dialects.classic.replies import EMPTY, HIDDEN
 from nuntwist.errors import CommandError
-from nuntwist.values import INDEX, KEY, STAMP, VALUE, VERSION, Op
+from nuntwist.values import EXPIRED, INDEX, KEY, STAMP, VALUE, VERSION, Op
 
+EMPTY: Final = b"<Empty>"
+"""What the classic language shows for a missing key; no string is stored as this text."""
+HIDDEN: Final = b"<hidden>"
+"""What is shown in place of a secret."""
+_SHARED: Final = 1_024
+"""The longest key and value whose encoding is kept for further sessions."""
+_WHOLE_NUMBER: Final = re.compile(rb"[+-]?[0-9]{1,19}\Z")
 DEEPEST: Final = 64
 """Levels of brackets in a value."""
 _FIRST: Final = frozenset(b'{["-0123456789tfn')
@@ -26,7 +34,8 @@ _FIRST: Final = frozenset(b'{["-0123456789tfn')
 _SPACE: Final = b" \t\r\n"
 _CONTROL: Final = re.compile(rb"[\x00-\x1f\x7f]")
 _NOT_IN_KEYS: Final = re.compile(r"[\s\x00-\x1f\x7f]")
-_DOT_SEGMENT: Final = re.compile(r"(?:^|/)\.\.?(?:/|$)")
+_DOT_SEGMENT: Final = re.compile(r"(?:^|[/\\])(?:\.|%2[eE]){1,2}(?:[/\\]|$)")
+"""Browsers and Node.js take a backslash for a slash, and ``%2e`` for a dot."""
 _DIGITS: Final = 309
 """Only a whole number with so many digits can be beyond the range of a double."""
 _LONG_NUMBER: Final = re.compile(rb"(?<![0-9.eE+-])-?([0-9]{%d,}+)(?![.eE])" % _DIGITS)
@@ -76,6 +85,25 @@ def members_of(entry: Op) -> bytes:
     return b'"value":%b,"version":"%b"' % (to_json(value), version_of(entry))
 
 
+def encode_entry(op: Op) -> bytes:
+    """Return a key with its value and version, or its removal, as a JSON object."""
+    value = op[VALUE]
+    if value is None:
+        reason = b"expired" if op[VERSION] == EXPIRED else b"removed"
+        return b'{"key":%b,"removed":true,"reason":"%b"}' % (encode_key(op[KEY]), reason)
+    return _encode(op) if len(value) + len(op[KEY]) <= _SHARED else _encode.__wrapped__(op)
+
+
+@lru_cache(maxsize=1_024)
+def _encode(op: Op) -> bytes:
+    return b'{"key":%b,%b}' % (encode_key(op[KEY]), members_of(op))
+
+
+def encode_key(key: bytes) -> bytes:
+    """Return a key as a JSON string."""
+    return json.encode(key.decode("utf-8", "replace"))
+
+
 def to_text(value: bytes) -> bytes:
     """The text to store for a JSON value.
 
@@ -89,16 +117,36 @@ def to_text(value: bytes) -> bytes:
         try:
             string: str = json.decode(value, type=str)
         except (MsgspecError, ValueError):
-            raise CommandError(b"invalid: the string is no Unicode text") from None
+            raise CommandError(b"the string is no Unicode text") from None
         text = string.encode()
         return (
             json.encode(string) if text == EMPTY or _CONTROL.search(text) or is_json(text) else text
         )
     if not is_json(value):
         raise CommandError(
-            b"invalid: a value may have %d levels, and numbers in the range of a double" % DEEPEST
+            b"a value may have %d levels, and numbers in the range of a double" % DEEPEST
         )
     return json.format(value, indent=-1)
+
+
+def stored_text(value: object) -> bytes:
+    """Return the text to store for a Python value.
+
+    :raise TypeError: if it contains something that JSON does not have, such as a set.
+    :raise ValueError: if it contains NaN, or is too deep.
+    """
+    # The faster encoder would change such values in silence.
+    text = standard_json.dumps(value, ensure_ascii=False, allow_nan=False)
+    try:
+        return to_text(text.encode())
+    except CommandError as error:
+        raise ValueError(str(error)) from None
+
+
+def whole_number(text: bytes, low: int, high: int) -> int | None:
+    """Parse a sign and ASCII digits; None for any other text, or outside ``low`` to ``high``."""
+    number = int(text) if _WHOLE_NUMBER.match(text) else None
+    return number if number is not None and low <= number <= high else None
 
 
 def merge(value: bytes, patch: bytes) -> bytes:
@@ -126,7 +174,7 @@ def key_of(text: str) -> bytes:
     :raise CommandError: if no dialect can make such a key.
     """
     if not text or " " in text or "\n" in text:
-        raise CommandError(b"invalid: a key is not empty, and has no spaces or line breaks")
+        raise CommandError(b"a key is not empty, and has no spaces or line breaks")
     return text.encode()
 
 
@@ -136,12 +184,10 @@ def writable_key_of(text: str) -> bytes:
     :raise CommandError: if this dialect does not write such a key.
     """
     if not text or text.endswith("*") or _NOT_IN_KEYS.search(text):
-        raise CommandError(
-            b"invalid: a key has no spaces or control characters, and no * at its end"
-        )
+        raise CommandError(b"a key has no spaces or control characters, and no * at its end")
     # HTTP libraries resolve these segments, so the URL of such a key would name another key.
     if _DOT_SEGMENT.search(text):
-        raise CommandError(b"invalid: a key has no segment . or .. between its slashes")
+        raise CommandError(b"a key has no segment . or .. between its slashes")
     return text.encode()
 
 

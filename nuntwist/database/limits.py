@@ -152,7 +152,7 @@ class Limits:
     token_warning: float = 60.0
     presence_grace: float = 5.0
     keys_at_once: int = 2_000
-    forwards: int = 256
+    forwards: int = 512
     forward_bytes: int = 256 << 10
     all_forwards: int = 65_536
     all_forward_bytes: int = 64 << 20

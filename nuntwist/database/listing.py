@@ -13,8 +13,8 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Callable, Iterator
 
-from nuntwist.access.permissions import matching
 from nuntwist.database.database import SHARDS, Database, shown
+from nuntwist.database.patterns import matching
 from nuntwist.values import KEY, VALUE, Op
 
 SLICE = 2_000

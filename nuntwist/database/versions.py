@@ -12,6 +12,8 @@ from nuntwist.errors import CommandError
 from nuntwist.values import IN_RESOLUTION, VALUE, VERSION, Op
 
 ANY_VERSION = -1
+VERSION_MIN, VERSION_MAX = -(2**31), 2**53 - 1
+"""The highest version is the highest number that every reader of JSON takes as it is."""
 HIGHEST_ASKED = 1 << 52
 """The highest version that a write may carry, unless the key has it already. Plain writes that go
 on from there never reach the highest that backups and readers of JSON take."""

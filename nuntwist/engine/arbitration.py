@@ -11,27 +11,26 @@ conflicts do not overflow the connection of a new arbiter.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final
+from typing import Final
 
-from twisted.internet.task import LoopingCall
-
+from nuntwist.access.policy import Action
+from nuntwist.calls.results import ConflictOpened
 from nuntwist.database.database import CONFLICT_PREFIX, RESOLVED, Database
-from nuntwist.database.limits import RESOLVED_SECONDS
-from nuntwist.values import INDEX, REMOVE, STAMP, VALUE, Op, stamp_milliseconds
-
-if TYPE_CHECKING:
-    from nuntwist.database.catalogue import Catalogue
-    from nuntwist.database.limits import Limits
-    from nuntwist.engine.pipeline import Pipeline
-    from nuntwist.sessions.session import Session
+from nuntwist.database.limits import Limits
+from nuntwist.engine.batches import Batches
+from nuntwist.engine.journal import Journal
+from nuntwist.engine.scheduler import Scheduler
+from nuntwist.engine.state_machine import Feed
+from nuntwist.sessions.lifecycle import Connections
+from nuntwist.sessions.session import Session
+from nuntwist.values import INDEX, KEY, VALUE, Op
 
 WINDOW_SHARE: Final = 4
 """A window holds at most the output limit of a connection divided by this."""
 AT_ONCE: Final = 1_000
-"""Conflicts that are checked, or removed, in one turn."""
-CHECK_SECONDS: Final = 1.0
+"""Conflicts that are checked in one turn."""
 
 
 @dataclass(slots=True)
@@ -48,23 +47,25 @@ class _Window:
 
 
 class Arbitration:
-    """Sends open conflicts to the arbiters that are connected to this node.
+    """Sends open conflicts to the arbiters that are connected to this node."""
 
-    :ivar elsewhere: whether another node has an arbiter of a database, given by its id.
-    :ivar on_changed: called when arbiters have connected or disconnected.
-    """
-
-    def __init__(self, pipeline: Pipeline, catalogue: Catalogue, limits: Limits) -> None:
-        self.elsewhere: Callable[[int], bool] = lambda number: False
-        self.on_changed: Callable[[], None] = lambda: None
+    def __init__(
+        self,
+        feed: Feed,
+        connections: Connections,
+        journal: Journal,
+        scheduler: Scheduler,
+        batches: Batches,
+        limits: Limits,
+    ) -> None:
+        self._journal, self._scheduler, self._batches = journal, scheduler, batches
         self._most = limits.arbiter_window
         self._bytes = limits.output_limit // WINDOW_SHARE
-        self._pipeline = pipeline
         self._windows: dict[Session, _Window] = {}
         self._ready: dict[Session, None] = {}
         self._is_sending = False
-        catalogue.on_arbiters = self._arbiter_changed
-        catalogue.on_conflicts = self._conflict_changed
+        feed.of_keys.append((CONFLICT_PREFIX, self._conflict_changed))
+        connections.left_listeners.append(self.drop)
 
     @property
     def count(self) -> int:
@@ -78,13 +79,29 @@ class Arbitration:
 
     def has_arbiter(self, database: Database) -> bool:
         """Whether a database has an arbiter, on any node."""
-        return bool(database.arbiters) or self.elsewhere(database.number)
+        return bool(database.arbiters) or self._journal.log.has_arbiter(database.number)
 
-    def begin(self, client: Session) -> list[Op]:
-        """Return the conflicts to send to an arbiter that has just registered, or registers
-        again."""
+    def begin(self, client: Session, database: Database) -> list[Op]:
+        """Make a session an arbiter, if it is none yet; return the first conflicts to send it."""
+        if client not in database.arbiters:
+            database.arbiters[client], self._windows[client] = None, _Window()
+            self._journal.log.arbiters_changed()
         self._offer(client, again=True)
         return self._take(client)
+
+    def review(self, client: Session, database: Database) -> None:
+        """A session has another principal: check whether it may still be an arbiter."""
+        if not client.policy.allows_any(Action.ARBITRATE):
+            self.drop(client, database)
+        elif client in database.arbiters:
+            self.rights_changed(database)
+
+    def drop(self, client: Session, database: Database) -> None:
+        """A session is no arbiter of a database any more, if it was one."""
+        if client in database.arbiters:
+            del database.arbiters[client], self._windows[client]
+            self._ready.pop(client, None)
+            self._journal.log.arbiters_changed()
 
     def send_again(self) -> None:
         """Send all open conflicts again: answers of arbiters may be lost, or the state was
@@ -108,18 +125,8 @@ class Arbitration:
         conflicts = () if database is None else database.conflicts.values()
         window.waiting = deque(conflict for pending in conflicts for conflict in pending)
 
-    def _arbiter_changed(self, database: Database, client: Session) -> None:
-        if client not in database.arbiters:
-            self._windows.pop(client, None)
-            self._ready.pop(client, None)
-        elif client not in self._windows:
-            self._windows[client] = _Window()
-        else:
-            self.rights_changed(database)
-        self.on_changed()
-
-    def _conflict_changed(self, database: Database, key: bytes, conflict: bytes) -> None:
-        now_open = _is_open(database.find(conflict))
+    def _conflict_changed(self, database: Database, op: Op) -> None:
+        conflict, now_open = op[KEY], _is_open(op)
         for client in database.arbiters:
             window = self._windows[client]
             if now_open:
@@ -141,7 +148,7 @@ class Arbitration:
                 entry is not None
                 and _is_open(entry)
                 and conflict not in window.sent
-                and client.may(b"a", _key_of(conflict))
+                and client.policy.allows(Action.ARBITRATE, _key_of(conflict))
             ):
                 size = len(entry[VALUE] or b"")
                 is_full = len(window.sent) >= self._most or window.size + size > self._bytes
@@ -157,13 +164,13 @@ class Arbitration:
 
     def _send(self, client: Session) -> None:
         for entry in self._take(client):
-            self._pipeline.tell(client, entry[VALUE] or b"", entry[INDEX])
+            self._batches.tell(client, ConflictOpened(entry[VALUE] or b""), entry[INDEX])
 
     def _send_later(self, client: Session) -> None:
         self._ready[client] = None
         if not self._is_sending:
             self._is_sending = True
-            self._pipeline.streams.work(self._send_ready())
+            self._scheduler.work(self._send_ready())
 
     def _send_ready(self) -> Iterator[None]:
         while self._ready:
@@ -172,54 +179,6 @@ class Arbitration:
             self._send(client)
             yield None
         self._is_sending = False
-
-
-class DecidedConflicts:
-    """Removes conflicts some time after they were decided, if this node is primary.
-
-    :param wall: wall time in seconds since 1970.
-    :param clock: an IReactorTime.
-    :param kept: for how many seconds they are kept.
-    """
-
-    def __init__(
-        self,
-        pipeline: Pipeline,
-        catalogue: Catalogue,
-        wall: Callable[[], float],
-        clock: Any,
-        kept: float = RESOLVED_SECONDS,
-    ) -> None:
-        self._pipeline = pipeline
-        self._catalogue = catalogue
-        self._wall = wall
-        self._kept = kept
-        self._loop = LoopingCall(self._remove)
-        self._loop.clock = clock
-
-    def start(self) -> None:
-        """Check every second."""
-        self._loop.start(CHECK_SECONDS, now=False)
-
-    def stop(self) -> None:
-        """Stop."""
-        self._loop.stop()
-
-    def _remove(self) -> None:
-        if self._pipeline.journal.refusal is not None:
-            return
-        left, before = AT_ONCE, (self._wall() - self._kept) * 1000.0
-        for database in tuple(self._catalogue.by_id.values()):
-            old = [key for key in database.resolved if _milliseconds(database, key) < before]
-            for key in old[:left]:
-                self._pipeline.change(database, REMOVE, key)
-            left -= min(left, len(old))
-
-
-def _milliseconds(database: Database, key: bytes) -> int:
-    """When a key was set, in milliseconds since 1970."""
-    entry = database.find(key)
-    return 0 if entry is None else stamp_milliseconds(entry[STAMP])
 
 
 def _key_of(conflict: bytes) -> bytes:

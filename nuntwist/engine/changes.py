@@ -11,9 +11,8 @@ has read the one before, so it never gets an older value after a newer one.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from functools import lru_cache
 from itertools import chain, islice
 from typing import Final
 
@@ -22,14 +21,17 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from nuntwist.calls.requests import Transaction, Write
+from nuntwist.counters import Counters
 from nuntwist.database.database import Database
-from nuntwist.database.json_values import members_of
-from nuntwist.dialects.jsonrpc.encoding import JsonEncoding, notification
-from nuntwist.dialects.jsonrpc.parser import written_keys
+from nuntwist.database.json_values import encode_entry, encode_key
+from nuntwist.database.limits import Limits
 from nuntwist.engine.history import STEP_KEYS, Keys, position_of
-from nuntwist.engine.pipeline import Pipeline
+from nuntwist.engine.journal import Journal
+from nuntwist.engine.scheduler import Scheduler
+from nuntwist.sessions.output import Delivery
 from nuntwist.sessions.session import Audience, Session
-from nuntwist.sessions.subscriptions import watchers_of
+from nuntwist.sessions.subscriptions import Subscriptions, watchers_of
 from nuntwist.values import EXPIRED, KEY, REMOVE, VALUE, VERSION, Op
 
 PAGE: Final = 32 << 10
@@ -45,29 +47,9 @@ MOST_KEYS: Final = 25_000
 """Keys that are collected for a session. With more it is closed; it can go on from its position."""
 _EACH: Final = 100
 """Bytes of a collected key, beside its name."""
-_SHARED: Final = 1_024
-"""The longest key and value whose encoding is kept for further sessions."""
 
 _log = Logger()
 Clients = dict[Session, None]
-
-
-def encode_entry(op: Op) -> bytes:
-    """A key with its value and version."""
-    value = op[VALUE]
-    if value is None:
-        reason = b"expired" if op[VERSION] == EXPIRED else b"removed"
-        return b'{"key":%b,"removed":true,"reason":"%b"}' % (_name(op[KEY]), reason)
-    return _encode(op) if len(value) + len(op[KEY]) <= _SHARED else _encode.__wrapped__(op)
-
-
-@lru_cache(maxsize=1_024)
-def _encode(op: Op) -> bytes:
-    return b'{"key":%b,%b}' % (_name(op[KEY]), members_of(op))
-
-
-def _name(key: bytes) -> bytes:
-    return json.encode(key.decode("utf-8", "replace"))
 
 
 @dataclass(slots=True)
@@ -101,20 +83,35 @@ class _Behind:
         return encode_entry(self.database.find(key) or (None, version, 0, 0, REMOVE, 0, key))
 
 
+def _written_keys(arguments: Sequence[object]) -> Iterator[bytes]:
+    for argument in arguments:
+        for write in argument.writes if isinstance(argument, Transaction) else [argument]:
+            if isinstance(write, Write) and write.kind != "check":
+                yield write.key
+
+
 class Changes:
     """Sends changes to the sessions of a node."""
 
-    def __init__(self, pipeline: Pipeline) -> None:
-        self._pipeline = pipeline
+    def __init__(
+        self,
+        journal: Journal,
+        scheduler: Scheduler,
+        delivery: Delivery,
+        subscriptions: Subscriptions,
+        limits: Limits,
+        counters: Counters,
+    ) -> None:
+        self._journal, self._scheduler, self._delivery = journal, scheduler, delivery
+        self._subscriptions, self._limits, self._counters = subscriptions, limits, counters
         self._behind: dict[Session, _Behind] = {}
-        self._subscriptions = pipeline.subscriptions
 
     def publish(self, database: Database, op: Op) -> None:
         """Send a published message to the watchers of its key, but not to its sender. It is dropped
         for those that read slowly."""
         sender, value = json.decode(op[VALUE] or b"", type=tuple[str, Raw])
-        key, name, text = op[KEY], sender.encode(), b'{"key":%b,"value":%b,"from":%b}'
-        message = notification(b"message", text % (_name(key), value, json.encode(sender)))
+        key, name, text = op[KEY], sender.encode(), b'"key":%b,"value":%b,"from":%b'
+        members = text % (encode_key(key), value, json.encode(sender))
         audiences: dict[Audience, Clients] = {}
         for watchers in watchers_of(database, key):
             is_named = watchers is database.watchers.get(key)
@@ -122,10 +119,10 @@ class Changes:
                 if isinstance(audience, Audience) and audience.sees(key, is_named):
                     audiences.setdefault(audience, {}).update(clients)
         for audience, clients in audiences.items():
-            others = [c for c in clients if not (name and c.page and c.page.name == name)]
+            others = [c for c in clients if not name or c.name != name]
             ready = [c for c in others if not c.paused and c.unsent <= BEHIND]
-            self._pipeline.counters.messages_dropped += len(others) - len(ready)
-            self._write(ready, audience.wrap(message))
+            self._counters.messages_dropped += len(others) - len(ready)
+            self._write(ready, audience.notify(b"message", b"", members))
 
     # -- live --------------------------------------------------------------------------------
 
@@ -140,7 +137,7 @@ class Changes:
             group[2][op[KEY]] = op
         groups = list(by_watch.values())
         if len(groups) == 1:
-            journal, most = self._pipeline.journal, self._pipeline.limits.sends
+            journal, most = self._journal, self._limits.sends
             at_once = journal.visible == journal.index and len(groups[0][1]) <= most
             self._send_live(*groups[0], at_once)
             return
@@ -169,7 +166,7 @@ class Changes:
         if clients:
             message = self._message(audience, map(encode_entry, changed.values()))
             if at_once:
-                clients = self._pipeline.delivery.send_event(clients, message)
+                clients = self._delivery.send_event(clients, message)
             live: list[Session] = []
             for client in clients:
                 (slow if client.paused or client.unsent > BEHIND else live).append(client)
@@ -180,27 +177,28 @@ class Changes:
             for client in slow:
                 self._collect(client, keys)
 
-    def before_answer(self, client: Session) -> None:
-        """Send a watcher the changes of the request that is about to be answered."""
+    def before_answer(self, client: Session, arguments: Sequence[object]) -> None:
+        """Send a watcher the changes of the call that is about to be answered.
+
+        :param arguments: of that call. A session that is behind is sent the keys that they write.
+        """
         if self._subscriptions.noted:
             self.flush()
         one = self._behind.get(client)
-        if one is not None and one.is_for(client) and isinstance(client.encoding, JsonEncoding):
-            own = [key for key in written_keys(client.encoding.requests[0]) if key in one.keys]
+        if one is not None and one.is_for(client):
+            own = [key for key in _written_keys(arguments) if key in one.keys]
             if own:
                 self._write((client,), self._message(one.audience, map(one.entry, own), False))
 
     def _message(self, audience: Audience, entries: Iterable[bytes], is_all: bool = True) -> bytes:
-        journal, known = self._pipeline.journal, b""
-        if is_all:
-            known = b'"position":"%b",' % position_of(journal, audience, journal.index)
-        params = b'{%b"changes":[%b]}' % (known, b",".join(entries))
-        return audience.wrap(notification(b"changes", params))
+        journal = self._journal
+        position = position_of(journal, audience, journal.index) if is_all else b""
+        return audience.notify(b"changes", position, b'"changes":[%b]' % b",".join(entries))
 
     def _write(self, clients: Collection[Session], text: bytes) -> None:
         """Add a message to the output of sessions. It leaves when the current state is visible."""
-        self._pipeline.delivery.add_event(clients, text, self._pipeline.journal.index)
-        self._pipeline.open_turn()
+        self._delivery.add_event(clients, text, self._journal.index)
+        self._scheduler.open_turn()
 
     # -- behind ------------------------------------------------------------------------------
 
@@ -244,7 +242,7 @@ class Changes:
         one.size += size
         memory.charge(client, size)
         if len(one.keys) > MOST_KEYS:
-            self._pipeline.counters.watchers_closed += 1
+            self._counters.watchers_closed += 1
             _log.warn(
                 "closed {peer}: over {limit} changed keys wait for it; the client reads too slowly"
                 " for the keys it watches",
@@ -257,7 +255,7 @@ class Changes:
             memory.make_room()
 
     def _start(self, client: Session, one: _Behind) -> None:
-        self._pipeline.streams.work(self._pages(client, one)).addErrback(self._failed, client, one)
+        self._scheduler.work(self._pages(client, one)).addErrback(self._failed, client, one)
 
     def _pages(self, client: Session, one: _Behind) -> Iterator[Deferred[None] | None]:
         while one.is_for(client) and not client.revoked:
@@ -265,7 +263,7 @@ class Changes:
                 ready, one.ready = one.ready, None
                 yield ready
             elif client.paused or client.held or client.ready:
-                yield self._pipeline.delivery.drained(client)
+                yield self._delivery.drained(client)
             elif self._step(client, one):
                 return
             else:

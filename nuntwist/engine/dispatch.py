@@ -1,133 +1,129 @@
-"""Runs one command up to its outcome: parse, authorise, decide.
+"""Runs one call up to its outcome, and enforces all that its operation declares.
 
-    line ──parse──▶ request ──permissions──▶ ──are writes taken?──▶ handler ──▶ outcome
-             │                    │                  │                 │
-             └── error            └── error          └── error         └── error
+    input ──parse──▶ call ──▶ is the node current? ──▶ needs ──▶ are writes taken?
+                                  ──▶ is it next in order, and new? ──▶ right ──▶ operation
 
-The outcome of a handler is a Reply, a Listing that is sent in slices, or a Deferred that fires with
-a Reply. A handler raises CommandError if it refuses the command; then nothing has changed.
+Each step may end the call with an error; then nothing has changed. The outcome of an operation is
+its result, an Error, a Listing that is sent in slices, or a Deferred that fires with one of these.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from typing import Any
 
-from twisted.internet.defer import Deferred
+from twisted.logger import Logger
+from twisted.python.failure import Failure
 
-from nuntwist.database.listing import Listing
-from nuntwist.dialects.classic import parser
-from nuntwist.dialects.classic.commands import Command, Needs
+from nuntwist.calls.call import INVALID, Call, Needs, Operation
+from nuntwist.dialects.classic import parser as classic
 from nuntwist.dialects.classic.framing import TOO_LONG
-from nuntwist.dialects.classic.replies import (
-    DENIED,
+from nuntwist.dialects.jsonrpc import parser as jsonrpc
+from nuntwist.engine.journal import Currency, Journal
+from nuntwist.engine.registry import Registry
+from nuntwist.engine.retries import Retries
+from nuntwist.errors import (
+    INTERNAL,
     NO_DATABASE,
     NOT_ADMIN,
     NOT_CAUGHT_UP,
     SECURE_KEY,
-    TOO_LONG_MESSAGE,
-    Reply,
-    failure,
+    CommandError,
+    Error,
+    ErrorKind,
 )
-from nuntwist.engine.journal import Currency, Journal
-from nuntwist.errors import CommandError
 from nuntwist.sessions.audit import Audit
-from nuntwist.sessions.session import Session
+from nuntwist.sessions.session import Input, Session
 
-Outcome = Reply | Listing | Deferred[Reply]
-Handler = Callable[..., Outcome]
 _ADMIN, _DATABASE = int(Needs.ADMIN), int(Needs.DATABASE)
 _ADMIN_OR_DATABASE = int(Needs.ADMIN_OR_DATABASE)
+_log = Logger()
 
 
 class Dispatcher:
-    """Parses, authorises and runs single commands.
+    """Parses, authorises and runs single calls.
 
     :param longest: the limit of a line, in bytes.
-    :param refusal: gives the error for a command that would write while the journal refuses writes.
-    :ivar handlers: the function of each command, by its word in the command table; set by
-        :mod:`nuntwist.server.node`.
-    :ivar parse_message: parses a message of the JSON dialect.
-    :ivar audit: records logins and the commands of admins; None if that is off.
+    :ivar audit: records logins and the calls of admins; None if that is off.
     """
 
-    def __init__(self, longest: int, journal: Journal, refusal: Callable[[Command], bytes]) -> None:
-        self._longest = longest
-        self._journal = journal
-        self._refusal = refusal
-        self.handlers: dict[str, Handler] = {}
-        self.parse_message: Callable[[bytes], parser.Request] = parser.parse
+    def __init__(
+        self, registry: Registry, journal: Journal, retries: Retries, longest: int
+    ) -> None:
+        self.registry = registry
+        self.operations = registry.operations
         self.audit: Audit | None = None
+        self._journal, self._retries = journal, retries
+        text = b"command too long: the limit is %d bytes" % longest
+        self._too_long = Error(ErrorKind.TOO_LARGE, text)
 
-    def parse(self, line: bytes, is_json: bool = False) -> parser.Request | Reply:
-        """Parse a line; a Reply is the error that answers it."""
-        if line == TOO_LONG:
-            return failure(TOO_LONG_MESSAGE % self._longest)
-        try:
-            return self.parse_message(line) if is_json else parser.parse(line)
-        except CommandError as error:
-            return failure(error.message)
+    def parse(self, client: Session, item: Input) -> Call:
+        """Parse a line or a message in the dialect of a session; a call is taken as it is."""
+        if isinstance(item, Call):
+            return item
+        if item == TOO_LONG:
+            return Call(INVALID, id=b"null", error=self._too_long)
+        if client.audience is None:
+            return classic.parse(item, self.registry.commands)
+        return jsonrpc.parse(item, self.registry.methods, self.registry.commands)
 
-    def outcome(self, client: Session, request: parser.Request) -> Outcome:
-        """Authorise and run a command."""
-        command = request.command
-        outcome: Outcome | None = refusal_of(client, command, request.arguments)
-        if self._journal.currency is Currency.STARTING and _needs_current_state(client, command):
-            outcome = failure(NOT_CAUGHT_UP)
-        if outcome is None and command.writes and command.word != "rp":
-            # The command inside rp is checked by itself.
-            outcome = None if self._journal.refusal is None else failure(self._refusal(command))
-        if outcome is None:
-            outcome = self._decide(client, request)
-        return outcome if self.audit is None else self.audit.outcome(client, request, outcome)
-
-    def _decide(self, client: Session, request: parser.Request) -> Outcome:
-        command = request.command
-        try:
-            outcome = self.handlers[command.word](client, *request.arguments)
-        except CommandError as error:
-            outcome = failure(error.message)
-        if command.writes and client.needed < self._journal.index:
-            # A refusal, too, may depend on an operation that is not visible yet.
-            client.needed = self._journal.index
-        return outcome
-
-    def reply(self, client: Session, request: parser.Request) -> Reply:
-        """Authorise and run a command that is not blocking, so it is answered at once."""
-        outcome = self.outcome(client, request)
-        if isinstance(outcome, Reply):
-            return outcome
-        raise TypeError(f"{request.command.word} is a blocking command")
-
-    def carried(self, client: Session, text: bytes) -> Outcome:
-        """Run a command that came inside another one (``rp``)."""
-        request = self.parse(text)
-        return request if isinstance(request, Reply) else self.outcome(client, request)
+    def outcome(self, client: Session, call: Call) -> Any:
+        """Authorise and run a call."""
+        operation, journal = self.operations[call.operation], self._journal
+        outcome: Any = unmet_need(client, operation, call)
+        if journal.currency is Currency.STARTING and _needs_current_state(client, operation):
+            outcome = NOT_CAUGHT_UP
+        elif outcome is None and operation.writes and journal.refusal is not None:
+            outcome = journal.log.forwarder.refusal(operation, journal.refusal)
+        elif outcome is None:
+            if call.numbering is None:
+                outcome = _run(client, operation, call)
+            else:
+                outcome = self._retries.once(
+                    client, call.numbering, lambda: _run(client, operation, call)
+                )
+            if operation.writes and client.needed < journal.index:
+                # A refusal, too, may depend on an operation that is not visible yet.
+                client.needed = journal.index
+        return outcome if self.audit is None else self.audit.outcome(client, call, outcome)
 
 
-def _needs_current_state(client: Session, command: Command) -> bool:
-    """Whether a command uses the keys or the rights that this node holds. Logins check that
+def _run(client: Session, operation: Operation, call: Call) -> Any:
+    if call.error is not None:
+        return call.error
+    try:
+        if operation.right is not None:
+            client.policy.check(operation.right, call.arguments[0])
+        return operation.run(client, *call.arguments)
+    except CommandError as error:
+        return error.error
+
+
+def _needs_current_state(client: Session, operation: Operation) -> bool:
+    """Whether an operation uses the keys or the rights that this node holds. Logins check that
     themselves, and the primary decides the writes of an admin."""
-    if command.needs & Needs.ADMIN or (client.admin and command.writes):
+    if operation.needs & Needs.ADMIN or (client.admin and operation.writes):
         return False
-    return command.needs is not Needs.NOTHING
+    return operation.needs is not Needs.NOTHING
 
 
-def refusal_of(client: Session, command: Command, arguments: Sequence[bytes | int]) -> Reply | None:
-    """Return the error that refuses a command; None if it is allowed."""
-    # As plain numbers, because each operation on flags takes a microsecond.
-    needs = int(command.needs)
-    if needs & _ADMIN and not client.admin:
-        # Commands that need both read or write "$$" keys of the selected database.
-        return SECURE_KEY if needs & _DATABASE else NOT_ADMIN
-    if needs & _DATABASE and client.database is None:
-        return NO_DATABASE
-    if needs & _ADMIN_OR_DATABASE and client.database is None and not client.admin:
-        return NO_DATABASE
-    if not command.right:
-        return None
-    key = arguments[0]
-    if not isinstance(key, bytes) or client.admin:
-        return None
-    if key.startswith(b"$$"):
-        return SECURE_KEY
-    return None if client.may(command.right.encode(), key) else DENIED
+def unmet_need(client: Session, operation: Operation, call: Call) -> Error | None:
+    """Return the error if a session has not logged in as a call needs it; else None."""
+    # Each operation on flags takes a microsecond, so they are compared as numbers.
+    needs = int(operation.needs)
+    if not client.principal.admin:
+        if call.as_admin or (needs & _ADMIN and not needs & _DATABASE):
+            return NOT_ADMIN
+        if needs & _ADMIN:
+            # Operations that need both read or write the "$$" keys of the selected database.
+            return SECURE_KEY
+        if needs & _ADMIN_OR_DATABASE and client.database is None:
+            return NO_DATABASE
+    return NO_DATABASE if needs & _DATABASE and client.database is None else None
+
+
+def error_of(reason: Failure) -> Error:
+    """Return the error of an operation whose Deferred has failed; an unexpected one is logged."""
+    if isinstance(reason.value, CommandError):
+        return reason.value.error
+    _log.failure("unexpected error in a command", failure=reason)
+    return INTERNAL

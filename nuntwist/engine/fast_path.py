@@ -7,18 +7,15 @@ out is worth 2 to 5 % of a node's throughput. So what is the same for a whole ch
 the database, the watchers, the counters) is looked up once, and the loops contain only what differs
 from line to line.
 
-It takes lines only under these conditions, and stops before the first line that does not meet them;
-the general path then takes that line:
+One guard, :func:`fast_database`, stands before this fast path and that of the JSON dialect. Beyond
+it, this one takes lines only under these conditions, and stops before the first line that does not
+meet them; the general path then takes that line:
 
 - the chunk is plain (see :class:`nuntwist.dialects.classic.framing.Chunk`), so a line needs no
   cleaning and its key is no ``$`` key;
-- the session may read and write every plain key of its database, and that is not ``$admin``,
-  some of whose keys belong to the server;
-- for ``set``, writes are taken, the quota of the database has room, and the key is not
-  too long;
-- the session has no write concern or read concern of its own;
-- the node has caught up with its set;
-- the key is not in conflict resolution, and for ``get`` has no lifetime.
+- the policy of the session allows everything;
+- for ``set``, writes are taken, the quota of the database has room, and the key is not too long;
+- the key has no lifetime, and is not in conflict resolution.
 
 ``apply_sets`` is the same for a secondary, which gets these commands as operations of its primary.
 """
@@ -26,14 +23,18 @@ the general path then takes that line:
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Mapping
-from typing import Protocol
+from collections.abc import Mapping, Set
+from typing import Any, Protocol
 
 from nuntwist.counters import Counters
 from nuntwist.database.database import MASK, Database
+from nuntwist.database.json_values import EMPTY
 from nuntwist.database.limits import Limits
-from nuntwist.dialects.classic.replies import EMPTY, FRAMES, LINES, frame_head
+from nuntwist.dialects.classic.encoding import FRAMES, LINES, frame_head
+from nuntwist.engine.changes import Changes
 from nuntwist.engine.journal import Currency, Journal
+from nuntwist.engine.retries import Retries
+from nuntwist.engine.scheduler import Scheduler
 from nuntwist.sessions.output import Delivery
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import Subscriptions
@@ -45,15 +46,31 @@ _FRAMES = b"%bvalue %b\n" + FRAMES.ok
 
 
 class Core(Protocol):
-    """What is used here of :class:`nuntwist.engine.pipeline.Pipeline`."""
+    """What the fast paths use of :class:`nuntwist.engine.pipeline.Pipeline`."""
 
     limits: Limits
     counters: Counters
     journal: Journal
+    scheduler: Scheduler
     delivery: Delivery
     subscriptions: Subscriptions
-    seconds: Callable[[], float]
-    deadline: float
+    changes: Changes
+    retries: Retries
+    validated: Set[bytes]
+
+
+def fast_database(pipeline: Core, client: Session) -> Database | None:
+    """Return the database of a session if it may take a fast path there; else None.
+
+    It may not in ``$admin``, in a database with validators, with a concern of its own, or before
+    the node has caught up with its set.
+    """
+    database, validated = client.database, pipeline.validated
+    if database is None or database.number == ADMIN_ID or client.has_concern:
+        return None
+    if validated and (b"" in validated or database.name in validated):
+        return None
+    return None if pipeline.journal.currency is _STARTING else database
 
 
 def run(pipeline: Core, client: Session, lines: list[bytes], at: int, stop: int) -> int:
@@ -61,14 +78,12 @@ def run(pipeline: Core, client: Session, lines: list[bytes], at: int, stop: int)
 
     :return: the place of the first line that it did not take.
     """
-    database = client.database
-    if database is None or database.number == ADMIN_ID or client.has_concern:
+    database = fast_database(pipeline, client)
+    if database is None:
         return at
-    if pipeline.journal.currency is _STARTING:
+    if (client.principal.user or database.permissions) and client.policy.text is not None:
         return at
-    if (client.user is not None or database.permissions) and not client.unrestricted():
-        return at
-    # Of a client that waits for each answer. The loop would cost more than the command.
+    # A client that waits for each answer sends single lines; the loop would cost more than these.
     single = len(lines) == 1 and lines[0][:4]
     if single == b"set ":
         at = stop = _sets(pipeline, client, database, lines)
@@ -152,6 +167,8 @@ def _sets(pipeline: Core, client: Session, database: Database, lines: list[bytes
         return 0
     shards, watchers, ops = database.shards, database.watchers, journal.ops
     is_simple = not (usage or database.scans or database.pattern_lengths)
+    ending, scheduler = database.lifetimes.by_key, pipeline.scheduler
+    encoding: Any = client.encoding
     index = answered = journal.index
     # The writes of a batch share a stamp: one each would take a seventh of a small key's memory.
     stamp = journal.stamps.last if ops else 0
@@ -160,7 +177,7 @@ def _sets(pipeline: Core, client: Session, database: Database, lines: list[bytes
             word, key, value = line.split(b" ", 2)
         except ValueError:
             break
-        if word != b"set":
+        if word != b"set" or (ending and key in ending):
             break
         shard = shards[hash(key) & MASK]
         old, version = shard.get(key), 0
@@ -178,14 +195,14 @@ def _sets(pipeline: Core, client: Session, database: Database, lines: list[bytes
                 break
             is_watched = database.pattern_lengths or key in watchers
             # Thousands may watch the key, so time and output count.
-            if is_watched and (client.room < 0 or pipeline.seconds() > pipeline.deadline):
+            if is_watched and (client.room < 0 or scheduler.seconds() > scheduler.deadline):
                 break
             if usage or database.scans:
                 database.store(op)
             shard[key] = op
             if is_watched:
                 # This client may watch the key itself: the answers before the event come first.
-                client.out.append(client.encoding.ok * (index - answered))
+                client.out.append(encoding.ok * (index - answered))
                 answered = index
                 client.room -= len(value)
                 pipeline.subscriptions.notify(database, op)
@@ -193,7 +210,7 @@ def _sets(pipeline: Core, client: Session, database: Database, lines: list[bytes
         index = op[INDEX]
     count = index - journal.index
     if count:
-        client.out.append(client.encoding.ok * (index - answered))
+        client.out.append(encoding.ok * (index - answered))
         journal.index = database.last_index = client.needed = index
         client.answers += count
         pipeline.counters.sets += count

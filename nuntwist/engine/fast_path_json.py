@@ -7,23 +7,29 @@ together: their session is stored, and their changes are sent to a writer that w
 
 from __future__ import annotations
 
+import re
 from typing import Literal
 
 from msgspec import MsgspecError, Raw, Struct, json
 
+from nuntwist.access.policy import Action
+from nuntwist.calls.requests import Write
 from nuntwist.database.database import MASK, Database
 from nuntwist.database.json_values import to_text
-from nuntwist.dialects.classic.replies import Reply
-from nuntwist.dialects.jsonrpc.encoding import LONGEST_ID, JsonEncoding
-from nuntwist.dialects.jsonrpc.parser import Count
-from nuntwist.engine.pipeline import Pipeline
-from nuntwist.engine.retries import Retries
+from nuntwist.dialects.jsonrpc.encoding import JsonEncoding
+from nuntwist.dialects.jsonrpc.methods import Count
+from nuntwist.dialects.jsonrpc.parser import LONGEST_ID
+from nuntwist.engine.fast_path import Core, fast_database
+from nuntwist.engine.retries import UNANSWERED
 from nuntwist.errors import CommandError
-from nuntwist.operations.writer import UNANSWERED
 from nuntwist.sessions.session import Session
-from nuntwist.values import ADMIN_ID, KEY, SET, VERSION
+from nuntwist.values import KEY, SET, VERSION
 
-_ANSWER = b'{"jsonrpc":"2.0","id":%d,"result":%b}'
+_ANSWER = b'{"jsonrpc":"2.0","id":%d,"result":{"version":"%b"}}'
+_KEPT = b'[["Written","%b"]]'
+_is_ordinary = re.compile(r"(?![$.])(?:[!-$&-)+-.0-\[\]-~]++|/(?!\.)|[^\x00-\x7f\s])++").fullmatch
+"""Matches the keys that need no further check. They have no white space, ``%``, ``*`` or backslash,
+do not begin with ``$``, and have no segment that begins with a dot."""
 _IDS = 10**LONGEST_ID
 
 
@@ -44,82 +50,84 @@ class _Set(Struct, gc=False):
 _decode = json.Decoder(_Set).decode
 
 
-def run(pipeline: Pipeline, client: Session, lines: list[bytes], at: int, stop: int) -> int:
+def run(pipeline: Core, client: Session, lines: list[bytes], at: int, stop: int) -> int:
     """Run the messages ``lines[at:stop]`` as far as the fast path takes them.
 
     :return: the place of the first message that it did not take.
     """
-    database, journal, encoding = client.database, pipeline.journal, client.encoding
-    if database is None or database.number == ADMIN_ID or database.usage or database.scans:
+    database, journal, encoding = fast_database(pipeline, client), pipeline.journal, client.encoding
+    if database is None or database.usage or database.scans or journal.refusal:
         return at
-    if journal.refusal or client.has_concern:
+    # A look at the text costs less than to decode another method twice.
+    if type(encoding) is not JsonEncoding or b'"set"' not in lines[at]:
         return at
-    assert isinstance(encoding, JsonEncoding)
-    results = _sets(pipeline, client, database, lines[at:stop])
-    for result in results:
-        if client.watch_count:
-            pipeline.changes.before_answer(client)
-        encoding.requests.popleft()
-        encoding.answered.append(result[0])
-        client.out.append(encoding.wrap(_ANSWER % result))
-        client.answers += 1
-    if results:
-        database.last_index = client.needed = journal.index
-        pipeline.counters.sets += len(results)
-        if not client.dirty:
-            client.dirty = True
-            pipeline.delivery.dirty.append(client)
-    return at + len(results)
+    numbers, versions = _sets(pipeline, client, database, lines[at:stop])
+    if not numbers:
+        return at
+    if client.watch_count:
+        written = [Write("json", "set", op[KEY]) for op in journal.ops[-len(numbers) - 2 :]]
+        pipeline.changes.before_answer(client, written)
+    encoding.answered += numbers
+    client.out += map(encoding.wrap, map(_ANSWER.__mod__, zip(numbers, versions, strict=True)))
+    client.answers += len(numbers)
+    database.last_index = client.needed = journal.index
+    pipeline.counters.sets += len(numbers)
+    if not client.dirty:
+        client.dirty = True
+        pipeline.delivery.dirty.append(client)
+    return at + len(numbers)
 
 
 def _sets(
-    pipeline: Pipeline, client: Session, database: Database, lines: list[bytes]
-) -> list[tuple[int, bytes]]:
-    """Do the leading writes; gives the id and the result of each."""
+    pipeline: Core, client: Session, database: Database, lines: list[bytes]
+) -> tuple[list[int], list[bytes]]:
+    """Do the leading writes; return the id of each, and the version of each."""
     journal, stamps, ending = pipeline.journal, pipeline.journal.stamps, database.lifetimes.by_key
-    is_restricted = client.user is not None or database.permissions
-    session = client.page.name if client.page else b""
-    results, kept, has_added = [], None, False
+    policy, shards, longest = client.policy, database.shards, pipeline.limits.key
+    numbers: list[int] = []
+    versions: list[bytes] = []
+    kept, has_added = None, False
     if not journal.ops:
         stamps.catch_up()
     for line in lines:
         try:
             message = _decode(line)
-            value = to_text(bytes(message.params.value))
+            params = message.params
+            value = to_text(bytes(params.value))
         except (MsgspecError, ValueError, RecursionError, CommandError):
             break
-        name, once = message.params.key, message.params.once
-        if not name or not name.isprintable() or " " in name or name[0] == "$" or name[-1] == "*":
-            break
-        if "." in name and (name[0] == "." or "/." in name):
+        name, once = params.key, params.once
+        if not _is_ordinary(name):
             break
         key, version = name.encode(), 0
-        shard = database.shards[hash(key) & MASK]
+        shard = shards[hash(key) & MASK]
         old = shard.get(key)
         if old is not None:
             version, key = old[VERSION] + 1, old[KEY]
-        if version < 0 or key in ending or len(key) > pipeline.limits.key:
+        if version < 0 or key in ending or len(key) > longest or not 0 < message.id < _IDS:
             break
-        if not 0 < message.id < _IDS or (is_restricted and not client.may(b"w", key)):
+        if policy.text is not None and not policy.allows(Action.WRITE, key):
             break
         index, stamp = journal.index + 1, stamps.last + 1
-        result = b'{"version":"%d-%x"}' % (index, stamp)
+        shown = b"%d-%x" % (index, stamp)
         if once:
-            kept = kept or Retries(pipeline, database).find(session)
-            if kept is None or once < kept.lowest or once in kept.answers:
+            # The general path decides about a repeated write, and about the first of a session.
+            kept = kept or pipeline.retries.find(database, client.name)
+            if kept is None or params.again or once < kept.lowest or once in kept.answers:
                 break
-            if not kept.follows(once, message.params.answered):
+            if not kept.follows(once, params.answered):
                 break
-            kept.add(once, max(message.params.answered, once - UNANSWERED) + 1, (Reply((result,)),))
+            kept.add(once, max(params.answered, once - UNANSWERED) + 1, _KEPT % shown)
             has_added = True
         journal.index, stamps.last = index, stamp
         shard[key] = op = (value, version, index, stamp, SET, database.number, key)
         journal.ops.append(op)
-        results.append((message.id, result))
+        numbers.append(message.id)
+        versions.append(shown)
         if database.watchers:
             pipeline.subscriptions.notify(database, op)
-            if pipeline.turn_is_over():
+            if pipeline.scheduler.turn_is_over():
                 break
     if kept is not None and has_added:
-        Retries(pipeline, database).keep(session, kept)
-    return results
+        pipeline.retries.keep(database, client.name, kept)
+    return numbers, versions

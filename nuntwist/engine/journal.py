@@ -24,7 +24,7 @@ from twisted.internet.defer import Deferred
 
 from nuntwist.database.database import TOMBSTONE_VERSION, Database
 from nuntwist.engine.replica_set import ReplicatedLog
-from nuntwist.errors import CommandError, StorageUnavailable
+from nuntwist.errors import CommandError, Error, StorageUnavailable, storage_unavailable
 from nuntwist.interfaces import IOplog
 from nuntwist.values import INDEX, NO_EPOCH, REMOVE, Op, StampClock
 
@@ -53,9 +53,9 @@ class Journal:
     :ivar majority: whether clients see only committed operations.
     :ivar epoch: in which this node decides.
     :ivar not_primary: why clients may not write here; None on a primary.
-    :ivar refusal: the error text with which writes are refused; None while they are taken.
+    :ivar refusal: the error with which writes are refused; None while they are taken.
     :ivar currency: how current the state is; the log of the set keeps it.
-    :ivar on_reset: called when another state was loaded.
+    :ivar reset_listeners: are called when another state was loaded.
     """
 
     log: ReplicatedLog
@@ -69,10 +69,10 @@ class Journal:
         self.visible: int = self.index
         self.committed: int = self.index
         self.ops: list[Op] = []
-        self.not_primary: bytes | None = None
-        self.refusal: bytes | None = None
+        self.not_primary: Error | None = None
+        self.refusal: Error | None = None
         self.currency = Currency.CURRENT
-        self.on_reset: Callable[[], None] = lambda: None
+        self.reset_listeners: list[Callable[[], None]] = []
         self._tombstones: list[tuple[Database, Op]] = []
         self._waiting: list[tuple[Callable[[], bool], Deferred[None]]] = []
 
@@ -128,7 +128,7 @@ class Journal:
         refusal = oplog.refusal
         self.refusal = self.not_primary
         if refusal is not None and self.refusal is None:
-            self.refusal = b"storage unavailable: " + refusal.encode()
+            self.refusal = storage_unavailable(refusal)
         reached = self.committed if self.majority else max(oplog.durable, self.committed)
         self.visible = max(self.visible, min(reached, self.index))
         if self._tombstones:
@@ -136,7 +136,7 @@ class Journal:
         if self._waiting:
             self._check_waiting()
 
-    def refuse(self, not_primary: bytes | None) -> None:
+    def refuse(self, not_primary: Error | None) -> None:
         """Set why clients may not write here; None on a primary."""
         self.not_primary = not_primary
         self.update()
@@ -154,7 +154,8 @@ class Journal:
         for _, done in waiting:
             if not done.called:
                 done.errback(StorageUnavailable(REPLACED))
-        self.on_reset()
+        for listener in self.reset_listeners:
+            listener()
         self.update()
 
     # -- waiting -----------------------------------------------------------------------------

@@ -8,73 +8,15 @@ implements both.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Protocol
 
 from twisted.internet.defer import Deferred
 
-from nuntwist.dialects.classic.commands import Command
-from nuntwist.dialects.classic.parser import Request
+from nuntwist.calls.call import Call, Operation
+from nuntwist.calls.results import SetView
+from nuntwist.errors import Error
 from nuntwist.sessions.session import Session
 from nuntwist.values import Epoch, Op
-
-
-@dataclass(frozen=True, slots=True)
-class ReplicaView:
-    """The status of one node of the set.
-
-    :ivar address: ``host:port``.
-    :ivar role: ``StartingUp``, ``Primary`` or ``Secoundary``, as on the wire.
-    :ivar is_self: whether it is this node.
-    :ivar connected: whether there is a connection to it, or it is this node.
-    :ivar member: whether it counts in elections and acknowledgements.
-    :ivar index: the last operation that it is known to have; None if unknown.
-    :ivar durable: the last operation that it is known to have on its disk; None if unknown.
-    :ivar lag: how many operations it is behind this node; None if unknown.
-    :ivar heard: seconds since the last message from it; None for never, or this node.
-    :ivar epoch: the number of the epoch of the operation ``index``; None if unknown.
-    :ivar agreed: the index up to which its state was found equal to that of this primary; None if
-        nothing was compared.
-    :ivar differs: whether its state was found to differ, and it has had no full sync since.
-    """
-
-    address: str
-    role: str
-    is_self: bool
-    connected: bool
-    member: bool
-    index: int | None = None
-    durable: int | None = None
-    lag: int | None = None
-    heard: float | None = None
-    epoch: int | None = None
-    agreed: int | None = None
-    differs: bool = False
-
-
-@dataclass(frozen=True, slots=True)
-class SetView:
-    """The status of the set.
-
-    :ivar set_id: 16 hexadecimal digits; all 0 while there is none.
-    :ivar formed: whether it has ever had more than one member.
-    :ivar epoch: the number of the epoch that this node serves or follows; 0 for none.
-    :ivar primary: its address; None if there is none.
-    :ivar state: of the election on this node.
-    :ivar committed: the commit index, as far as it is known here.
-    :ivar last: the last index of this node's log.
-    :ivar stopped: why this node does not follow, or takes no part; None while it does.
-    """
-
-    set_id: str
-    formed: bool
-    epoch: int
-    primary: str | None
-    state: str
-    committed: int
-    last: int
-    stopped: str | None
-    replicas: Sequence[ReplicaView]
 
 
 class WriteForwarder(Protocol):
@@ -85,7 +27,7 @@ class WriteForwarder(Protocol):
 
     pending: int
 
-    def takes(self, client: Session, request: Request) -> bool:
+    def takes(self, client: Session, call: Call) -> bool:
         """Whether a command must be forwarded; then call :meth:`take_over`."""
 
     def take_over(self, client: Session) -> None:
@@ -95,7 +37,7 @@ class WriteForwarder(Protocol):
         """Forward commands from the backlog of a forwarding session, as many as may be forwarded
         now."""
 
-    def refusal(self, command: Command, reason: bytes) -> bytes:
+    def refusal(self, operation: Operation, reason: Error) -> Error:
         """The error for a write that is refused here and not forwarded."""
 
     def start(self) -> None:
@@ -109,8 +51,8 @@ class ReplicatedLog(Protocol):
     """The log of the set. Entries are read from the copy of this node, ``Journal.oplog``.
 
     It calls back when entries have arrived (``StateMachine.apply``), when the commit index has
-    advanced (``Pipeline.progress``), when another node decides (``Journal.refuse``), and when it
-    begins anew (``Pipeline.replace_state``).
+    advanced (``Batches.progress``), when another node decides (``Journal.refuse``), and when it
+    begins anew (``Batches.replace_state``).
     """
 
     forwarder: WriteForwarder
@@ -130,6 +72,12 @@ class ReplicatedLog(Protocol):
         :return: fires with the index that it must wait for; fails with CommandError if there is no
             primary. It can be cancelled.
         """
+
+    def has_arbiter(self, database: int) -> bool:
+        """Whether another node has an arbiter of the database with an id."""
+
+    def arbiters_changed(self) -> None:
+        """Arbiters have connected to this node, or have disconnected."""
 
     def covered(self, index: int, keep: int | None = None) -> Deferred[int]:
         """Final snapshots cover the log up to an index: remove what no full sync needs of it. The

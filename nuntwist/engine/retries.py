@@ -1,40 +1,53 @@
-"""The table by which a request that is sent again runs once.
+"""The table by which a request that is sent again runs once, and in order.
 
 A *session* is a key ``$$session_ID``. A node that forwards requests has one in ``$admin``, whose ID
-is the index of the operation that made it; a page has one in its database, under its own name.
+is the index of the operation that made it; a client has one in its database, under its own name.
 
 The requests of a session are numbered. The answer to each is kept under that key, in the same batch
 as its changes. So every node has both or neither, and any primary answers a repeated request from
 the table. With each request the sender tells its lowest number that is not answered yet; answers
 before that are dropped (Ongaro, 2014, section 6.3).
 
-Values are JSON: ``[LOWEST, {NUMBER: [[[MESSAGE, ...], ERROR], ...]}]``, with texts in base64.
+A value is JSON: ``[LOWEST, {NUMBER: [RESULT, ...]}]``.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from typing import Final
 
-from msgspec import Raw, Struct, json
+from msgspec import Raw, Struct, json, structs
 
+from nuntwist.access.policy import Action
+from nuntwist.calls.requests import Numbering
+from nuntwist.calls.results import WriteResult
 from nuntwist.database.database import SESSION_PREFIX, Database
-from nuntwist.dialects.classic.replies import Reply
-from nuntwist.engine.pipeline import Pipeline
-from nuntwist.values import REMOVE, SET, STAMP, stamp_milliseconds
+from nuntwist.engine.state_machine import StateMachine
+from nuntwist.errors import NO_DATABASE, Error, ErrorKind
+from nuntwist.sessions.session import Session
+from nuntwist.values import INDEX, KEY, REMOVE, SET, STAMP, VALUE, stamp_milliseconds
 
 MOST: Final = 100_000
 """Sessions that a database keeps; those that were used last stay."""
-PAGE_BYTES: Final = 64 << 10
-"""Bytes of the answers kept for a page; above it the earliest are dropped."""
+UNANSWERED: Final = 64
+"""Numbered writes of a client whose answers are kept."""
+REPEAT_SECONDS: Final = 1_800.0
+"""How long after its first sending a client may repeat a write."""
+CLIENT_BYTES: Final = 64 << 10
+"""Bytes of the answers kept for a client; above it the earliest are dropped."""
 TABLE_BYTES: Final = 64 << 20
-"""Bytes of a table above which a page keeps only ``FEW_BYTES``. The table is outside the quota of
+"""Bytes of a table above which a client keeps only ``FEW_BYTES``. The table is outside the quota of
 its database, and every visitor can open sessions."""
 FEW_BYTES: Final = 1 << 10
-KEPT_REFUSAL: Final = 256
-"""Bytes of the data of a refusal, such as the current value, above which it is kept without it."""
+KEPT_VALUE: Final = 256
+"""Bytes of the current key and value above which a conflict is kept without them."""
 RESTORED: Final = SESSION_PREFIX + b"restored"
 """This key is written by a restore, which brings the changes of sessions but not their answers."""
-Answers = tuple[Reply, ...]
+_UNKNOWN: Final = Error(
+    ErrorKind.OUTCOME_UNKNOWN, b"this write may have been done, and its session is not kept"
+)
+_UNNAMED: Final = Error(ErrorKind.INVALID, b"`once` needs a session, named in the login")
+_MISSING: Final = b"write %d of this session is missing; repeat it first, or count it as `answered`"
 
 
 class Kept(Struct, array_like=True):
@@ -47,77 +60,114 @@ class Kept(Struct, array_like=True):
     lowest: int
     answers: dict[int, Raw]
 
-    def add(self, number: int, lowest: int, answers: Answers) -> None:
-        """Add the answers to a request.
+    def add(self, number: int, lowest: int, encoded: bytes) -> None:
+        """Add the results of a request, as :func:`encode_results` gives them.
 
         :param lowest: the lowest request that is not answered yet.
         """
-        if lowest > self.lowest:
-            self.lowest = lowest
+        if lowest == self.lowest + 1:
+            self.answers.pop(self.lowest, None)
+        elif lowest > self.lowest:
             self.answers = {one: found for one, found in self.answers.items() if one >= lowest}
-        self.answers[number] = Raw(json.encode([_shortened(reply) for reply in answers]))
+        self.lowest = max(self.lowest, lowest)
+        self.answers[number] = Raw(encoded)
 
     def follows(self, number: int, answered: int) -> bool:
         """Whether a request is next in order: the one before it is decided or answered.
 
         :param answered: the number up to which the sender has all answers.
         """
-        return number <= max(answered + 1, self.lowest) or number - 1 in self.answers
+        return number - 1 in self.answers or number <= max(answered + 1, self.lowest)
 
-    def replies(self, number: int) -> Answers:
-        """The answers to a request that is kept."""
-        return json.decode(self.answers[number], type=Answers)
+    def results(self, number: int) -> tuple[WriteResult, ...]:
+        """Return the results of a request that is kept."""
+        return json.decode(self.answers[number], type=tuple[WriteResult, ...])
 
 
-def _shortened(reply: Reply) -> Reply:
-    is_long = reply.error is not None and sum(map(len, reply.messages)) > KEPT_REFUSAL
-    return Reply((), reply.error) if is_long else reply
+def encode_results(results: Sequence[WriteResult]) -> bytes:
+    """Encode results for the table."""
+    return json.encode([_shortened(one) if isinstance(one, Error) else one for one in results])
+
+
+def _shortened(error: Error) -> Error:
+    entry = error.current
+    is_long = entry is not None and len(entry[KEY]) + len(entry[VALUE] or b"") > KEPT_VALUE
+    return structs.replace(error, current=None) if is_long else error
 
 
 _decode = json.Decoder(Kept).decode
 
 
 class Retries:
-    """The table of a database; only the primary changes it."""
+    """The tables of a node's databases; only the primary changes them.
 
-    def __init__(self, pipeline: Pipeline, database: Database) -> None:
-        self._pipeline = pipeline
-        self._database = database
+    :param wall: wall time in seconds since 1970.
+    """
 
-    def open(self) -> int:
-        """Open a session; gives its id.
+    def __init__(self, state: StateMachine, wall: Callable[[], float]) -> None:
+        self._change, self._wall = state.change, wall
 
-        :raise CommandError: writes are refused.
+    def once(
+        self, client: Session, numbering: Numbering, run: Callable[[], WriteResult]
+    ) -> WriteResult:
+        """Run a numbered write of a client, or give its result again.
+
+        :param run: does the write.
         """
-        session = self._pipeline.journal.index + 1
-        self.keep(session, Kept(1, {}))
-        return session
+        database, once, answered = client.database, numbering.once, numbering.answered
+        if database is None or not client.name:
+            return NO_DATABASE if database is None else _UNNAMED
+        may_write = client.policy.allows_any(Action.WRITE, Action.INCREMENT, Action.REMOVE)
+        kept = self.find(database, client.name) or Kept(1 if may_write else once, {})
+        if once in kept.answers:
+            return kept.results(once)[0]
+        if self._may_lack_writes(database, client.name):
+            # No earlier write may run any more, and a repeated one may have run.
+            kept.lowest = max(kept.lowest, once + numbering.again)
+        if once < kept.lowest:
+            return _UNKNOWN
+        if not kept.follows(once, answered):
+            return Error(ErrorKind.UNAVAILABLE, _MISSING % (once - 1), retry=True)
+        result = run()
+        # A refusal is kept too, because it might succeed if it were repeated after later writes.
+        # A session that can change nothing leaves nothing behind.
+        if kept.answers or may_write:
+            kept.add(once, max(answered, once - UNANSWERED) + 1, encode_results([result]))
+            self.keep(database, client.name, kept)
+        return result
 
-    def find(self, session: int | bytes) -> Kept | None:
-        """What is known of a session; None if it is not kept any more."""
-        value = self._database.value(_key(session))
+    def _may_lack_writes(self, database: Database, session: bytes) -> bool:
+        """Whether the table may lack recent writes of a session: a restore came after the last one
+        that it has, or the table is full and has dropped sessions."""
+        own, sessions = database.find(SESSION_PREFIX + session), database.sessions
+        loss = database.find(RESTORED)
+        if own is not None and own[VALUE] is not None:
+            loss = loss if loss is not None and loss[INDEX] > own[INDEX] else None
+        elif len(sessions) >= MOST:
+            loss = database.find(next(iter(sessions)))
+        since = (self._wall() - REPEAT_SECONDS) * 1000.0
+        return loss is not None and stamp_milliseconds(loss[STAMP]) >= since
+
+    def find(self, database: Database, session: int | bytes) -> Kept | None:
+        """Return what is known of a session; None if it is not kept any more."""
+        value = database.value(_key(session))
         return None if value is None else _decode(value)
 
-    def has_dropped_since(self, seconds: float) -> bool:
-        """Whether a session that was used after a wall time may be missing: the table is full, or
-        the database was restored."""
-        sessions = self._database.sessions
-        oldest = self._database.find(next(iter(sessions)) if len(sessions) >= MOST else RESTORED)
-        return oldest is not None and stamp_milliseconds(oldest[STAMP]) >= seconds * 1000.0
+    def keep(self, database: Database, session: int | bytes, kept: Kept) -> None:
+        """Store what is known of a session, in the batch with the changes of its requests.
 
-    def keep(self, session: int | bytes, kept: Kept) -> None:
-        """Store what is known of a session, in the batch with the changes of its requests."""
-        change, database = self._pipeline.change, self._database
+        :raise CommandError: if writes are refused.
+        """
         value = json.encode(kept)
-        limit = PAGE_BYTES if database.session_bytes < TABLE_BYTES else FEW_BYTES
-        while isinstance(session, bytes) and len(value) > limit and kept.answers:
+        limit = CLIENT_BYTES if database.session_bytes < TABLE_BYTES else FEW_BYTES
+        while len(value) > limit and isinstance(session, bytes) and kept.answers:
             first = min(kept.answers)
             del kept.answers[first]
             kept.lowest = max(kept.lowest, first + 1)
             value = json.encode(kept)
-        change(database, SET, _key(session), value)
+        self._change(database, SET, _key(session), value)
         if len(database.sessions) > MOST:
-            change(database, REMOVE, next(iter(database.sessions)))
+            self._change(database, REMOVE, next(iter(database.sessions)))
 
 
 def _key(session: int | bytes) -> bytes:

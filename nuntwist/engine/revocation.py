@@ -1,5 +1,5 @@
 """Ends the access of sessions: when users, tokens or permissions change, and when a signed token
-expires. The rights for a command are checked in :mod:`nuntwist.engine.dispatch`.
+expires. The rights themselves are decided in :mod:`nuntwist.access.policy`.
 
 A change of rights applies to existing sessions at once, and on each node of a set, when it applies
 the operation. A session whose permissions shrink loses the subscriptions that are no longer
@@ -25,12 +25,14 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any, Final
 
 from twisted.logger import Logger
 
-from nuntwist.access.permissions import Permissions
-from nuntwist.access.signed_tokens import Claims
+from nuntwist.access.policy import Action, Principal, policy_of
+from nuntwist.calls.results import RightsChanged, TokenExpired, TokenExpiring
+from nuntwist.counters import Counters
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import (
     ALL_USERS,
@@ -40,87 +42,94 @@ from nuntwist.database.database import (
     USER_PREFIX,
     Database,
 )
-from nuntwist.dialects.classic.replies import MARKED
+from nuntwist.database.limits import Limits
+from nuntwist.dialects.classic.encoding import MARKED
 from nuntwist.engine.arbitration import Arbitration
-from nuntwist.engine.pipeline import Pipeline
+from nuntwist.engine.batches import Batches
+from nuntwist.engine.state_machine import Feed
+from nuntwist.sessions.lifecycle import Connections
 from nuntwist.sessions.session import Audience, Session, SignedToken
-from nuntwist.sessions.subscriptions import all_watchers
+from nuntwist.sessions.subscriptions import Subscriptions, all_watchers
 from nuntwist.values import KEY, VALUE, Op
 
 CHECK_SECONDS: Final = 60.0
 
 
+@dataclass(eq=False)
 class Access:
-    """Ends sessions and subscriptions that are no longer allowed.
+    """Gives sessions access to databases, and ends what is no longer allowed.
 
     :ivar wall: wall time in seconds since 1970.
-    :param call_later: IReactorTime.callLater.
+    :param _call_later: IReactorTime.callLater.
     """
+
+    _catalogue: Catalogue
+    _feed: Feed
+    _batches: Batches
+    _connections: Connections
+    _subscriptions: Subscriptions
+    _arbitration: Arbitration
+    _limits: Limits
+    _counters: Counters
+    wall: Callable[[], float]
+    _call_later: Callable[..., Any]
 
     _log = Logger()
 
-    def __init__(
-        self,
-        pipeline: Pipeline,
-        catalogue: Catalogue,
-        arbitration: Arbitration,
-        wall: Callable[[], float],
-        call_later: Callable[..., Any],
-    ) -> None:
-        self._pipeline = pipeline
-        self._catalogue = catalogue
-        self._arbitration = arbitration
-        self.wall = wall
-        self._call_later = call_later
-        pipeline.on_secure_key = self.apply_change
+    def __post_init__(self) -> None:
+        for prefix in (PERMISSION_PREFIX, USER_PREFIX, SIGNED_OUT_PREFIX):
+            self._feed.of_keys.append((prefix, self._apply_change))
 
-    def select(
-        self, client: Session, database: Database, user: bytes | None, claims: Claims | None = None
-    ) -> None:
-        """Select a database for a session whose credentials are right.
-
-        :param user: None with the database's own token.
-        :param claims: those of its signed token, if it has one.
-        """
-        self._pipeline.commit()
+    def select(self, client: Session, database: Database, principal: Principal) -> None:
+        """Select a database for a session whose credentials are right; an admin stays one."""
+        self._batches.commit()
         # The operation that created the database may not be visible yet.
         client.needed = max(client.needed, database.number)
         database.selected_at = self.wall()
         if client.closed:
             return
-        before = client.tokens.get(database)
-        self._pipeline.connections.select(client, database, user)
-        if claims is not None:
-            self._set_token(client, database, claims)
-        else:
-            client.drop_token(database)
+        was_signed = database in client.tokens
+        self._connections.select(client, database, principal._replace(admin=client.admin))
+        client.drop_token(database)
+        if principal.expires is not None:
+            self._set_token(client, database, principal.expires)
         if client.audience is not None:
-            self.review_page(client)
-        elif claims is not None or before is not None:
+            self._review_page(client)
+        elif principal.expires is not None or was_signed:
             self._recheck_session(database, client)
-        database.review_arbiter(client)
+        self._arbitration.review(client, database)
+
+    def make_admin(self, client: Session) -> None:
+        """Give a session the rights of an admin, because it knows the credentials of the node."""
+        client.principal = client.principal._replace(admin=True)
+        for database, principal in client.watched_as.items():
+            client.watched_as[database] = principal._replace(admin=True)
+        if client.database is not None:
+            self._arbitration.review(client, client.database)
+            self._review_page(client)
 
     # -- changed rights ----------------------------------------------------------------------
 
-    def review_page(self, client: Session) -> None:
+    def _review_page(self, client: Session) -> None:
         """End all watches of a session of the JSON dialect if its database or its rights have
         changed. With more rights its picture would lack keys; with fewer it would keep old ones."""
         before, database = client.audience, client.database
         if before is None or database is None:
             return
-        listed = None if client.unrestricted() else client.permissions or Permissions()
-        scope = b"%d %d %b" % (database.number, client.admin, listed.text if listed else b"*")
+        policy = client.policy
+        rights = b"*" if policy.text is None else policy.text
+        scope = b"%d %d %b" % (database.number, policy.admin, rights)
         if scope == before.scope:
             if database in client.watching:
-                client.watched_as[database] = client.user
+                client.watched_as[database] = client.principal
             return
         for watched, patterns in tuple(client.watching.items()):
-            self._pipeline.counters.watches_taken += len(patterns)
-            self._pipeline.tell(client, b"unwatched %b\n" % b" ".join(sorted(patterns)))
-            self._pipeline.subscriptions.unsubscribe_all(client, watched)
-        client.audience = Audience(before.wrap, scope, client.admin, listed)
+            self._counters.watches_taken += len(patterns)
+            self._batches.tell(client, RightsChanged(sorted(patterns)))
+            self._subscriptions.unsubscribe_all(client, watched)
+        client.audience = Audience(before.notify, scope, policy)
 
-    def apply_change(self, database: Database, op: Op) -> None:
+    def _apply_change(self, database: Database, op: Op) -> None:
         """An operation was applied: end the sessions and subscriptions that it no longer allows."""
         key = op[KEY]
         if key.startswith(PERMISSION_PREFIX):
@@ -137,12 +146,12 @@ class Access:
         for database in self._catalogue.by_id.values():
             # The user of a signed token need not exist.
             signed = [client for client in database.selected if database in client.tokens]
-            for user in {client.user for client in database.selected.keys() - signed}:
+            for user in {client.principal.user for client in database.selected.keys() - signed}:
                 if user is not None and database.user_token(user) is None:
                     self._sign_out(database, user)
             for client in tuple(database.selected):
-                self.review_page(client)
-            for user in {client.watched_as[database] for client in all_watchers(database)}:
+                self._review_page(client)
+            for user in {client.watched_as[database].user for client in all_watchers(database)}:
                 self._end_watches(database, user)
         self._arbitration.send_again()
 
@@ -151,8 +160,8 @@ class Access:
 
         :param before: the database before it.
         """
-        users = {client.user for client in database.selected}
-        users |= {client.watched_as[database] for client in all_watchers(database)}
+        users = {client.principal.user for client in database.selected}
+        users |= {client.watched_as[database].user for client in all_watchers(database)}
         for user in (*users, SIGNED):
             key = SIGNED_OUT_PREFIX + (user or b"")
             value = database.value(key)
@@ -161,27 +170,23 @@ class Access:
 
     def _end_watches(self, database: Database, user: bytes | None) -> None:
         """End the subscriptions that a user (None: the database's own token) no longer allows."""
-        for client in [one for one in database.selected if one.user == user]:
+        for client in [one for one in database.selected if one.principal.user == user]:
             before, watches = client.audience, client.watch_count
-            self.review_page(client)
+            self._review_page(client)
             if client.audience is not before and not watches:
                 # A watch that was refused may be allowed now.
-                self._pipeline.tell(client, b"unwatched \n")
+                self._batches.tell(client, RightsChanged([]))
         for client in tuple(database.arbiters):
-            if client.user == user:
+            if client.principal.user == user:
                 self._recheck_arbiter(database, client)
-        listed = database.permissions.get(ALL_USERS if user is None else user)
-        if listed is None and user is None:
-            return
-        for key in tuple(database.watchers):
-            if listed is not None and listed.allow(b"r", key) and not key.startswith(b"$$"):
-                continue
-            for clients in tuple(database.watchers[key].values()):
-                for client in tuple(clients):
-                    if client.admin or client.watched_as[database] != user:
-                        continue
-                    if client.audience is None and client.permissions_in(database, user) is listed:
-                        self._end_watch(database, client, key)
+        policy = policy_of(Principal(user), database.permissions)
+        refused = [key for key in database.watchers if not policy.allows(Action.READ, key)]
+        for key in refused:
+            for client in [c for group in database.watchers[key].values() for c in group]:
+                # The rights of an admin, and those in a signed token, are not the user's.
+                is_affected = client.watched_as[database][:3] == (user, False, None)
+                if is_affected and client.audience is None:
+                    self._end_watch(database, client, key)
 
     def _recheck_session(self, database: Database, client: Session) -> None:
         """Check the subscriptions of a session to a database that it has selected again, as another
@@ -190,19 +195,19 @@ class Access:
             self._recheck_arbiter(database, client)
         watched = client.watching.get(database, set())
         if watched:
-            client.watched_as[database] = client.user
+            client.watched_as[database] = client.principal
         for key in tuple(watched):
-            if not client.admin and (key.startswith(b"$$") or not client.may(b"r", key)):
+            if not client.policy.allows(Action.READ, key):
                 self._end_watch(database, client, key)
 
     def _end_watch(self, database: Database, client: Session, key: bytes) -> None:
-        self._pipeline.subscriptions.unsubscribe(client, database, key)
-        self._pipeline.counters.watches_taken += 1
-        self._pipeline.tell(client, b"unwatched %b\n" % key)
+        self._subscriptions.unsubscribe(client, database, key)
+        self._counters.watches_taken += 1
+        self._batches.tell(client, RightsChanged([key]))
 
     def _recheck_arbiter(self, database: Database, client: Session) -> None:
-        if not client.may_arbitrate:
-            database.drop_arbiter(client)
+        if not client.policy.allows_any(Action.ARBITRATE):
+            self._arbitration.drop(client, database)
             self._log.warn(
                 "the permissions of the arbiter at {peer} were changed: it gets no more conflicts;"
                 " give it the permission a again, or connect another arbiter",
@@ -212,24 +217,23 @@ class Access:
     def _sign_out(self, database: Database, user: bytes | None) -> None:
         """Close the sessions of a user, or those with a signed token, except for admins."""
         for client in tuple(database.selected):
-            if not client.admin and _is(client, database, client.user, user):
-                self._pipeline.counters.signed_out += 1
-                self._pipeline.connections.revoke(client)
+            if not client.admin and _is(client, database, client.principal.user, user):
+                self._counters.signed_out += 1
+                self._connections.revoke(client)
         for client in all_watchers(database):
             # The session has selected another database since, and keeps that.
-            if not client.admin and _is(client, database, client.watched_as[database], user):
+            if not client.admin and _is(client, database, client.watched_as[database].user, user):
                 for key in tuple(client.watching[database]):
                     self._end_watch(database, client, key)
 
     # -- signed tokens -----------------------------------------------------------------------
 
-    def _set_token(self, client: Session, database: Database, claims: Claims) -> None:
-        """Give a session access to a database by a token, which replaces an earlier one."""
-        client.drop_token(database)
-        signed = client.tokens[database] = SignedToken(claims.permissions, claims.expires)
+    def _set_token(self, client: Session, database: Database, expires: float) -> None:
+        """Let the access of a session to a database end with its token."""
+        signed = client.tokens[database] = SignedToken(expires)
         if client.encoding is not MARKED:
-            left = claims.expires - self.wall()
-            signed.told_at = claims.expires - min(self._pipeline.limits.token_warning, left / 2.0)
+            left = expires - self.wall()
+            signed.told_at = expires - min(self._limits.token_warning, left / 2.0)
         self._wait(client, database, signed)
 
     def _wait(self, client: Session, database: Database, signed: SignedToken) -> None:
@@ -250,17 +254,17 @@ class Access:
         if signed.told_at is not None and signed.told_at <= now:
             signed.told_at = None
             left = math.ceil(signed.expires - now)
-            self._pipeline.tell(client, b"token-expiring %d\n" % left)
+            self._batches.tell(client, TokenExpiring(left))
         self._wait(client, database, signed)
 
     def _end(self, client: Session, database: Database) -> None:
-        self._pipeline.counters.tokens_expired += 1
-        self._pipeline.subscriptions.unsubscribe_all(client, database)
+        self._counters.tokens_expired += 1
+        self._subscriptions.unsubscribe_all(client, database)
         if client.encoding is not MARKED:
-            self._pipeline.tell(client, b"token-expired %b\n" % database.name)
+            self._batches.tell(client, TokenExpired(database.name))
         client.drop_token(database)
         if client.database is database:
-            self._pipeline.connections.deselect(client)
+            self._connections.deselect(client)
 
 
 def _is(client: Session, database: Database, has: bytes | None, user: bytes | None) -> bool:

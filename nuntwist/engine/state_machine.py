@@ -9,14 +9,22 @@ this node decides and for one of the primary that it follows. Recovery calls
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 
 from twisted.logger import Logger
 
+from nuntwist.calls.results import CutOff
 from nuntwist.database.catalogue import STAGED, Catalogue
-from nuntwist.database.database import Database
-from nuntwist.engine.pipeline import Pipeline
+from nuntwist.database.database import LIFETIME_PREFIX, Database
+from nuntwist.database.lifetimes import Lifetime
+from nuntwist.database.versions import version_of
+from nuntwist.engine.batches import Batches
+from nuntwist.engine.changes import Changes
+from nuntwist.engine.journal import Journal
+from nuntwist.engine.scheduler import Scheduler
 from nuntwist.errors import CommandError
+from nuntwist.sessions.lifecycle import Connections
+from nuntwist.sessions.subscriptions import Subscriptions
 from nuntwist.values import (
     ADMIN_ID,
     BEGIN_EPOCH,
@@ -24,44 +32,102 @@ from nuntwist.values import (
     CREATE_DATABASE,
     DATABASE,
     DROP_DATABASE,
+    IN_RESOLUTION,
     INDEX,
     KEY,
     KIND,
     NAME_DATABASE,
     PUBLISH,
+    REMOVE,
+    SET,
     VALUE,
+    VERSION,
     Op,
 )
 
 
-class StateMachine:
-    """Changes the databases of a running node.
+@dataclass(eq=False)
+class Feed:
+    """Those who act on applied operations, beside the watchers.
 
-    :ivar on_check_state: called with the index of an operation CHECK_STATE, when the state has all
+    :ivar of_keys: pairs of a prefix that begins with ``$``, and a listener that is called with the
+        database and the operation for each key that has it.
+    :ivar of_drops: are called with the id of a database that was dropped or replaced.
+    :ivar of_checks: are called with the index of an operation CHECK_STATE, when the state has all
         operations up to it and none after it.
-    :ivar on_dropped: called with the id of a database that was dropped.
     """
+
+    of_keys: list[tuple[bytes, Callable[[Database, Op], None]]] = field(default_factory=list)
+    of_drops: list[Callable[[int], None]] = field(default_factory=list)
+    of_checks: list[Callable[[int], None]] = field(default_factory=list)
+
+
+@dataclass(eq=False)
+class StateMachine:
+    """Changes the databases of a running node."""
+
+    _catalogue: Catalogue
+    _journal: Journal
+    _scheduler: Scheduler
+    _batches: Batches
+    _changes: Changes
+    _subscriptions: Subscriptions
+    _connections: Connections
+    feed: Feed = field(default_factory=Feed)
 
     _log = Logger()
 
-    def __init__(self, pipeline: Pipeline, catalogue: Catalogue) -> None:
-        self._pipeline = pipeline
-        self._catalogue = catalogue
-        self.on_check_state: Callable[[int], None] = lambda index: None
-        self.on_dropped: Callable[[int], None] = lambda number: None
+    def change(
+        self,
+        database: Database,
+        kind: int,
+        key: bytes,
+        value: bytes | None = None,
+        version: int = 0,
+    ) -> Op:
+        """Add an operation on one key to the current batch, and apply it. It checks nothing: the
+        writes of clients come through :mod:`nuntwist.operations.writer`.
+
+        :param kind: SET or REMOVE.
+        :raise CommandError: if writes are refused.
+        """
+        op = self._journal.add(kind, database.number, key, value, version)
+        self._store(database, op)
+        return op
+
+    def set_lifetime(self, database: Database, changed: Op, expires: int, owner: bytes) -> None:
+        """Record when an entry ends that was just written; the arguments are those of Lifetime."""
+        key = changed[KEY]
+        if changed[VALUE] is not None and (expires or owner):
+            lifetime = Lifetime(changed[VERSION], expires, owner)
+            self.change(database, SET, LIFETIME_PREFIX + key, lifetime.encode())
+        elif key in database.lifetimes.by_key:
+            self.change(database, REMOVE, LIFETIME_PREFIX + key)
+
+    def _store(self, database: Database, op: Op) -> None:
+        old, key = database.store(op), op[KEY]
+        if op[VALUE] is None:
+            self._journal.purge_when_visible(database, op)
+        if key[:1] == b"$":
+            for prefix, listener in self.feed.of_keys:
+                if key.startswith(prefix):
+                    listener(database, op)
+        # A key that comes into conflict keeps its value until the conflict is decided.
+        if op[VERSION] != IN_RESOLUTION or version_of(old) == IN_RESOLUTION:
+            self._batches.notify(database, op)
 
     def decide(
         self, kind: int, database: int | None, name: bytes, value: bytes | None = None
     ) -> Op:
-        """Decide an operation that creates, drops or names a database: apply it, and add it to the
-        current batch. Operations on keys go through ``pipeline.change``.
+        """Decide an operation that changes no key, such as the creation of a database or a
+        message: add it to the current batch, and apply it.
 
         :param database: its id; None for a new one.
         :raise CommandError: writes are refused.
         """
-        op = self._pipeline.journal.add(kind, database, name, value)
+        op = self._journal.add(kind, database, name, value)
         self.apply(op)
-        self._pipeline.open_turn()
+        self._scheduler.open_turn()
         return op
 
     def apply(self, op: Op) -> None:
@@ -81,13 +147,14 @@ class StateMachine:
             self._remove(gone, replaced=True)
             self._notify_listed(op)
         elif kind == CHECK_STATE:
-            self.on_check_state(op[INDEX])
+            for listener in self.feed.of_checks:
+                listener(op[INDEX])
         elif kind != BEGIN_EPOCH:
             database = catalogue.by_id.get(op[DATABASE])
             if database is not None and kind == PUBLISH:
-                self._pipeline.changes.publish(database, op)
+                self._changes.publish(database, op)
             elif database is not None:
-                self._pipeline.store(database, op)
+                self._store(database, op)
 
     def drop_staged(self, databases: Sequence[Database]) -> None:
         """Drop the databases of an unfinished restore. If writes are refused now, the next primary
@@ -106,28 +173,28 @@ class StateMachine:
         A named session without watches is told too, because its ephemeral keys end while its node
         is cut off.
         """
-        pipeline = self._pipeline
-        pipeline.commit()
+        self._batches.commit()
         for database in tuple(self._catalogue.by_id.values()):
             for client in tuple(database.selected):
-                if client.page is None or client.audience is None:
+                if client.audience is None:
                     continue
                 if client.held:
                     # Its output waits for a commit that may never come, and so would the message.
                     client.revoked = True
                     client.connection.abort("no primary")
-                elif client.watch_count or client.page.name:
-                    pipeline.subscriptions.unsubscribe_all(client, database)
+                elif client.watch_count or client.name:
+                    self._subscriptions.unsubscribe_all(client, database)
                     # Another object interrupts a watch that is not answered yet.
                     client.audience = replace(client.audience)
-                    pipeline.tell(client, b"cut-off\n")
+                    self._batches.tell(client, CutOff())
 
     def _remove(self, gone: Database | None, replaced: bool) -> None:
         """Release what belongs to a database that was dropped, or whose name another one has."""
         if gone is not None:
-            self._pipeline.connections.database_gone(gone, replaced)
-            self._pipeline.streams.work(gone.free())
-            self.on_dropped(gone.number)
+            self._connections.database_gone(gone, replaced)
+            self._scheduler.work(gone.free())
+            for listener in self.feed.of_drops:
+                listener(gone.number)
 
     def _notify_listed(self, op: Op) -> None:
         """Notify the watchers of a database's key in ``$admin``."""
@@ -137,6 +204,6 @@ class StateMachine:
         entry = admin.find(name)
         if entry is None:
             gone: Op = (None, -1, op[INDEX], 0, DROP_DATABASE, ADMIN_ID, name)
-            self._pipeline.notify(admin, gone)
+            self._batches.notify(admin, gone)
         elif entry[VALUE] is not None:
-            self._pipeline.notify(admin, entry)
+            self._batches.notify(admin, entry)

@@ -14,13 +14,13 @@ from typing import Any, Final
 from twisted.internet.interfaces import IPushProducer
 from zope.interface import implementer
 
+from nuntwist.dialects.classic.encoding import Encoding
 from nuntwist.dialects.classic.framing import Chunk
-from nuntwist.dialects.classic.replies import Encoding
 from nuntwist.dialects.jsonrpc.encoding import JsonEncoding
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.net.fast import FastTransport
 from nuntwist.net.limits import ConnectionPolicy
-from nuntwist.sessions.session import Session
+from nuntwist.sessions.session import Audience, Session
 
 SHORTEST_WAIT: Final = 0.001
 """Seconds; a shorter wait is not worth a timer."""
@@ -73,7 +73,7 @@ class RateLimiter:
         self.is_waiting = False
         if not client.closed:
             # The pipeline lets it be read again, when nothing else is in the way.
-            pipeline.enqueue(client)
+            pipeline.scheduler.enqueue(client)
 
 
 @implementer(IPushProducer)
@@ -104,6 +104,22 @@ class ClientConnection:
         pipeline.connections.connect(client)
         self.transport.registerProducer(self, True)
         return client
+
+    def _speak_json(self, wrap: Callable[[bytes], bytes]) -> None:
+        """Let the new session speak the JSON dialect.
+
+        :param wrap: puts a message into a frame or line of the transport.
+        """
+        assert self.client is not None
+        self.client.encoding = self._json = JsonEncoding(wrap)
+        self.client.audience = Audience(self._json.notify)
+
+    def _messages(self, texts: list[bytes]) -> Chunk:
+        """Return messages of that dialect as the pipeline takes them, and forget old ids."""
+        client, encoding = self.client, self._json
+        if client and encoding and len(encoding.answered) > encoding.trim_at:
+            encoding.trim(client.answers + sum([count for _, _, count, _ in client.held]))
+        return texts, False
 
     # -- the producer of the transport's output ------------------------------------------------
 

@@ -26,9 +26,9 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from nuntwist.addresses import peer_name
+from nuntwist.dialects.classic.encoding import LINES
 from nuntwist.dialects.classic.framing import LineFramer
-from nuntwist.dialects.classic.replies import LINES
-from nuntwist.dialects.jsonrpc.encoding import line, speak_json
+from nuntwist.dialects.jsonrpc.encoding import line
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.net.connection import ClientConnection
 from nuntwist.net.fast import FastTransport
@@ -105,7 +105,7 @@ class TcpProtocol(ClientConnection, Protocol):
         chunk = self._framer.feed(data)
         if chunk is not None:
             if self._json is not None:
-                chunk = self._json.expect(self.client, chunk[0])
+                chunk = self._messages(chunk[0])
             self._receive(self.client, chunk)
         framer = self._framer
         if (framer.begun or self._has_partial) and not self._is_ending:
@@ -133,7 +133,7 @@ class TcpProtocol(ClientConnection, Protocol):
         else:
             self._is_client, self._first_bytes = True, b""
             if data.startswith(HELLO):
-                self._json = speak_json(self.client, line)
+                self._speak_json(line)
                 self._track_input(0, True)
                 return data.partition(b"\n")[2]
             return data

@@ -30,9 +30,8 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from nuntwist.addresses import peer_name
+from nuntwist.dialects.classic.encoding import FRAMES, frame
 from nuntwist.dialects.classic.framing import is_plain, is_text, parts_of, split_commands
-from nuntwist.dialects.classic.replies import FRAMES, frame
-from nuntwist.dialects.jsonrpc.encoding import speak_json
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.net.connection import ClientConnection
 from nuntwist.net.http.site import HEAD_TOO_LARGE, plain_response
@@ -243,9 +242,9 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
         self._policy.pings.start(self)
         self.factory.clients.add(self)
         peer = self._forwarded or peer_name(self.transport)
-        client = self._open_session(self.factory.pipeline, FRAMES, peer)
+        self._open_session(self.factory.pipeline, FRAMES, peer)
         if self._is_json:
-            self._json = speak_json(client, frame)
+            self._speak_json(frame)
 
     # -- input ---------------------------------------------------------------------------------
 
@@ -304,8 +303,10 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
                     self._dataReceived(data[:size])
                     self._has_ended = self._has_ended or self._between_messages()
                 data = data[used:]
-            pipeline.open_turn()
-            if pipeline.turn_is_over() or (self.client is not None and self._limiter.is_waiting):
+            pipeline.scheduler.open_turn()
+            if pipeline.scheduler.turn_is_over() or (
+                self.client is not None and self._limiter.is_waiting
+            ):
                 break
         if data or self._parts:
             self._pending = data
@@ -319,7 +320,7 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
             self._policy.call_later(0.0, self._feed_more)
         else:
             # It is told to read on (resume_reading) when it is its turn.
-            self.factory.pipeline.enqueue(self.client)
+            self.factory.pipeline.scheduler.enqueue(self.client)
 
     def _feed_more(self) -> None:
         if self._is_lost or not self._is_feeding:
@@ -333,7 +334,7 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
         if self.client.closed:
             self.transport.resumeProducing()
         else:
-            self.factory.pipeline.enqueue(self.client)
+            self.factory.pipeline.scheduler.enqueue(self.client)
 
     def _between_messages(self) -> bool:
         return (
@@ -363,7 +364,7 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
             self._fail_connection(INVALID_PAYLOAD, "text is not valid UTF-8")
             return
         if self._json is not None:
-            self._receive(self.client, self._json.expect(self.client, texts))
+            self._receive(self.client, self._messages(texts))
             return
         simple = _SEMICOLON not in whole and whole[:1] != b" " and b"\n " not in whole
         if not simple or whole.count(b"\n") >= len(texts) or b"" in texts:

@@ -1,43 +1,33 @@
-"""What each command does: one method a command, one class a subject.
+"""What can be done, whatever the dialect: reads, writes, watches and administration.
 
-The method of a command, its *handler*, has the word of the command as its name: ``set_safe`` for
-``set-safe``. Words, arguments and required rights are in the command table
-(:mod:`nuntwist.dialects.classic.commands`), which is checked before the handler is called.
+An *operation* is a method with the decorator :func:`nuntwist.calls.call.operation`, which declares
+what it needs; the dispatcher enforces that before the method runs. It takes the session and typed
+arguments, and returns a typed result (:mod:`nuntwist.calls`). It raises CommandError to refuse the
+call, and must not have changed anything then. One that ``waits`` may return a Deferred.
 
-A handler takes the session and the parsed arguments. It returns a Reply or a Listing, or, if the
-table says that the command ``waits``, a Deferred that fires with a Reply. It raises CommandError to
-refuse the command; it must not have changed anything then.
+All writes of keys take one road, whatever dialect, plugin or timer they come from::
 
-Every change of a key goes through ``Pipeline.change``, and every change of a database through
-``StateMachine.decide``. Both apply it at once and add it to the batch of the turn, so several
-changes of one command are in the log together. A command that has to hash a token decides after
-that (``common.with_hash``).
+    authorise ──▶ condition ──▶ compute ──▶ validate ──▶ quota ──▶ apply
 
-To add a command, such as ``getset KEY VALUE``:
+- ``writer``       that road; a ``merge`` is authorised here, like every other write
+- ``write_kinds``  ``set``, ``merge``, ``increment``, ``remove``: their rights and new values
+- ``conventions``  where the dialects differ on purpose
+- ``writes``       the operations that call the writer, and ``publish``
+- ``reads``, ``watches``      keys, listings and subscriptions
+- ``expiry``, ``presence``    the end of keys with a TTL, and of those of a session
+- ``conflicts``               arbiters and their decisions
+- ``validators``, ``plugin_commands``  what plugins add to that road
+- ``logins``, ``connection``  who a session is, and its concerns
+- ``users``, ``databases``, ``archives``, ``status``, ``cluster``  administration
+- ``local``                   a session inside the process, which calls operations directly
 
-1. Add its row to the table: ``_row("getset KEY [VALUE...]", "database w writes", "…", answer=…)``.
-2. Write ``getset(self, client, key, value)`` in the class of its subject, here ``writing.Writing``.
-   The table checks one right, so this handler checks ``client.may(b"r", key)`` itself. It reads
-   through ``common.depends_on``, and refuses ``$$`` keys: their values may be secret, and a write
-   of one may wait for a hash.
-3. Test it in ``tests/unit/test_commands.py``.
+**To add a kind of write**, add its row to ``write_kinds``: it is then a method of the JSON dialect,
+an ``op`` of transactions and a route of REST. For a classic command, add a row with ``write(…)`` to
+:mod:`nuntwist.dialects.classic.commands`.
 
-Then ``make docs`` writes it into the reference. CHANGELOG.md gets a line.
+**To add another operation**, write its method in the class of its subject. Then give it a row in
+the table of each dialect that is to have it, with a function that lays out its result.
+
+``make docs`` then writes it into the reference. A command of your own needs none of this: a plugin
+can provide it (docs/extend.md).
 """
-
-from __future__ import annotations
-
-from nuntwist.dialects.classic.commands import TABLE
-from nuntwist.engine.dispatch import Handler
-
-
-def handlers(*subjects: object) -> dict[str, Handler]:
-    """The handler of each command, by its word.
-
-    :param subjects: one object of each class in this package.
-    """
-    names = {command.word: command.word.replace("-", "_") for command in TABLE}
-    return {
-        word: next(getattr(one, name) for one in subjects if hasattr(one, name))
-        for word, name in names.items()
-    }

@@ -1,5 +1,4 @@
-"""backup-begin, backup-read, backup-drop, restore-begin, restore-write, restore-commit,
-restore-drop."""
+"""The operations of backups and restores, which transfer databases in pieces."""
 
 from __future__ import annotations
 
@@ -14,11 +13,15 @@ from twisted.python.failure import Failure
 from nuntwist.archives.backup import Backup
 from nuntwist.archives.restore import MODES, Restore
 from nuntwist.archives.transfers import Transfers
+from nuntwist.calls.call import Needs, operation
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.dialects.classic.parser import shorten
-from nuntwist.dialects.classic.replies import OK, Reply
 from nuntwist.engine.journal import Journal
-from nuntwist.errors import CommandError, StorageUnavailable
+from nuntwist.errors import (
+    CommandError,
+    StorageUnavailable,
+    shorten,
+    storage_unavailable,
+)
 from nuntwist.operations.common import all_named, names_in
 from nuntwist.sessions.session import Session
 
@@ -41,46 +44,50 @@ class Archives:
         self.backups.drop_all()
         self.restores.drop_all()
 
-    def backup_begin(self, client: Session, names: bytes) -> Deferred[Reply]:
-        """Begin a backup of databases as they are now; of all if none is named."""
+    @operation(Needs.ADMIN, waits=True)
+    def backup_begin(self, client: Session, names: bytes) -> Deferred[tuple[int, int]]:
+        """Begin a backup of databases as they are now; of all if none is named.
+
+        :return: fires with the id of the backup, and the number of its entries.
+        """
         self.backups.check_room()
         by_name = self.catalogue.by_name
         databases = all_named(self.catalogue, names) or [by_name[name] for name in sorted(by_name)]
         backup = Backup(self.catalogue, self.journal, list(dict.fromkeys(databases)))
 
-        def ready(_: object) -> Reply:
-            number = self.backups.add(backup)
-            return Reply((b"backup %d %d\n" % (number, backup.entries),))
+        def ready(_: object) -> tuple[int, int]:
+            return self.backups.add(backup), backup.entries
 
-        def failed(reason: Failure) -> Reply:
+        def failed(reason: Failure) -> tuple[int, int]:
             backup.close()
             reason.trap(StorageUnavailable)
-            raise CommandError(b"storage unavailable: the log failed")
+            raise CommandError(storage_unavailable("the log failed"))
 
         return backup.ready().addCallbacks(ready, failed)
 
-    def backup_read(self, client: Session, number: int) -> Reply:
-        """Return the next piece of a backup."""
+    @operation(Needs.ADMIN, waits=True)
+    def backup_read(self, client: Session, number: int) -> bytes:
+        """Return the next piece of a backup; it is empty at the end."""
         piece = self.backups.find(number).read()
-        if piece:
-            return Reply((b"backup-data " + binascii.b2a_base64(piece),))
-        self.backups.drop(number)
-        return Reply((b"backup-end\n",))
+        if not piece:
+            self.backups.drop(number)
+        return piece
 
-    def backup_drop(self, client: Session, number: int) -> Reply:
+    @operation(Needs.ADMIN, waits=True)
+    def backup_drop(self, client: Session, number: int) -> None:
         """End a backup early."""
         self.backups.drop(number)
-        return OK
 
-    def restore_begin(self, client: Session, mode: bytes, names: bytes) -> Reply:
-        """Begin a restore."""
+    @operation(Needs.ADMIN, writes=True, waits=True, is_local=True)
+    def restore_begin(self, client: Session, mode: bytes, names: bytes) -> int:
+        """Begin a restore, and return its id."""
         if mode not in MODES:
             raise CommandError(b"restore-begin takes new, force or merge: " + shorten(mode))
         self.restores.check_room()
-        number = self.restores.add(self.begin_restore(mode, names_in(names)))
-        return Reply((b"restore %d\n" % number,))
+        return self.restores.add(self.begin_restore(mode, names_in(names)))
 
-    def restore_write(self, client: Session, number: int, text: bytes) -> Deferred[Reply]:
+    @operation(Needs.ADMIN, writes=True, waits=True, is_local=True)
+    def restore_write(self, client: Session, number: int, text: bytes) -> Deferred[None]:
         """Take the next piece of a restore; an error ends it."""
         restore = self.restores.find(number)
         try:
@@ -88,28 +95,30 @@ class Archives:
         except binascii.Error:
             raise CommandError(b"restore-write takes base64") from None
         written = Deferred.fromCoroutine(restore.write(piece))
-        written.addErrback(self._drop_restore, number)
-        return written.addCallback(lambda _: OK)
+        return written.addErrback(self._drop_restore, number)
 
-    def restore_commit(self, client: Session, number: int) -> Deferred[Reply]:
-        """Complete a restore: its databases appear."""
+    @operation(Needs.ADMIN, writes=True, waits=True, is_local=True)
+    def restore_commit(self, client: Session, number: int) -> Deferred[tuple[int, int]]:
+        """Complete a restore, so that its databases appear.
 
-        def done(counts: tuple[int, int]) -> Reply:
+        :return: fires with the numbers of databases and entries.
+        """
+
+        def done(counts: tuple[int, int]) -> tuple[int, int]:
             self.restores.drop(number)
-            return Reply((b"restored %d %d\n" % counts,))
+            return counts
 
         committed: Deferred[Any] = Deferred.fromCoroutine(self.restores.find(number).commit())
         committed.addErrback(self._drop_restore, number)
-        answered: Deferred[Reply] = committed.addCallback(done)
-        return answered
+        return committed.addCallback(done)
 
-    def restore_drop(self, client: Session, number: int) -> Reply:
+    @operation(Needs.ADMIN, waits=True)
+    def restore_drop(self, client: Session, number: int) -> None:
         """End a restore early."""
         self.restores.drop(number)
-        return OK
 
     def _drop_restore(self, reason: Failure, number: int) -> None:
         self.restores.drop(number)
         if reason.check(StorageUnavailable):
-            raise CommandError(b"storage unavailable: the log failed")
+            raise CommandError(storage_unavailable("the log failed"))
         reason.raiseException()

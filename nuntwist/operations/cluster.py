@@ -1,4 +1,4 @@
-"""The commands that NunDB's nodes send each other, for an admin who sends them by hand.
+"""The operations that change a replica set, with those that NunDB's nodes send each other.
 
 None sets a role or bypasses the log: a command that would make a node primary starts an election,
 and one that carries a write is run as that write.
@@ -9,96 +9,60 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from twisted.internet.defer import Deferred
+
 from nuntwist.addresses import parse_peer
-from nuntwist.database.catalogue import Catalogue
-from nuntwist.dialects.classic.parser import shorten
-from nuntwist.dialects.classic.replies import OK, Reply
-from nuntwist.engine.dispatch import Dispatcher, Outcome
+from nuntwist.calls.call import Needs, operation
 from nuntwist.engine.replica_set import ReplicaSet
-from nuntwist.errors import CommandError
-from nuntwist.operations.common import named
-from nuntwist.operations.databases import Databases
-from nuntwist.operations.writes import Writing
+from nuntwist.errors import CommandError, shorten
 from nuntwist.sessions.session import Session
 
 
 @dataclass(eq=False)
 class Cluster:
-    """The commands that nodes of NunDB send each other.
+    """The operations on the replica set of a node.
 
     :param replica_set: gives the set of this node.
     """
 
     replica_set: Callable[[], ReplicaSet]
-    dispatcher: Dispatcher
-    catalogue: Catalogue
-    writing: Writing
-    databases: Databases
 
-    def accept(self, client: Session, *arguments: object) -> Reply:
-        """Accept a message that changes nothing here."""
-        return OK
+    @operation(Needs.ADMIN)
+    def ignore(self, client: Session, *arguments: object) -> None:
+        """Accept a message of a node of NunDB that changes nothing here."""
 
-    ack = replicate_since = replicate_join = replicate_leave = accept
-
-    def set_primary(self, client: Session, *arguments: object) -> Reply:
+    @operation(Needs.ADMIN, waits=True)
+    def set_primary(self, client: Session, *arguments: object) -> None:
         """Hold an election; a node alone begins a new epoch."""
         self.replica_set().force_election()
-        return OK
 
-    def set_secoundary(self, client: Session, *arguments: object) -> Outcome:
+    @operation(Needs.ADMIN, waits=True)
+    def set_secoundary(self, client: Session, *arguments: object) -> Deferred[None]:
         """Hand over to another member, if there is one."""
-        return self.replica_set().step_down().addCallback(lambda _: OK)
+        return self.replica_set().step_down()
 
-    def full_sync(self, client: Session) -> Reply:
+    @operation(Needs.ADMIN, waits=True)
+    def full_sync(self, client: Session) -> None:
         """Start a full sync from the primary."""
         self.replica_set().full_sync()
-        return OK
 
-    def join(self, client: Session, text: bytes) -> Outcome:
+    @operation(Needs.ADMIN, waits=True)
+    def join(self, client: Session, text: bytes) -> Deferred[None]:
         """Add a node to the set; it becomes a member when it has all operations."""
-        address = _address(text)
-        return self.replica_set().join(address).addCallback(lambda _: OK)
+        return self.replica_set().join(_address(text))
 
-    def leave(self, client: Session, text: bytes) -> Outcome:
+    @operation(Needs.ADMIN, waits=True)
+    def leave(self, client: Session, text: bytes) -> Deferred[None]:
         """Remove a member from the set; answered when the change is committed."""
-        address = _address(text)
-        left = self.replica_set().leave(address)
-        return left.addCallback(lambda _: OK)
+        return self.replica_set().leave(_address(text))
 
-    def election(self, client: Session, what: bytes, _: bytes) -> Reply:
+    @operation(Needs.ADMIN, waits=True)
+    def election(self, client: Session, what: bytes, _: bytes) -> None:
         """Take part in an election."""
         if what not in (b"candidate", b"alive", b"win"):
             raise CommandError(b"unknown election command: " + shorten(what))
         if what == b"win":
             self.replica_set().force_election()
-        return OK
-
-    def rp(self, client: Session, _: bytes, text: bytes) -> Outcome:
-        """Run the command of another node; it cannot carry another ``rp``."""
-        if text.lstrip(b" ").partition(b" ")[0] == b"rp":
-            raise CommandError(b"rp cannot carry rp")
-        return self.dispatcher.carried(client, text)
-
-    def replicate(
-        self, client: Session, name: bytes, key: bytes, version: int, value: bytes
-    ) -> Outcome:
-        """Write a key of any database."""
-        return self.writing.write_key(client, named(self.catalogue, name), key, value, version)
-
-    def replicate_remove(self, client: Session, name: bytes, key: bytes) -> Outcome:
-        """Remove a key of any database."""
-        return self.writing.remove_key(client, named(self.catalogue, name), key)
-
-    def replicate_increment(self, client: Session, name: bytes, key: bytes, amount: int) -> Outcome:
-        """Add to a key of any database."""
-        return self.writing.increment_key(client, named(self.catalogue, name), key, amount)
-
-    def replicate_snapshot(self, client: Session, names: bytes, reclaim: bytes) -> Outcome:
-        """Write snapshots of databases."""
-        if reclaim not in (b"true", b"false"):
-            raise CommandError(b"replicate-snapshot takes true or false: " + shorten(reclaim))
-        return self.databases.snapshot_named(names, reclaim == b"true")
 
 
 def _address(text: bytes) -> str:

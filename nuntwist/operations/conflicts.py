@@ -1,4 +1,4 @@
-"""arbiter, resolve; and the start of a conflict.
+"""The operations of arbiters, and the removal of decided conflicts.
 
 While a key is in conflict resolution its version is -2 and its value stays. Each write to it
 becomes a conflict key, ``$conflicts_KEY_OPID``, whose value is the message that arbiters are sent.
@@ -6,101 +6,131 @@ Both are in one batch, so the log has both or none. The version of a conflict ke
 version that the key had before its first conflict. So that version outlives a restart, whichever
 conflicts are decided by then.
 
-:mod:`nuntwist.engine.arbitration` sends conflicts to arbiters.
+The writer opens a conflict, and :mod:`nuntwist.engine.arbitration` sends it to the arbiters.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Any, Final
 
+from twisted.internet.task import LoopingCall
+
+from nuntwist.access.policy import Action
+from nuntwist.calls.call import Needs, operation
+from nuntwist.calls.requests import Write
+from nuntwist.calls.results import Written
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import CONFLICT_PREFIX, RESOLVED, Database
+from nuntwist.database.limits import RESOLVED_SECONDS, Limits
 from nuntwist.database.versions import refuse_jump, version_of
-from nuntwist.dialects.classic.replies import DENIED, NO_DATABASE, OK, Reply
-from nuntwist.engine.arbitration import Arbitration
-from nuntwist.engine.pipeline import Pipeline
-from nuntwist.errors import CommandError
-from nuntwist.operations.common import depends_on_all, named, refuse_over_quota, selected
+from nuntwist.engine.arbitration import AT_ONCE, Arbitration
+from nuntwist.engine.journal import Journal
+from nuntwist.errors import DENIED, NO_DATABASE, CommandError, Error, ErrorKind
+from nuntwist.operations.common import depends_on_all, named, selected
+from nuntwist.operations.writer import Author, Writer
 from nuntwist.sessions.session import Session
-from nuntwist.values import IN_RESOLUTION, REMOVE, SET, VALUE
+from nuntwist.values import IN_RESOLUTION, STAMP, Op, stamp_milliseconds
 
-NO_ARBITER = b"An conflitct happend and there is no arbiter client not connected"
+CHECK_SECONDS: Final = 1.0
 
 
 @dataclass(eq=False)
 class Conflicts:
-    """The commands of arbiters."""
+    """The operations of arbiters."""
 
-    pipeline: Pipeline
     catalogue: Catalogue
     arbitration: Arbitration
+    writer: Writer
+    journal: Journal
+    limits: Limits
 
-    def arbiter(self, client: Session) -> Reply:
-        """Make this session an arbiter, and send it the open conflicts: a limited number, and the
-        next ones as those are decided."""
+    @operation(Needs.DATABASE)
+    def arbiter(self, client: Session) -> list[Op]:
+        """Make this session an arbiter, and return the first open conflicts. The next ones are sent
+        as those are decided."""
         database = selected(client)
-        if not client.may_arbitrate:
-            return DENIED
-        if client not in database.arbiters:
-            if self.arbitration.count >= (most := self.pipeline.limits.arbiters):
-                raise CommandError(b"too many arbiters: a node takes %d" % most)
-            database.add_arbiter(client)
-        if self.pipeline.journal.refusal is None:
+        if not client.policy.allows_any(Action.ARBITRATE):
+            raise CommandError(DENIED)
+        if client not in database.arbiters and self.arbitration.count >= self.limits.arbiters:
+            text = b"too many arbiters: a node takes %d" % self.limits.arbiters
+            raise CommandError(text, ErrorKind.RATE_LIMITED)
+        if self.journal.refusal is None:
             for decided in tuple(database.resolved):
-                self.pipeline.change(database, REMOVE, decided)
+                self.writer.decide(database, decided, None)
         depends_on_all(client, database)
-        return Reply(tuple(entry[VALUE] or b"" for entry in self.arbitration.begin(client)))
+        return self.arbitration.begin(client, database)
 
-    def open_conflict(self, database: Database, key: bytes, value: bytes, asked: int) -> Reply:
-        """Turn a conflicting write into a conflict for the arbiters.
-
-        :raise CommandError: no arbiter is connected, and the key is not in resolution yet.
-        """
-        entry = database.find(key)
-        current = version_of(entry)
-        pending = database.conflicts.get(key, [])
-        if current != IN_RESOLUTION and not self.arbitration.has_arbiter(database):
-            raise CommandError(NO_ARBITER)
-        old = b"" if entry is None else entry[VALUE] or b""
-        shown, above = current, max(0, current + 1)
-        if pending:
-            old, shown = pending[-1], asked + len(pending)
-            above = version_of(database.find(pending[-1]))
-        # The conflict key is named after a stamp. It is taken before the operation is made, which
-        # gets the next one.
-        number = self.pipeline.journal.stamps.next()
-        conflict = b"%b%b_%d" % (CONFLICT_PREFIX, key, number)
-        message = b"resolve %d %b %d %b %b %b" % (number, database.name, shown, key, old, value)
-        of_key = () if current == IN_RESOLUTION else ((entry, key, old),)
-        refuse_over_quota(self.pipeline, database, (None, conflict, message), *of_key)
-        change = self.pipeline.change
-        change(database, SET, conflict, message, above)
-        if current != IN_RESOLUTION:
-            change(database, SET, key, old, IN_RESOLUTION)
-        return Reply(error=b"$$conflitct unresolved " + conflict)
-
+    @operation(Needs.ADMIN_OR_DATABASE, writes=True)
     def resolve(
         self, client: Session, number: bytes, name: bytes, key: bytes, version: int, value: bytes
-    ) -> Reply:
+    ) -> Written | Error:
         """Apply the decision of an arbiter: settle one conflict, and the key if it was the last
         one."""
-        database = named(self.catalogue, name)
-        if not client.admin:
-            if database is not client.database:
-                return NO_DATABASE
-            # The key is the third argument, which the dispatcher does not check.
-            if not client.may(b"a", key):
-                return DENIED
+        database, author = named(self.catalogue, name), Author.of(client)
+        if not client.admin and database is not client.database:
+            raise CommandError(NO_DATABASE)
+        # The right comes first, so that the answer does not tell others which conflicts exist.
+        author.policy.check(Action.ARBITRATE, key)
         conflict = b"%b%b_%b" % (CONFLICT_PREFIX, key, number)
-        in_resolution = version_of(database.find(key)) == IN_RESOLUTION
-        if not in_resolution or conflict not in database.conflicts.get(key, ()):
-            raise CommandError(b"no such conflict: " + conflict)
+        pending = database.conflicts.get(key, ())
+        if version_of(database.find(key)) != IN_RESOLUTION or conflict not in pending:
+            raise CommandError(b"no such conflict: " + conflict, ErrorKind.NOT_FOUND)
         refuse_jump(IN_RESOLUTION, version)
-        change = self.pipeline.change
         kept = version_of(database.find(conflict))
-        change(database, SET, conflict, RESOLVED + value, kept + 1)
-        if database.conflicts.get(key):
-            change(database, SET, key, value, IN_RESOLUTION)
-        else:
-            change(database, SET, key, value, max(version + 1, kept))
-        return OK
+        stored = max(version + 1, kept) if len(pending) == 1 else IN_RESOLUTION
+        writes = [
+            Write("node", "set", conflict, RESOLVED + value, version=kept + 1),
+            Write("arbiter", "set", key, value, version=stored),
+        ]
+        return self.writer.write(author, database, writes)
+
+
+class DecidedConflicts:
+    """Removes conflicts some time after they were decided, if this node is primary.
+
+    :param wall: wall time in seconds since 1970.
+    :param clock: an IReactorTime.
+    :param kept: for how many seconds they are kept.
+    """
+
+    def __init__(
+        self,
+        writer: Writer,
+        journal: Journal,
+        catalogue: Catalogue,
+        wall: Callable[[], float],
+        clock: Any,
+        kept: float = RESOLVED_SECONDS,
+    ) -> None:
+        self._writer, self._journal = writer, journal
+        self._catalogue = catalogue
+        self._wall = wall
+        self._kept = kept
+        self._loop = LoopingCall(self._remove)
+        self._loop.clock = clock
+
+    def start(self) -> None:
+        """Check every second."""
+        self._loop.start(CHECK_SECONDS, now=False)
+
+    def stop(self) -> None:
+        """Stop."""
+        self._loop.stop()
+
+    def _remove(self) -> None:
+        if self._journal.refusal is not None:
+            return
+        left, before = AT_ONCE, (self._wall() - self._kept) * 1000.0
+        for database in tuple(self._catalogue.by_id.values()):
+            old = [key for key in database.resolved if _milliseconds(database, key) < before]
+            for key in old[:left]:
+                self._writer.decide(database, key, None)
+            left -= min(left, len(old))
+
+
+def _milliseconds(database: Database, key: bytes) -> int:
+    """When a key was set, in milliseconds since 1970."""
+    entry = database.find(key)
+    return 0 if entry is None else stamp_milliseconds(entry[STAMP])

@@ -1,4 +1,4 @@
-"""create-db, drop-db, snapshot."""
+"""The operations that create, drop and save databases."""
 
 from __future__ import annotations
 
@@ -6,83 +6,74 @@ from dataclasses import dataclass
 
 from twisted.internet.defer import Deferred
 
-from nuntwist.access.secrets import ScryptSecrets
+from nuntwist.calls.call import Needs, operation
 from nuntwist.database.catalogue import STRATEGIES, Catalogue
-from nuntwist.database.database import Database
-from nuntwist.dialects.classic.parser import shorten
-from nuntwist.dialects.classic.replies import OK, Reply
-from nuntwist.engine.dispatch import Outcome
-from nuntwist.engine.pipeline import Pipeline
+from nuntwist.database.limits import Limits
 from nuntwist.engine.state_machine import StateMachine
-from nuntwist.errors import CommandError
-from nuntwist.operations.common import all_named, named, with_hash
+from nuntwist.errors import CommandError, ErrorKind, shorten
+from nuntwist.operations.common import Hashing, all_named, named
 from nuntwist.sessions.session import Session
 from nuntwist.snapshots.snapshotter import Snapshotter
 from nuntwist.values import CREATE_DATABASE, DROP_DATABASE
 
-CREATED = Reply((b"create-db success\n",))
-DROPPED = Reply((b"drop-db success\n",))
-
 
 @dataclass(eq=False)
 class Databases:
-    """The commands that create, drop and save databases.
+    """The operations on whole databases."""
 
-    :param secrets: hashes tokens.
-    """
-
-    pipeline: Pipeline
+    limits: Limits
     catalogue: Catalogue
     state: StateMachine
-    secrets: ScryptSecrets
+    hashing: Hashing
     snapshots: Snapshotter
 
-    def create_db(self, client: Session, name: bytes, token: bytes, strategy: bytes) -> Outcome:
+    @operation(Needs.ADMIN, writes=True, waits=True)
+    def create_db(
+        self, client: Session, name: bytes, token: bytes, strategy: bytes
+    ) -> Deferred[None]:
         """Create a database."""
         if name.startswith(b"$") or b"|" in name:
             raise CommandError(b"invalid database name: " + shorten(name))
         if strategy not in STRATEGIES:
             raise CommandError(b"unknown strategy: " + shorten(strategy))
-        if len(name) > self.pipeline.limits.key:
-            raise CommandError(b"name too long: the limit is %d bytes" % self.pipeline.limits.key)
+        if len(name) > self.limits.key:
+            text = b"name too long: the limit is %d bytes" % self.limits.key
+            raise CommandError(text, ErrorKind.TOO_LARGE)
         self._refuse_existing(name)
 
-        def create(stored: bytes) -> Reply:
+        def create(stored: bytes) -> None:
             self._refuse_existing(name)
             self.state.decide(CREATE_DATABASE, None, name, strategy + b" " + stored)
-            return CREATED
 
-        return with_hash(self.secrets, self.pipeline, client, token, create)
+        return self.hashing.then(client, self.catalogue.admin, token, create)
 
-    def drop_db(self, client: Session, name: bytes) -> Reply:
+    @operation(Needs.ADMIN, writes=True, waits=True)
+    def drop_db(self, client: Session, name: bytes) -> None:
         """Remove a database. Sessions that watch a key of it are closed; others have no database
         selected."""
         database = named(self.catalogue, name)
         if database is self.catalogue.admin:
             raise CommandError(b"$admin cannot be dropped")
         self.state.decide(DROP_DATABASE, database.number, name)
-        return DROPPED
 
-    def snapshot(self, client: Session, reclaim: bytes, names: bytes) -> Outcome:
+    @operation(Needs.ADMIN, waits=True)
+    def snapshot(self, client: Session, reclaim: bytes, names: bytes) -> Deferred[None]:
         """Write snapshots; answered when they are durable."""
         if reclaim not in (b"", b"true", b"false"):
             raise CommandError(b"snapshot takes true or false, then names: " + shorten(reclaim))
         if not names:
             if client.database is None:
                 raise CommandError(b"No database selected")
-            return self._take([client.database], reclaim == b"true")
-        return self.snapshot_named(names, reclaim == b"true")
+            return self.snapshots.take([client.database], reclaim == b"true")
+        return self.snapshots.take(all_named(self.catalogue, names), reclaim == b"true")
 
-    def snapshot_named(self, names: bytes, whole: bool) -> Deferred[Reply]:
-        """Write snapshots of databases given as ``NAME|NAME``.
-
-        :raise CommandError: one does not exist; then no snapshot is written.
-        """
-        return self._take(all_named(self.catalogue, names), whole)
-
-    def _take(self, databases: list[Database], whole: bool) -> Deferred[Reply]:
-        return self.snapshots.take(databases, whole).addCallback(lambda _: OK)
+    @operation(Needs.ADMIN, waits=True)
+    def replicate_snapshot(self, client: Session, names: bytes, reclaim: bytes) -> Deferred[None]:
+        """Write snapshots, with the arguments in the order in which NunDB's nodes send them."""
+        if reclaim not in (b"true", b"false"):
+            raise CommandError(b"replicate-snapshot takes true or false: " + shorten(reclaim))
+        return self.snapshots.take(all_named(self.catalogue, names), reclaim == b"true")
 
     def _refuse_existing(self, name: bytes) -> None:
         if name in self.catalogue.by_name:
-            raise CommandError(b"database already exists")
+            raise CommandError(b"database already exists", ErrorKind.CONFLICT)

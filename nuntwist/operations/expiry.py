@@ -9,18 +9,18 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+
+from twisted.internet.interfaces import IDelayedCall
 
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import LIFETIME_PREFIX, Database
-from nuntwist.database.lifetimes import Lifetime
+from nuntwist.engine.journal import Journal
+from nuntwist.engine.scheduler import Scheduler
+from nuntwist.engine.state_machine import Feed
 from nuntwist.errors import CommandError
-from nuntwist.values import EXPIRED, INDEX, KEY, REMOVE, SET, VALUE, VERSION, Op
-
-if TYPE_CHECKING:
-    from twisted.internet.interfaces import IDelayedCall
-
-    from nuntwist.engine.pipeline import Pipeline
+from nuntwist.operations.writer import Writer
+from nuntwist.values import EXPIRED, INDEX, KEY, Op
 
 AT_ONCE: Final = 100
 """Keys removed in one turn: about a millisecond of work."""
@@ -32,42 +32,29 @@ LONGEST_WAIT: Final = 60.0
 """Seconds; the wall clock, which lifetimes follow, may be set."""
 
 
-def set_lifetime(
-    pipeline: Pipeline, database: Database, changed: Op, expires: int = 0, owner: bytes = b""
-) -> None:
-    """Decide when an entry ends that was just written; by default never, as after a removal.
-
-    :param expires: as in :class:`Lifetime`; so is ``owner``.
-    """
-    key = changed[KEY]
-    if changed[VALUE] is not None and (expires or owner):
-        lifetime = Lifetime(changed[VERSION], expires, owner)
-        pipeline.change(database, SET, LIFETIME_PREFIX + key, lifetime.encode())
-    elif key in database.lifetimes.by_key:
-        pipeline.change(database, REMOVE, LIFETIME_PREFIX + key)
-
-
 class Expiry:
     """Ends the keys of a node's databases.
 
     :param wall: wall time in seconds since 1970.
-    :param call_later: IReactorTime.callLater.
     """
 
     def __init__(
         self,
-        pipeline: Pipeline,
+        feed: Feed,
+        writer: Writer,
+        journal: Journal,
+        scheduler: Scheduler,
         catalogue: Catalogue,
         wall: Callable[[], float],
-        call_later: Callable[..., Any],
     ) -> None:
-        self._pipeline = pipeline
+        self._writer, self._journal, self._scheduler = writer, journal, scheduler
         self._catalogue = catalogue
         self._wall = wall
-        self._call_later = call_later
+        self._call_later = scheduler.call_later
         self._heap: list[tuple[int, int, bytes]] = []
         self._timer: IDelayedCall | None = None
         self._is_running = self._has_stopped = False
+        feed.of_keys.append((LIFETIME_PREFIX, self._note))
 
     def lead(self) -> None:
         """This node has become primary: find all keys that end."""
@@ -86,9 +73,11 @@ class Expiry:
         self._heap.clear()
         self._wait()
 
-    def note(self, database: Database, key: bytes, lifetime: Lifetime) -> None:
-        """A key has a new lifetime."""
-        if lifetime.expires and self._pipeline.journal.not_primary is None:
+    def _note(self, database: Database, op: Op) -> None:
+        """The lifetime of a key has changed."""
+        key = op[KEY].removeprefix(LIFETIME_PREFIX)
+        lifetime = database.lifetimes.by_key.get(key)
+        if lifetime and lifetime.expires and self._journal.not_primary is None:
             heapq.heappush(self._heap, (lifetime.expires, database.number, key))
             if len(self._heap) % SPARE == 0 and len(self._heap) > 2 * self._count() + SPARE:
                 # Each renewal of a key has left its earlier time behind.
@@ -109,14 +98,14 @@ class Expiry:
             self._timer = self._call_later(min(max(left, 0.0), LONGEST_WAIT), self._start)
 
     def _start(self) -> None:
-        if self._pipeline.journal.not_primary is not None:
+        if self._journal.not_primary is not None:
             # Another node does it; ``lead`` begins anew.
             self._heap.clear()
-        elif self._pipeline.journal.refusal is not None:
+        elif self._journal.refusal is not None:
             self._timer = self._call_later(RETRY_SECONDS, self._start)
         else:
             self._is_running = True
-            self._pipeline.streams.work(self._steps(self._due())).addBoth(self._done)
+            self._scheduler.work(self._steps(self._due())).addBoth(self._done)
 
     def _done(self, result: Any) -> Any:
         self._is_running = False
@@ -139,7 +128,7 @@ class Expiry:
         :param index: keys that were written after it stay, because the session may be back.
         """
         keys = tuple(database.lifetimes.by_owner.get(owner, ()))
-        self._pipeline.streams.work(
+        self._scheduler.work(
             self._steps((database, key) for key in keys if _owns(database, owner, key, index))
         )
 
@@ -157,10 +146,11 @@ class Expiry:
                 yield None
 
     def _end(self, database: Database, key: bytes) -> None:
-        change, lifetime = self._pipeline.change, database.lifetimes.of(database.find(key))
-        change(database, REMOVE, LIFETIME_PREFIX + key)
-        if lifetime is not None:
-            change(database, REMOVE, key, version=EXPIRED)
+        if database.lifetimes.of(database.find(key)) is None:
+            # The key was replaced since, and only its old lifetime is left.
+            self._writer.decide(database, LIFETIME_PREFIX + key, None)
+        else:
+            self._writer.decide(database, key, None, EXPIRED)
 
 
 def _owns(database: Database, owner: bytes, key: bytes, index: int) -> bool:

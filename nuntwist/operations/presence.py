@@ -1,4 +1,4 @@
-"""Begins the sessions of pages with ``login``, and ends them with their ephemeral keys.
+"""Knows the named sessions of a node, and ends their ephemeral keys when they are gone.
 
 The owner of an ephemeral key is a session on a node. That node knows whether the session is
 connected. If it is not for the grace time, the node asks the primary to remove the keys; a page
@@ -10,26 +10,19 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from hashlib import sha256
-from typing import Any, Final
+from typing import Final
 
-from msgspec import json
-from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
-from twisted.python.failure import Failure
 
+from nuntwist.access.policy import Principal
+from nuntwist.calls.call import Call, Needs, operation
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.database.database import Database
-from nuntwist.dialects.classic.commands import BY_WORD
-from nuntwist.dialects.classic.parser import Request
-from nuntwist.dialects.classic.replies import Reply, failure
-from nuntwist.dialects.jsonrpc.encoding import error_of
-from nuntwist.dialects.jsonrpc.parser import Login
+from nuntwist.database.database import LIFETIME_PREFIX, Database
 from nuntwist.engine.pipeline import Pipeline
-from nuntwist.engine.retries import Retries
-from nuntwist.errors import CommandError
 from nuntwist.operations.common import selected
-from nuntwist.operations.local import Exchange
-from nuntwist.sessions.session import Page, Session
+from nuntwist.operations.expiry import Expiry
+from nuntwist.operations.local import LocalSession
+from nuntwist.sessions.session import Session
 
 NODE_SECONDS: Final = 10.0
 """What is added to the grace time for the sessions of a node that cannot be reached."""
@@ -37,9 +30,8 @@ SWEEP_SECONDS: Final = 1.0
 
 
 class Presence:
-    """The sessions of the JSON dialect on a node.
+    """The named sessions of a node.
 
-    :param wall: wall time in seconds since 1970.
     :param address: of this node.
     :param reachable: gives the addresses of the nodes that the primary reaches; None on a node that
         is not primary.
@@ -49,15 +41,13 @@ class Presence:
         self,
         pipeline: Pipeline,
         catalogue: Catalogue,
-        call_later: Callable[..., Any],
-        wall: Callable[[], float],
+        expiry: Expiry,
         address: bytes,
         reachable: Callable[[], set[bytes] | None],
     ) -> None:
         self._pipeline = pipeline
         self._catalogue = catalogue
-        self._call_later = call_later
-        self._wall = wall
+        self._expiry = expiry
         self._address = address
         self._grace = pipeline.limits.presence_grace
         self._reachable = reachable
@@ -65,11 +55,18 @@ class Presence:
         self._seen: dict[bytes, float] = {}
         self._timer: IDelayedCall | None = None
         self._has_stopped = False
+        pipeline.connections.closed_listeners.append(self._left)
+        pipeline.journal.reset_listeners.append(self.watch_all_owners)
+        pipeline.state.feed.of_keys.append((LIFETIME_PREFIX, self._watch_owners))
 
-    def watch_owners(self) -> None:
-        """There may be owners of ephemeral keys: check them every ``SWEEP_SECONDS``."""
-        if self._timer is None and not self._has_stopped:
-            self._timer = self._call_later(SWEEP_SECONDS, self._sweep)
+    def watch_all_owners(self) -> None:
+        """Check the owners of ephemeral keys every ``SWEEP_SECONDS``, while there are any."""
+        for database in self._catalogue.by_id.values():
+            self._watch_owners(database)
+
+    def _watch_owners(self, database: Database, *_: object) -> None:
+        if database.lifetimes.by_owner and self._timer is None and not self._has_stopped:
+            self._timer = self._pipeline.scheduler.call_later(SWEEP_SECONDS, self._sweep)
 
     def stop(self) -> None:
         """The node stops; the other nodes end its sessions if it does not return."""
@@ -78,51 +75,17 @@ class Presence:
             self._timer.cancel()
             self._timer = None
 
-    def login(self, client: Session, request: Login) -> Any:
-        """Select a database with its token, as a user, or with a signed token."""
-        user = request.user
-        if not user and request.token.startswith("ey") and request.token.count(".") == 2:
-            user = "jwt"
-        names = (user, request.token) if user else (request.token, "")
-        given = tuple(text.encode("utf-8", "replace") for text in (request.database, *names))
+    def name(self, client: Session, secret: bytes) -> None:
+        """Name a session, and close an earlier connection with the same name.
 
-        def checked(reply: Reply) -> Reply:
-            if reply.error is None:
-                return reply if client.closed else self._joined(client, request)
-            # The request was well-formed, so what is invalid is the token.
-            is_invalid = error_of(reply)[1] == "invalid"
-            return failure(b"unauthorized: " + reply.error) if is_invalid else reply
-
-        def refused(reason: Failure) -> Reply | Failure:
-            error = reason.value
-            return checked(failure(error.message)) if isinstance(error, CommandError) else reason
-
-        outcome = self._pipeline.dispatcher.outcome(client, Request(BY_WORD[b"use-db"], given))
-        if isinstance(outcome, Deferred):
-            return outcome.addCallbacks(checked, refused)
-        return checked(outcome)  # type: ignore[arg-type]  # it writes no listing
-
-    def _joined(self, client: Session, request: Login) -> Reply:
+        :param secret: the name in its login; empty for none.
+        """
         # The secret name lets others go on with the session, so only its hash is kept. The hash is
         # the public name: every node and the client derive the same, and nobody else can claim it.
-        name = sha256(request.session.encode("utf-8", "replace")).hexdigest()[:32]
-        session = name.encode() if request.session else b""
-        self._name(client, session)
-        listed = None if client.audience is None else client.audience.permissions
-        answer = {
-            "resumed": Retries(self._pipeline, selected(client)).find(session) is not None,
-            "time": int(self._wall() * 1000.0),
-            "message_limit": self._pipeline.limits.line,
-            "user": None if client.user is None else client.user.decode("utf-8", "replace"),
-            "rights": "rwix *" if listed is None else listed.text.decode("utf-8", "replace"),
-        }
-        return Reply((json.encode(answer),))
-
-    def _name(self, client: Session, name: bytes) -> None:
-        """Name a session; an earlier connection with the same name is closed."""
-        if client.page is not None and self._connected.get(client.page.name) is client:
-            del self._connected[client.page.name]
-        client.page = Page(name, self._address)
+        name = sha256(secret).hexdigest()[:32].encode() if secret else b""
+        if self._connected.get(client.name) is client:
+            del self._connected[client.name]
+        client.name, client.owner = name, name + b"@" + self._address
         if name:
             before, self._connected[name] = self._connected.get(name), client
             if before is not None:
@@ -130,21 +93,20 @@ class Presence:
                 before.backlog.clear()
                 self._pipeline.connections.finish(before, b"the session has another connection")
 
-    def left(self, client: Session) -> None:
+    def _left(self, client: Session) -> None:
         """A session has disconnected."""
-        page = client.page
-        if page is None or self._connected.get(page.name) is not client:
+        if self._connected.get(client.name) is not client:
             return
-        del self._connected[page.name]
+        del self._connected[client.name]
         for database in tuple(self._catalogue.by_id.values()):
-            if page.owner in database.lifetimes.by_owner:
-                self._seen[page.owner] = self._pipeline.seconds()
+            if client.owner in database.lifetimes.by_owner:
+                self._seen[client.owner] = self._pipeline.scheduler.seconds()
                 if client.has_left:
-                    self._end(database, page.owner)
+                    self._end(database, client.owner)
 
     def _sweep(self) -> None:
         self._timer = None
-        now, reachable = self._pipeline.seconds(), self._reachable()
+        now, reachable = self._pipeline.scheduler.seconds(), self._reachable()
         seen: dict[bytes, float] = {}
         for database in tuple(self._catalogue.by_id.values()):
             for owner in tuple(database.lifetimes.by_owner):
@@ -161,14 +123,20 @@ class Presence:
                     self._end(database, owner)
         self._seen = seen
         if seen:
-            self.watch_owners()
+            self.watch_all_owners()
 
     def _end(self, database: Database, owner: bytes) -> None:
         """Let the primary remove the keys of an owner."""
-        exchange = Exchange(self._pipeline, "this node")
-        client = exchange.client
-        # Not by ``select``: it is no connection for ``$connections``.
-        client.admin, client.database = True, database
-        index = self._pipeline.journal.index
-        exchange.send(("end", {"owner": owner.decode("utf-8", "replace"), "index": index}))
-        self._pipeline.connections.finish(client)
+        local = LocalSession(self._pipeline, "this node")
+        # Skip ``select``, so that this session is not counted in ``$connections``.
+        local.client.principal, local.client.database = Principal(admin=True), database
+        local.send(Call("end_owner", (owner, self._pipeline.journal.index), "end-session"))
+        self._pipeline.connections.finish(local.client)
+
+    @operation(Needs.ADMIN | Needs.DATABASE, writes=True)
+    def end_owner(self, client: Session, owner: bytes, index: int) -> None:
+        """Remove the ephemeral keys of a session that has ended. Only nodes call this.
+
+        :param index: the last one that the node of the session had applied then.
+        """
+        self._expiry.end_owner(selected(client), owner, index)

@@ -1,111 +1,134 @@
-"""get, get-safe, keys, watch, unwatch, unwatch-all."""
+"""The operations that read keys: one key, the names of keys, and the entries of a pattern."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from typing import Final
 
-from nuntwist.access.permissions import matching
+from twisted.internet.defer import Deferred
+
+from nuntwist.access.policy import Action
+from nuntwist.calls.call import Needs, operation
+from nuntwist.calls.results import Entries
 from nuntwist.database.database import is_secret, shown
+from nuntwist.database.json_values import HIDDEN
+from nuntwist.database.limits import Limits
 from nuntwist.database.listing import Listing
-from nuntwist.dialects.classic.parser import shorten
-from nuntwist.dialects.classic.replies import EMPTY, HIDDEN, OK, Reply
-from nuntwist.engine.dispatch import Outcome
-from nuntwist.engine.pipeline import Pipeline
-from nuntwist.errors import CommandError
-from nuntwist.operations.common import (
-    depends_on_all,
-    listing,
-    read_entry,
-    refuse_long_key,
-    selected,
-)
-from nuntwist.sessions import subscriptions
-from nuntwist.sessions.session import Session
-from nuntwist.values import VALUE, VERSION
+from nuntwist.database.patterns import matching
+from nuntwist.engine.history import Patterns, position_of
+from nuntwist.engine.journal import Journal
+from nuntwist.engine.scheduler import Scheduler
+from nuntwist.errors import CommandError, Error, ErrorKind
+from nuntwist.operations.common import depends_on_all, selected
+from nuntwist.sessions.session import Audience, Session
+from nuntwist.values import INDEX, KEY, VALUE, Op
 
-_VERSION_OF_NOTHING = 1
-TOO_MANY = b"too many watches of all connections together: they may take %d bytes"
+MOST_LISTED: Final = 10_000
+"""Entries in one answer to ``get`` with a pattern."""
+LONGEST_ANSWER: Final = 256 << 10
+"""Bytes after which such an answer ends."""
+_EACH: Final = 50
+"""Bytes of an entry in it, beside its key and its value."""
+INTERRUPTED: Final = Error(
+    ErrorKind.UNAVAILABLE, b"the rights or the database have changed meanwhile", retry=True
+)
 
 
 @dataclass(eq=False)
-class Reading:
-    """The commands that read and watch keys.
+class Reads:
+    """The operations that read keys.
 
     :param wall: wall time in seconds since 1970.
     """
 
-    pipeline: Pipeline
+    journal: Journal
+    scheduler: Scheduler
+    limits: Limits
     wall: Callable[[], float]
 
-    def get(self, client: Session, key: bytes) -> Reply:
-        """Read a key."""
-        entry = read_entry(client, key, self.wall())
-        value = None if entry is None else entry[VALUE]
-        return Reply((b"value %b\n" % _shown(key, value),))
-
-    def get_safe(self, client: Session, key: bytes) -> Reply:
-        """Read a key and its version."""
-        entry = read_entry(client, key, self.wall())
-        value = None if entry is None else entry[VALUE]
-        version = _VERSION_OF_NOTHING if entry is None or value is None else entry[VERSION]
-        return Reply((b"value-version %d %b\n" % (version, _shown(key, value)),))
-
-    def keys(self, client: Session, pattern: bytes) -> Outcome:
-        """List keys, sorted; a large database in slices."""
+    @operation(Needs.DATABASE, Action.READ)
+    def get(self, client: Session, key: bytes) -> Op | None:
+        """Read a key; None if it has no value, or if its TTL is over."""
         database = selected(client)
-        permissions = client.permissions
-        listed = None if permissions is None or permissions.lists_all else permissions.lists
-        if database.key_count() > self.pipeline.limits.keys_at_once:
-            return Listing(database, pattern, client.admin, listed)
-        found = shown(database, database.visible_keys(client.admin))
-        chosen = matching(pattern, found)
-        chosen = sorted(chosen if listed is None else filter(listed, chosen))
+        entry = database.find(key)
+        if entry is None:
+            return None
+        # The answer waits until the entry, or its removal, is visible.
+        client.needed = max(client.needed, entry[INDEX])
+        if entry[VALUE] is None or database.is_overdue(key, self.wall()):
+            return None
+        return (HIDDEN, *entry[1:]) if is_secret(key) else entry
+
+    @operation(Needs.DATABASE, waits=True)
+    def keys(self, client: Session, pattern: bytes) -> list[bytes] | Listing:
+        """List the names of keys, sorted; a large database in slices."""
+        database, policy, now = selected(client), client.policy, self.wall()
+
+        def is_listed(key: bytes) -> bool:
+            return policy.allows(Action.LIST, key) and not database.is_overdue(key, now)
+
+        listed = is_listed if policy.text is not None or database.lifetimes.by_key else None
+        if database.key_count() > self.limits.keys_at_once:
+            return Listing(database, pattern, policy.admin, listed)
+        chosen = matching(pattern, shown(database, database.visible_keys(policy.admin)))
         depends_on_all(client, database)
-        return listing(b"keys", chosen)
+        return sorted(filter(listed, chosen) if listed else chosen)
 
-    def watch(self, client: Session, key: bytes) -> Reply:
-        """Send this session each change of a key from now on."""
-        _refuse_other_pattern(b"watch", key)
-        refuse_long_key(self.pipeline, selected(client), key)
-        if client.revoked:
-            # The session was closed for the memory of its subscriptions.
-            raise CommandError(TOO_MANY % self.pipeline.limits.watch_total)
-        self.pipeline.subscriptions.subscribe(client, selected(client), key)
-        if not self.pipeline.subscriptions.make_room():
-            self.pipeline.subscriptions.unsubscribe(client, selected(client), key)
-            raise CommandError(TOO_MANY % self.pipeline.limits.watch_total)
-        return OK
+    @operation(Needs.DATABASE, Action.LIST, waits=True)
+    def list_entries(
+        self, client: Session, pattern: bytes, limit: int, after: bytes, reverse: bool
+    ) -> Entries | Deferred[Entries]:
+        """Read the entries of a pattern, in order; a large database in slices.
 
-    def unwatch(self, client: Session, key: bytes) -> Reply:
-        """End a subscription."""
-        _refuse_other_pattern(b"unwatch", key)
-        self.pipeline.subscriptions.unsubscribe(client, selected(client), key)
-        return OK
+        :param after: the key after which they begin; empty for the first.
+        """
+        database, audience, now = selected(client), audience_of(client), self.wall()
+        check_length(self.limits, pattern)
+        patterns, limit = Patterns([pattern], audience), min(limit, MOST_LISTED)
+        # Take the position before scanning; the scan may miss new keys.
+        position = position_of(self.journal, audience, self.journal.index)
+        found: list[bytes] = []
 
-    def unwatch_all(self, client: Session) -> Outcome:
-        """End all subscriptions of this session to the selected database; many of them in steps."""
-        database = selected(client)
-        if len(client.watching.get(database, ())) > subscriptions.AT_ONCE:
-            ended = self.pipeline.streams.work(
-                self.pipeline.subscriptions.unsubscribe_in_steps(client, database)
-            )
-            return ended.addCallback(lambda _: OK)
-        self.pipeline.subscriptions.unsubscribe_all(client, database)
-        return OK
+        def steps() -> Iterator[None]:
+            for keys in patterns.all_keys(database):
+                if after:
+                    keys = [key for key in keys if (key < after if reverse else key > after)]
+                if database.lifetimes.by_key:
+                    keys = [key for key in keys if not database.is_overdue(key, now)]
+                found.extend(key for key in keys if database.value(key) is not None)
+                found.sort(reverse=reverse)
+                del found[limit + 1 :]
+                yield None
+
+        def answer(_: object) -> Entries:
+            if client.audience is not audience or client.database is not database:
+                raise CommandError(INTERRUPTED)
+            entries, size, more = [], 0, len(found) > limit
+            for entry in map(database.find, found[:limit]):
+                if size > LONGEST_ANSWER:
+                    more = True
+                elif entry is not None and (value := entry[VALUE]) is not None:
+                    entries.append(entry)
+                    size += _EACH + len(entry[KEY]) + len(value)
+            client.needed = self.journal.index
+            return Entries(entries, more, position)
+
+        if database.key_count() > self.limits.keys_at_once:
+            return self.scheduler.work(steps()).addCallback(answer)
+        return answer(list(steps()))
 
 
-def _shown(key: bytes, value: bytes | None) -> bytes:
-    if value is None:
-        return EMPTY
-    return HIDDEN if is_secret(key) else value
+def audience_of(client: Session) -> Audience:
+    """Return the audience of a session of the JSON dialect."""
+    assert client.audience is not None
+    return client.audience
 
 
-def _refuse_other_pattern(word: bytes, key: bytes) -> None:
-    """Refuse a pattern other than ``x*``. It would be taken as the name of one key, and the client
-    would wait for events that never come.
+def check_length(limits: Limits, pattern: bytes) -> None:
+    """Refuse a key or pattern that is too long.
 
-    :raise CommandError: the key has a ``*`` before its end.
+    :raise CommandError: if it is.
     """
-    if b"*" in key[:-1]:
-        raise CommandError(word + b" takes a key, or a pattern such as card*: " + shorten(key))
+    if len(pattern) > limits.key:
+        raise CommandError(b"key too long: the limit is %d bytes" % limits.key, ErrorKind.TOO_LARGE)

@@ -1,164 +1,106 @@
-"""get, watch and unwatch."""
+"""The operations that begin and end watches.
+
+A classic watch sends each change from now on. One of the JSON dialect first sends what the client
+lacks, by the position that it names; :mod:`nuntwist.engine.changes` goes on from there.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from typing import Any, Final
+from dataclasses import dataclass
+from typing import Any
 
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from nuntwist.database.json_values import key_of, members_of, pattern_of
-from nuntwist.dialects.classic.replies import NOT_CAUGHT_UP, OK, Reply
-from nuntwist.dialects.jsonrpc.parser import Get, Watch
-from nuntwist.engine.changes import Changes, encode_entry
-from nuntwist.engine.dispatch import Outcome
+from nuntwist.access.policy import Action
+from nuntwist.calls.call import Needs, operation
+from nuntwist.calls.results import Watching
+from nuntwist.database.limits import Limits
+from nuntwist.engine.batches import Batches
+from nuntwist.engine.changes import Changes
 from nuntwist.engine.history import STEP_KEYS, History, Keys, Patterns, position_of
-from nuntwist.engine.journal import Currency
-from nuntwist.engine.pipeline import Pipeline
-from nuntwist.errors import CommandError, StorageUnavailable
-from nuntwist.operations.common import read_entry, selected
-from nuntwist.sessions.session import Audience, Session
-from nuntwist.values import VALUE
-
-MOST_LISTED: Final = 10_000
-"""Entries in one answer to ``get`` with a pattern."""
-LONGEST_ANSWER: Final = 256 << 10
-"""Bytes after which such an answer ends."""
-INTERRUPTED: Final = b"interrupted: the rights or the database have changed meanwhile"
+from nuntwist.engine.journal import Currency, Journal
+from nuntwist.engine.scheduler import Scheduler
+from nuntwist.errors import NOT_CAUGHT_UP, CommandError, ErrorKind, StorageUnavailable, shorten
+from nuntwist.operations.common import selected
+from nuntwist.operations.reads import INTERRUPTED, audience_of, check_length
+from nuntwist.sessions.session import Session
+from nuntwist.sessions.subscriptions import AT_ONCE, Subscriptions
 
 
-class Reading:
-    """The handlers of a node's reads.
+@dataclass(eq=False)
+class Watches:
+    """The operations on the subscriptions of a session."""
 
-    :param call_later: IReactorTime.callLater.
-    :param wall: wall time in seconds since 1970.
-    """
+    subscriptions: Subscriptions
+    changes: Changes
+    history: History
+    journal: Journal
+    scheduler: Scheduler
+    batches: Batches
+    limits: Limits
 
-    def __init__(
-        self,
-        pipeline: Pipeline,
-        changes: Changes,
-        call_later: Callable[..., Any],
-        wall: Callable[[], float],
-    ) -> None:
-        self._wall = wall
-        self._pipeline = pipeline
-        self._journal = pipeline.journal
-        self._history = History(pipeline.journal, pipeline.counters)
-        self._changes = changes
-        self._call_later = call_later
+    @operation(Needs.DATABASE, Action.READ)
+    def watch(self, client: Session, key: bytes) -> None:
+        """Send a classic session each change of a key, or of a prefix with ``*``, from now on."""
+        _refuse_other_pattern(b"watch", key)
+        # An import may have brought a longer key, which stays in use.
+        if selected(client).value(key) is None:
+            check_length(self.limits, key)
+        self._subscribe(client, [key])
 
-    # -- get -----------------------------------------------------------------------------------
+    @operation(Needs.DATABASE, waits=True)
+    def watch_patterns(
+        self, client: Session, patterns: list[bytes], since: str
+    ) -> Deferred[Watching]:
+        """Send a session of the JSON dialect what it lacks, then each change.
 
-    def get(self, client: Session, request: Get) -> Reply:
-        """Read a key."""
-        key = key_of(request.key or "")
-        if not _audience(client).sees(key, True):
-            raise CommandError(b"permission denied")
-        entry = read_entry(client, key, self._wall())
-        return OK if entry is None else Reply((b"{%b}" % members_of(entry),))
-
-    def list_keys(self, client: Session, request: Get) -> Outcome:
-        """Read the keys of a pattern, in order; a large database in slices."""
-        database, audience = selected(client), _audience(client)
-        patterns = Patterns([self._allowed(audience, request.pattern or "")], audience)
-        limit, after = min(request.limit, MOST_LISTED), request.after.encode()
-        # Of the beginning, because a key that comes during the search may be missed.
-        position = position_of(self._journal, audience, self._journal.index)
-        found: list[bytes] = []
-
-        def steps() -> Iterator[None]:
-            now = self._wall()
-            for keys in patterns.all_keys(database):
-                if after:
-                    keys = [
-                        key for key in keys if (key < after if request.reverse else key > after)
-                    ]
-                if database.lifetimes.by_key:
-                    keys = [key for key in keys if not database.is_overdue(key, now)]
-                found.extend(key for key in keys if database.value(key) is not None)
-                found.sort(reverse=request.reverse)
-                del found[limit + 1 :]
-                yield None
-
-        def answer(_: object) -> Reply:
-            if client.audience is not audience or client.database is not database:
-                raise CommandError(INTERRUPTED)
-            entries, size, more = [], 0, len(found) > limit
-            for entry in map(database.find, found[:limit]):
-                if size > LONGEST_ANSWER:
-                    more = True
-                elif entry is not None and entry[VALUE] is not None:
-                    entries.append(encode_entry(entry))
-                    size += len(entries[-1])
-            client.needed = self._journal.index
-            text = b'{"entries":[%b],"more":%b,"position":"%b"}'
-            return Reply((text % (b",".join(entries), _boolean(more), position),))
-
-        if database.key_count() > self._pipeline.limits.keys_at_once:
-            return self._pipeline.streams.work(steps()).addCallback(answer)
-        return answer(list(steps()))
-
-    def _allowed(self, audience: Audience, text: str) -> bytes:
-        """Check a key or pattern to read.
-
-        :raise CommandError: it is none, or the session could read no key of it.
+        :param since: the position up to which it knows the patterns; empty for none.
         """
-        pattern, longest = pattern_of(text), self._pipeline.limits.key
-        if len(pattern) > longest:
-            raise CommandError(b"key too long: the limit is %d bytes" % longest)
-        if not audience.reaches(pattern):
-            raise CommandError(b"permission denied")
-        return pattern
-
-    # -- watch ---------------------------------------------------------------------------------
-
-    def watch(self, client: Session, request: Watch) -> Deferred[Reply]:
-        """Watch patterns: send what the client lacks, then each change."""
-        if not self._history.is_ahead(request.since):
-            return self._watch(client, request)
+        if not self.history.is_ahead(since):
+            return self._watch(client, patterns, since)
 
         # The client knows more than this node, so it must not get the older state here. Either
         # this node is behind, or the log has lost the position. A linearizable read tells which.
-        def refuse(reason: Failure) -> Deferred[Reply]:
+        def refuse(reason: Failure) -> Deferred[Watching]:
             reason.trap(CommandError)
             raise CommandError(NOT_CAUGHT_UP)
 
-        def watch_later(_: object) -> Deferred[Reply]:
+        def watch_later(_: object) -> Deferred[Watching]:
             # The call that has applied the last entry is still running.
             later: Deferred[None] = Deferred()
-            self._call_later(0.0, later.callback, None)
-            return later.addCallback(lambda _: self._watch(client, request))
+            self.scheduler.call_later(0.0, later.callback, None)
+            return later.addCallback(lambda _: self._watch(client, patterns, since))
 
-        confirmed: Deferred[Any] = self._pipeline.concerns.when_linearizable()
+        confirmed: Deferred[Any] = self.batches.concerns.when_linearizable()
         return confirmed.addCallbacks(watch_later, refuse)
 
-    def _watch(self, client: Session, request: Watch) -> Deferred[Reply]:
-        database, audience, journal = selected(client), _audience(client), self._journal
+    def _watch(self, client: Session, wanted: list[bytes], position: str) -> Deferred[Watching]:
+        database, audience, journal = selected(client), audience_of(client), self.journal
         if journal.currency is not Currency.CURRENT:
             raise CommandError(NOT_CAUGHT_UP)
-        wanted = [self._allowed(audience, text) for text in request.patterns]
-        self._pipeline.commit()
+        for pattern in wanted:
+            check_length(self.limits, pattern)
+            audience.policy.check(Action.LIST, pattern)
+        self.batches.commit()
         self._subscribe(client, wanted)
         patterns, until = Patterns(wanted, audience), journal.index
-        since = self._history.find(audience, request.since)
+        since = self.history.find(audience, position)
         is_reset = True
 
         def lacking() -> Keys:
             nonlocal is_reset
             if since is not None:
-                found = yield from self._history.changes_since(database, patterns, since, until)
+                found = yield from self.history.changes_since(database, patterns, since, until)
                 is_reset = not found
             if is_reset:
                 yield from patterns.all_keys(database)
 
-        def answer(is_complete: bool) -> Reply:
+        def answer(is_complete: bool) -> Watching:
             if not is_complete:
                 raise CommandError(INTERRUPTED)
             client.needed = journal.index
-            position = position_of(journal, audience, journal.index)
-            return Reply((b'{"position":"%b","reset":%b}' % (position, _boolean(is_reset)),))
+            return Watching(position_of(journal, audience, journal.index), is_reset)
 
         written = None
         if since is not None and journal.durable < until:
@@ -166,36 +108,50 @@ class Reading:
             # A full sync closes the session.
             written.addErrback(lambda reason: reason.trap(StorageUnavailable))
         are_few = since is not None or not patterns.prefixes or database.key_count() < STEP_KEYS
-        return self._changes.send(client, lacking(), written, are_few).addCallback(answer)
+        return self.changes.send(client, lacking(), written, are_few).addCallback(answer)
 
     def _subscribe(self, client: Session, patterns: list[bytes]) -> None:
         """Subscribe to all patterns, or to none.
 
-        :raise CommandError: there are too many watches.
+        :raise CommandError: if there are too many watches.
         """
         database = selected(client)
         new = [one for one in patterns if one not in client.watching.get(database, ())]
         try:
             for pattern in new:
-                self._pipeline.subscriptions.subscribe(client, database, pattern)
-            if not self._pipeline.subscriptions.make_room() or client.revoked:
-                raise CommandError(b"too many watches of all connections together")
+                self.subscriptions.subscribe(client, database, pattern)
+            # A revoked session was closed for the memory of its subscriptions.
+            if not self.subscriptions.make_room() or client.revoked:
+                text = b"too many watches of all connections together: they may take %d bytes"
+                raise CommandError(text % self.limits.watch_total, ErrorKind.TOO_LARGE)
         except CommandError:
             for pattern in new:
-                self._pipeline.subscriptions.unsubscribe(client, database, pattern)
+                self.subscriptions.unsubscribe(client, database, pattern)
             raise
 
-    def unwatch(self, client: Session, request: Watch) -> Reply:
-        """End watches."""
-        for pattern in [pattern_of(text) for text in request.patterns]:
-            self._pipeline.subscriptions.unsubscribe(client, selected(client), pattern)
-        return OK
+    @operation(Needs.DATABASE)
+    def unwatch(self, client: Session, *patterns: bytes) -> None:
+        """End subscriptions."""
+        for pattern in patterns:
+            if client.audience is None:
+                _refuse_other_pattern(b"unwatch", pattern)
+            self.subscriptions.unsubscribe(client, selected(client), pattern)
+
+    @operation(Needs.DATABASE, waits=True)
+    def unwatch_all(self, client: Session) -> Deferred[Any] | None:
+        """End all subscriptions of a session to the selected database; many of them in steps."""
+        database = selected(client)
+        if len(client.watching.get(database, ())) > AT_ONCE:
+            return self.scheduler.work(self.subscriptions.unsubscribe_in_steps(client, database))
+        self.subscriptions.unsubscribe_all(client, database)
+        return None
 
 
-def _audience(client: Session) -> Audience:
-    assert client.audience is not None
-    return client.audience
+def _refuse_other_pattern(word: bytes, key: bytes) -> None:
+    """Refuse a classic pattern other than ``x*``. It would be taken as the name of one key, and the
+    client would wait for events that never come.
 
-
-def _boolean(value: bool) -> bytes:
-    return b"true" if value else b"false"
+    :raise CommandError: if the key has a ``*`` before its end.
+    """
+    if b"*" in key[:-1]:
+        raise CommandError(word + b" takes a key, or a pattern such as card*: " + shorten(key))

@@ -1,303 +1,370 @@
-"""set, merge, increment, remove, transaction and publish.
+"""The one function that does all writes of keys: :meth:`Writer.write`.
 
-All of them are a list of operations: first every right and condition is checked, then all are done,
-in one batch. A write with a number is kept in the table of sessions together with its answer, so it
-runs once however often it is sent (:mod:`nuntwist.engine.retries`).
+The writes of both dialects, REST, arbiters, expiry and plugins come here. Each is first turned into
+the changes that it would make::
+
+    authorise ──▶ condition ──▶ compute ──▶ validate
+
+Then the quota is checked for all of them together, and only then are they applied, in one batch.
+Nothing can fail after the first change, because nothing in memory is ever undone.
+
+Only a restore and replication go around this: they apply entries that were decided already.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final
+from dataclasses import dataclass
+from typing import Final, NamedTuple
 
-from msgspec import Raw, json
+from msgspec import structs
+from twisted.logger import Logger
 
-from nuntwist.database.database import CONFLICT_PREFIX, CONNECTIONS_KEY, Database
-from nuntwist.database.json_values import (
-    key_of,
-    members_of,
-    merge,
-    to_json,
-    to_text,
-    version_of,
-    writable_key_of,
+from nuntwist.access.policy import ADMIN, Action, Policy, Principal
+from nuntwist.calls.requests import Write
+from nuntwist.calls.results import Written
+from nuntwist.counters import Counters
+from nuntwist.database import json_values
+from nuntwist.database.catalogue import Catalogue
+from nuntwist.database.database import (
+    CONFLICT_PREFIX,
+    CONNECTIONS_KEY,
+    SERVER_PREFIXES,
+    SIGNING_KEYS,
+    TOKEN_KEY,
+    Database,
 )
-from nuntwist.database.lifetimes import Lifetime
-from nuntwist.dialects.classic.parser import parse_number
-from nuntwist.dialects.classic.replies import OK, Reply, failure
-from nuntwist.dialects.jsonrpc.parser import (
-    EMPTY,
-    MOST_OPERATIONS,
-    End,
-    Malformed,
-    Operation,
-    Publish,
-    Single,
-    Transaction,
-    operations_of,
-)
-from nuntwist.engine.retries import Kept, Retries
-from nuntwist.errors import CommandError
-from nuntwist.operations.common import depends_on, refuse_over_quota, selected
-from nuntwist.operations.expiry import Expiry, set_lifetime
+from nuntwist.database.limits import TELL_SECONDS, Limits
+from nuntwist.database.versions import ANY_VERSION, next_version, refuse_jump, version_of
+from nuntwist.engine.arbitration import Arbitration
+from nuntwist.engine.state_machine import StateMachine
+from nuntwist.errors import CommandError, Error, ErrorKind
+from nuntwist.operations.conventions import CONVENTIONS
+from nuntwist.operations.validators import Validators
+from nuntwist.operations.write_kinds import KINDS
 from nuntwist.sessions.session import Session
-from nuntwist.values import IN_RESOLUTION, INDEX, KEY, PUBLISH, REMOVE, SET, VALUE, VERSION, Op
+from nuntwist.values import IN_RESOLUTION, INDEX, REMOVE, SET, VALUE, Op, StampClock
 
-if TYPE_CHECKING:
-    from nuntwist.engine.pipeline import Pipeline
-
-MOST_COUNTED: Final = 2**53 - 1
-"""The largest whole number that every reader of JSON takes as it is."""
+MOST_WRITES: Final = 1_000
+"""Writes of one transaction."""
 LONGEST_TTL: Final = 100 * 366 * 86_400_000
 """A hundred years, in milliseconds."""
-UNANSWERED: Final = 64
-"""Numbered writes of a session whose answers are kept."""
-REPEAT_SECONDS: Final = 1_800.0
-"""How long after its first sending a client may repeat a write."""
-_RIGHTS: Final = {"set": b"w", "merge": b"w", "increment": b"i", "remove": b"x", "check": b"r"}
-_UNKNOWN: Final = b"outcome_unknown: this write may have been done, and its session is not kept"
-_OUT_OF_ORDER: Final = (
-    b"interrupted: write %d of this session is missing; repeat it first, or count it as `answered`"
-)
+_NO_ARBITER: Final = b"An conflitct happend and there is no arbiter client not connected"
+_log = Logger()
 
 
-class Writing:
-    """The handlers of a node's writes.
+class Author(NamedTuple):
+    """Who writes.
 
-    :param wall: wall time in seconds since 1970.
+    :ivar name: the public name of the session; empty if it has none.
+    :ivar owner: what its ephemeral keys belong to.
     """
 
-    def __init__(
-        self,
-        pipeline: Pipeline,
-        expiry: Expiry,
-        wall: Callable[[], float],
-    ) -> None:
-        self._pipeline = pipeline
-        self._expiry = expiry
-        self._limits = pipeline.limits
-        self._wall = wall
+    principal: Principal
+    policy: Policy
+    name: bytes = b""
+    owner: bytes = b""
 
-    # -- once ----------------------------------------------------------------------------------
+    @classmethod
+    def of(cls, client: Session) -> Author:
+        """Return the author of a session's writes."""
+        return cls(client.principal, client.policy, client.name, client.owner)
 
-    def write(self, client: Session, request: Single | Transaction | Malformed) -> Reply:
-        """Do all operations of a request, or none. Numbered writes run once, and in order."""
-        database, once, answered = _writable(client), request.once, request.answered or 0
-        if not once:
-            return self._outcome(client, database, request)
-        if client.page is None or not client.page.name:
-            raise CommandError(b"invalid: `once` needs a session, named in the login")
-        name, retries = client.page.name, Retries(self._pipeline, database)
-        kept = retries.find(name)
-        if kept is None:
-            kept = Kept(1, {})
-            if retries.has_dropped_since(self._wall() - REPEAT_SECONDS):
-                # The table may have had this session, with this write or with earlier ones.
-                kept.lowest = once + request.again
-            elif not client.may_write:
-                # A session that can change nothing leaves nothing behind.
-                kept.lowest = once
-        if once in kept.answers:
-            return kept.replies(once)[0]
-        if once < kept.lowest:
-            raise CommandError(_UNKNOWN)
-        if not kept.follows(once, answered):
-            raise CommandError(_OUT_OF_ORDER % (once - 1))
-        reply = self._outcome(client, database, request)
-        # A refusal is kept too. If it were repeated after later writes, it might succeed.
-        if kept.answers or client.may_write:
-            kept.add(once, max(answered, once - UNANSWERED) + 1, (reply,))
-            retries.keep(name, kept)
-        return reply
 
-    def _outcome(
-        self, client: Session, database: Database, request: Single | Transaction | Malformed
-    ) -> Reply:
-        if isinstance(request, Malformed):
-            return failure(request.error)
-        try:
-            return self._write(client, database, request)
-        except CommandError as error:
-            return failure(error.message)
+NODE: Final = Author(Principal(admin=True), ADMIN)
+"""The author of what the node writes by itself."""
 
-    # -- operations ----------------------------------------------------------------------------
 
-    def _write(self, client: Session, database: Database, request: Single | Transaction) -> Reply:
-        operations = operations_of(request)
-        if len(operations) > MOST_OPERATIONS:
-            raise CommandError(b"too_large: a transaction may have %d operations" % MOST_OPERATIONS)
-        changes, keys, merged = [], set[bytes](), 0
-        for place, one in enumerate(operations):
-            where = b"" if one is request else b'"index":%d' % place
+@dataclass(slots=True)
+class _Change:
+    """What is done to one key when all checks have passed.
+
+    :ivar old: the entry that it replaces.
+    :ivar value: None removes the key.
+    :ivar lifetime: when the key ends, and its owner.
+    """
+
+    key: bytes
+    old: Op | None
+    value: bytes | None
+    version: int
+    lifetime: tuple[int, bytes] = (0, b"")
+
+
+@dataclass(eq=False)
+class Writer:
+    """Does the writes of a node.
+
+    :param wall: wall time in seconds since 1970.
+    :param seconds: monotonic time, in seconds.
+    """
+
+    catalogue: Catalogue
+    state: StateMachine
+    arbitration: Arbitration
+    validators: Validators
+    stamps: StampClock
+    limits: Limits
+    counters: Counters
+    wall: Callable[[], float]
+    seconds: Callable[[], float]
+
+    def write(self, author: Author, database: Database, writes: Sequence[Write]) -> Written | Error:
+        """Do all writes, or none.
+
+        :return: the result, or why they are refused, with the index of the write. A classic write
+            that becomes a conflict for an arbiter gives an error too, and that conflict is stored.
+        :raise CommandError: if the node takes no writes now.
+        """
+        if len(writes) > MOST_WRITES:
+            text = b"a transaction may have %d operations" % MOST_WRITES
+            return Error(ErrorKind.TOO_LARGE, text)
+        changes: dict[bytes, _Change] = {}
+        seen: set[bytes] = set()
+        read = 0
+        for index, write in enumerate(writes):
+            kind, old = KINDS[write.kind], database.find(write.key)
+            if old is not None and old[VALUE] is None:
+                old = None
+            held = None if old is None else old[VALUE]
             try:
-                key = writable_key_of(one.key) if _gives_value(one) else key_of(one.key)
-                if key in keys:
-                    raise CommandError(b"invalid: a transaction may have one operation a key")
-                keys.add(key)
-                entry = depends_on(client, database.find(key))
-                if entry is not None and entry[VALUE] is None:
-                    entry = None
-                self._check_key(client, key, one)
-                is_taken = one.renew and entry and not _is_own(client, database.lifetimes.of(entry))
-                if is_taken or not _is_met(one, entry):
-                    return _conflict(entry if client.may(b"r", key) else None, where)
-                merged += len(entry[VALUE] or b"") if entry and one.op == "merge" else 0
-                if merged > self._limits.line:
-                    raise CommandError(b"too_large: the values to merge into are too long")
-                changes.append((key, one, entry, self._new_value(one, entry)))
+                if write.key in seen:
+                    raise CommandError(b"a transaction may have one operation a key")
+                seen.add(write.key)
+                self.authorise(author, database, write)
+                version = self._condition(author, database, write, old)
+                if kind.compute is None and (old is None or not kind.replaces):
+                    continue
+                # To compute from old values takes time in proportion to their size.
+                read += 0 if kind.replaces else len(held or b"")
+                if read > self.limits.line:
+                    text = b"the values to merge into are too long"
+                    raise CommandError(text, ErrorKind.TOO_LARGE)
+                value = None if kind.compute is None else kind.compute(held, write)
+                if version is None:
+                    return self._open_conflict(database, write, old, value or b"")
+                if write.source != "node":
+                    value = self.validators.run(author.principal, database, write.key, held, value)
+                    self.check_size(value)
             except CommandError as error:
-                return Reply((b"{%b}" % where,), error.message)
-        if database.usage is not None:
-            writes = [(entry, key, value) for key, _, entry, value in changes if value is not None]
-            refuse_over_quota(self._pipeline, database, *writes)
-        changed = [self._apply(client, database, *change) for change in changes]
-        return _answer(client, request, changed)
+                return structs.replace(error.error, index=index)
+            lifetime = self._lifetime(author, database, write, old)
+            changes[write.key] = _Change(write.key, old, value, version, lifetime)
+        if database.usage is not None and writes and not CONVENTIONS[writes[-1].source].is_decided:
+            refusal = self._over_quota(database, list(changes.values()))
+            if refusal is not None:
+                return refusal
+        for change in changes.values():
+            self._apply(database, change)
+        return _result(author.policy, database, writes, changes)
 
-    def _check_key(self, client: Session, key: bytes, one: Operation) -> None:
-        if key.startswith(b"$") and (_gives_value(one) or _is_servers(key)):
-            raise CommandError(b"forbidden: keys that begin with $ belong to the server")
-        # A lifetime removes the key later, so it needs the right to remove.
-        ends = one.ephemeral or one.ttl_ms is not None
-        if not client.may(_RIGHTS[one.op], key) or (ends and not client.may(b"x", key)):
-            raise CommandError(b"permission denied")
-        # An import may have brought a longer key.
-        if len(key) > self._limits.key and _gives_value(one):
-            raise CommandError(b"key too long: the limit is %d bytes" % self._limits.key)
-        if one.ttl_ms is not None and not 0 < one.ttl_ms <= LONGEST_TTL:
-            raise CommandError(b"invalid: ttl_ms must be above 0, and a hundred years at most")
-        if one.ephemeral and (client.page is None or not client.page.name):
-            raise CommandError(b"invalid: an ephemeral key needs a session, named in the login")
+    def decide(
+        self, database: Database, key: bytes, value: bytes | None, version: int = -1
+    ) -> None:
+        """Write or remove a key as the node itself, which nothing refuses but the log.
 
-    def _new_value(self, one: Operation, entry: Op | None) -> bytes | None:
-        """The text to store; None for ``remove`` and ``check``."""
-        if one.op != "check" and entry is not None and entry[VERSION] == IN_RESOLUTION:
-            raise CommandError(b"unavailable: an arbiter has yet to decide about this key")
-        if not _gives_value(one):
-            return None
-        held = None if entry is None else entry[VALUE]
-        if one.renew and held is not None:
-            return held
-        if one.op == "increment":
-            return _sum(held, one.by)
-        if one.value == EMPTY:
-            raise CommandError(b"invalid: there is no `value`")
-        text = to_text(bytes(one.value))
-        if one.op == "merge":
-            if held is None:
-                raise CommandError(b"not_found: there is no such key")
-            if bytes(one.value)[:1] == b"{":
-                text = merge(to_json(held), text)
-        longest = self._limits.line
-        if len(text) > longest:
-            raise CommandError(b"value too long: the limit is %d bytes" % longest)
-        return text
+        :param version: the classic version to store; by default the next one.
+        :raise CommandError: if the node takes no writes now.
+        """
+        kind = "remove" if value is None else "set"
+        self.write(NODE, database, [Write("node", kind, key, value, version=version)])
 
-    def _apply(
-        self,
-        client: Session,
-        database: Database,
-        key: bytes,
-        one: Operation,
-        entry: Op | None,
-        value: bytes | None,
-    ) -> Op | None:
-        if one.op == "check" or (value is None and entry is None):
-            return entry
-        change = self._pipeline.change
-        lifetime = database.lifetimes.of(entry)
-        if value is None:
-            changed = change(database, REMOVE, key)
+    # -- authorise -----------------------------------------------------------------------------
+
+    def authorise(self, author: Author, database: Database, write: Write) -> None:
+        """Check that an author may make a write, whatever the key holds.
+
+        :raise CommandError: if not.
+        """
+        if write.source == "node":
+            return
+        key, kind, conventions = write.key, KINDS[write.kind], CONVENTIONS[write.source]
+        if conventions.check_key is not None:
+            conventions.check_key(key, kind.compute is not None)
+        author.policy.check(conventions.right or kind.right, key)
+        if write.ephemeral or write.ttl_ms is not None:
+            # A lifetime removes the key later, so it needs the right to remove.
+            author.policy.check(Action.REMOVE, key)
+            if write.ttl_ms is not None and not 0 < write.ttl_ms <= LONGEST_TTL:
+                raise CommandError(b"ttl_ms must be above 0, and a hundred years at most")
+            if write.ephemeral and not author.name:
+                raise CommandError(b"an ephemeral key needs a session, named in the login")
+        if key[:1] == b"$" or database is self.catalogue.admin:
+            self._refuse_reserved(database, write)
+        # An import may have brought a longer key, which stays in use.
+        if len(key) > self.limits.key and kind.compute and database.value(key) is None:
+            text = b"key too long: the limit is %d bytes" % self.limits.key
+            raise CommandError(text, ErrorKind.TOO_LARGE)
+
+    def _refuse_reserved(self, database: Database, write: Write) -> None:
+        """Refuse a change of a key that only the server writes."""
+        key, is_admins = write.key, database is self.catalogue.admin
+        if is_admins and write.source == "json":
+            why = b"$admin is changed by commands"
+        elif key == TOKEN_KEY and write.kind == "remove":
+            why = b"$$token key cannot be removed"
+        elif key == CONNECTIONS_KEY:
+            why = b"$connections cannot be changed"
+        elif key.startswith(CONFLICT_PREFIX):
+            why = b"conflict keys cannot be changed: an arbiter resolves them"
+        elif key == SIGNING_KEYS:
+            why = b"set-signing-keys sets the keys of signed tokens"
+        elif is_admins and key in self.catalogue.by_name:
+            why = b"%b is a database: its key cannot be changed" % key
+        elif is_admins and key == TOKEN_KEY:
+            why = b"the token of $admin is the admin password: configure it"
+        elif key.startswith(SERVER_PREFIXES):
+            prefix = next(filter(key.startswith, SERVER_PREFIXES))
+            why = b"the server alone writes keys that begin with " + prefix
         else:
-            version = 0 if entry is None else entry[VERSION] + 1
-            changed = change(database, SET, key, value, version)
-        expires, owner = 0, b""
-        if one.ttl_ms is not None:
-            expires = int(self._wall() * 1000.0) + one.ttl_ms
-        keeps = one.op != "set" or one.keep_ttl or one.renew
-        # The owner names a node, and the session may have moved to another one.
-        if client.page is not None and (one.ephemeral or (keeps and _is_own(client, lifetime))):
-            owner = client.page.owner
-        if lifetime is not None and keeps:
-            expires, owner = expires or lifetime.expires, owner or lifetime.owner
-        set_lifetime(self._pipeline, database, changed, expires, owner)
-        return changed
+            return
+        raise CommandError(why, ErrorKind.FORBIDDEN)
 
-    # -- messages, and ends of sessions --------------------------------------------------------
+    # -- condition -----------------------------------------------------------------------------
 
-    def publish(self, client: Session, request: Publish) -> Reply:
-        """Log a message, so that each node tells those who watch the key there."""
-        database, key = _writable(client), writable_key_of(request.key)
-        as_set = Operation(request.key, value=request.value)
-        self._check_key(client, key, as_set)
-        text = to_json(self._new_value(as_set, None) or b"")
-        sender = b"" if client.page is None else client.page.name
-        value = json.encode([sender.decode(), Raw(text)])
-        op = self._pipeline.journal.add(PUBLISH, database.number, key, value)
-        self._pipeline.changes.publish(database, op)
-        self._pipeline.open_turn()
-        return OK
+    def _condition(
+        self, author: Author, database: Database, write: Write, old: Op | None
+    ) -> int | None:
+        """Check the conditions of a write against the entry of its key.
 
-    def end(self, client: Session, request: End) -> Reply:
-        """A session has ended: remove its ephemeral keys."""
-        if not client.admin:
-            raise CommandError(b"permission denied")
-        self._expiry.end_owner(_writable(client), request.owner.encode(), request.index)
-        return OK
+        :return: the classic version to store; None if an arbiter has to decide.
+        :raise CommandError: if they do not hold.
+        """
+        conventions, current = CONVENTIONS[write.source], version_of(old)
+        if conventions.is_decided:
+            is_named = write.version != ANY_VERSION or write.kind == "remove"
+            return write.version if is_named else current + 1
+        if not _is_met(author, database, write, old):
+            shown = old if author.policy.allows(Action.READ, write.key) else None
+            text = b"the key is not as the condition says"
+            raise CommandError(Error(ErrorKind.CONFLICT, text, current=shown))
+        if write.kind == "check":
+            return current
+        if conventions.counts_versions and write.kind != "remove":
+            return _classic_version(database, write, current)
+        if current == IN_RESOLUTION:
+            raise CommandError(b"key is in conflict resolution", ErrorKind.UNAVAILABLE)
+        return ANY_VERSION if write.kind == "remove" else current + 1
+
+    def _open_conflict(
+        self, database: Database, write: Write, old: Op | None, value: bytes
+    ) -> Error:
+        """Turn a write into a conflict; :mod:`nuntwist.operations.conflicts` has the format."""
+        key, current = write.key, version_of(old)
+        if current != IN_RESOLUTION and not self.arbitration.has_arbiter(database):
+            return Error(ErrorKind.CONFLICT, _NO_ARBITER)
+        before, shown = b"" if old is None else old[VALUE] or b"", current
+        above = max(0, current + 1)
+        if pending := database.conflicts.get(key):
+            before, shown = pending[-1], write.version + len(pending)
+            above = version_of(database.find(pending[-1]))
+        number = self.stamps.next()
+        conflict = b"%b%b_%d" % (CONFLICT_PREFIX, key, number)
+        text = b"resolve %d %b %d %b %b %b" % (number, database.name, shown, key, before, value)
+        changes = [_Change(conflict, None, text, above)]
+        if current != IN_RESOLUTION:
+            changes.append(_Change(key, old, before, IN_RESOLUTION))
+        refusal = self._over_quota(database, changes)
+        if refusal is not None:
+            return refusal
+        for change in changes:
+            self._apply(database, change)
+        return Error(ErrorKind.CONFLICT, b"$$conflitct unresolved " + conflict)
+
+    # -- limits --------------------------------------------------------------------------------
+
+    def check_size(self, value: bytes | None) -> None:
+        """Refuse a value that could not be sent to a client.
+
+        :raise CommandError: if it is too long.
+        """
+        if value is not None and len(value) > self.limits.line:
+            text = b"value too long: the limit is %d bytes" % self.limits.line
+            raise CommandError(text, ErrorKind.TOO_LARGE)
+
+    def _over_quota(self, database: Database, changes: Sequence[_Change]) -> Error | None:
+        """Return the error if a database has no room. Count it, and log one a minute."""
+        usage = database.usage
+        # The keys of the server are never refused, so an admin can act on a full database.
+        writes = [
+            (c.old, c.key, c.value) for c in changes if c.value is not None and c.key[:2] != b"$$"
+        ]
+        refusal = None if usage is None else usage.refusal(*writes)
+        if usage is None or refusal is None:
+            return None
+        self.counters.quota_refusals += 1
+        now = self.seconds()
+        if usage.told_at is None or now >= usage.told_at + TELL_SECONDS:
+            usage.told_at = now
+            _log.warn(
+                "the database {name} is full, its writes are refused: {keys} keys of {size} bytes"
+                "; remove keys, or raise NUN_MAX_DATABASE_SIZE",
+                name=database.name.decode(),
+                keys=usage.keys,
+                size=usage.size,
+            )
+        return Error(ErrorKind.TOO_LARGE, refusal)
+
+    # -- apply ---------------------------------------------------------------------------------
+
+    def _lifetime(
+        self, author: Author, database: Database, write: Write, old: Op | None
+    ) -> tuple[int, bytes]:
+        """Return when the key ends after a write, and its owner."""
+        expires, owner = write.lifetime or (0, b"")
+        if write.ttl_ms is not None:
+            expires = int(self.wall() * 1000.0) + write.ttl_ms
+        if write.ephemeral:
+            owner = author.owner
+        keeps = not KINDS[write.kind].replaces or write.keep_ttl or write.renew
+        if keeps and (lifetime := database.lifetimes.of(old)) is not None:
+            # The owner names a node, and the session may have moved to another one.
+            kept_owner = author.owner if _owns(author, database, old) else lifetime.owner
+            return expires or lifetime.expires, owner or kept_owner
+        return expires, owner
+
+    def _apply(self, database: Database, change: _Change) -> None:
+        kind = REMOVE if change.value is None else SET
+        entry = self.state.change(database, kind, change.key, change.value, change.version)
+        self.state.set_lifetime(database, entry, *change.lifetime)
 
 
-def _writable(client: Session) -> Database:
-    database = selected(client)
-    if database.name == b"$admin":
-        raise CommandError(b"forbidden: $admin is changed by commands")
-    return database
+def _owns(author: Author, database: Database, entry: Op | None) -> bool:
+    lifetime = database.lifetimes.of(entry)
+    return lifetime is not None and lifetime.owner.startswith(author.name + b"@")
 
 
-def _gives_value(one: Operation) -> bool:
-    return one.op not in ("remove", "check")
-
-
-def _is_servers(key: bytes) -> bool:
-    """Whether a key that begins with ``$`` is the server's; a classic client can make others."""
-    return key == CONNECTIONS_KEY or key.startswith((b"$$", CONFLICT_PREFIX))
-
-
-def _is_own(client: Session, lifetime: Lifetime | None) -> bool:
-    return bool(lifetime and client.page and lifetime.owner.startswith(client.page.name + b"@"))
-
-
-def _is_met(one: Operation, entry: Op | None) -> bool:
-    if one.if_exists is not None and one.if_exists != (entry is not None):
+def _is_met(author: Author, database: Database, write: Write, old: Op | None) -> bool:
+    if old is None:
+        return not write.if_exists and write.if_version is None
+    if write.if_exists is False or (write.renew and not _owns(author, database, old)):
         return False
-    if one.if_version is None:
-        return True
-    return entry is not None and version_of(entry).decode() == one.if_version
+    return write.if_version is None or json_values.version_of(old).decode() == write.if_version
 
 
-def _conflict(entry: Op | None, where: bytes) -> Reply:
-    """The error that tells the current version and value."""
-    parts = [where] if where else []
-    if entry is not None:
-        parts.append(members_of(entry))
-    return Reply((b"{%b}" % b",".join(parts),), b"conflict: the key is not as the condition says")
+def _classic_version(database: Database, write: Write, current: int) -> int | None:
+    """Return the version to store by the strategy of a database; None if an arbiter decides."""
+    refuse_jump(current, write.version)
+    version = next_version(current, write.version)
+    if version is not None:
+        return version
+    if database.strategy == b"none":
+        raise CommandError(b"Invalid version!", ErrorKind.CONFLICT)
+    # No arbiter may see a secure key, so there the newest write wins too.
+    return current + 1 if database.strategy == b"newer" or write.key[:2] == b"$$" else None
 
 
-def _sum(held: bytes | None, by: int) -> bytes:
-    number = 0 if held is None else parse_number(held, -MOST_COUNTED, MOST_COUNTED)
-    if number is None or abs(number + by) > MOST_COUNTED:
-        raise CommandError(b"invalid: the key holds no whole number, or the sum is beyond 2^53")
-    return b"%d" % (number + by)
-
-
-def _answer(client: Session, request: Single | Transaction, changed: Sequence[Op | None]) -> Reply:
-    last, sums = None, []
-    for one, op in zip(operations_of(request), changed, strict=True):
-        if op is not None and (last is None or op[INDEX] > last[INDEX]):
-            last = op
-        if one.op == "increment":
-            sums.append((op[VALUE] if op and client.may(b"r", op[KEY]) else None) or b"null")
-    text = b'"version":null' if last is None else b'"version":"%b"' % version_of(last)
-    if isinstance(request, Transaction):
-        text += b',"values":[%b]' % b",".join(sums)
-    elif sums:
-        text += b',"value":' + sums[0]
-    return Reply((b"{%b}" % text,))
+def _result(
+    policy: Policy, database: Database, writes: Sequence[Write], changes: dict[bytes, _Change]
+) -> Written:
+    last, values = None, []
+    for write in writes:
+        entry = database.find(write.key)
+        if entry is None or (entry[VALUE] is None and write.key not in changes):
+            continue
+        if last is None or entry[INDEX] > last[INDEX]:
+            last = entry
+        if KINDS[write.kind].shows_value:
+            shown = entry[VALUE] if policy.allows(Action.READ, write.key) else None
+            values.append("null" if shown is None else json_values.to_json(shown).decode())
+    return Written(None if last is None else json_values.version_of(last).decode(), tuple(values))

@@ -6,7 +6,7 @@ Time, files and the reactor are arguments. A test builds a node on a Clock with 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
@@ -21,35 +21,35 @@ from nuntwist.cluster.full_sync import state_file
 from nuntwist.counters import Counters, NodeInfo
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.clock_skew import ForeignStamps
-from nuntwist.database.database import Database
-from nuntwist.database.lifetimes import Lifetime
 from nuntwist.database.limits import Limits
-from nuntwist.dialects.jsonrpc import parser
-from nuntwist.engine import fast_path_json as fast_path
 from nuntwist.engine.arbitration import Arbitration
-from nuntwist.engine.changes import Changes
-from nuntwist.engine.dispatch import Handler
+from nuntwist.engine.history import History
+from nuntwist.engine.journal import Journal
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.engine.recovery import Recovery
+from nuntwist.engine.registry import Registry
 from nuntwist.engine.replica_set import ReplicaSet
 from nuntwist.engine.revocation import Access
-from nuntwist.engine.state_machine import StateMachine
 from nuntwist.files import Files
-from nuntwist.interfaces import IOplog, IStorage
-from nuntwist.operations import handlers
-from nuntwist.operations import watches as reading
-from nuntwist.operations import writer as writing
+from nuntwist.interfaces import ICommandProvider, IOplog, IStorage, IWriteValidator
 from nuntwist.operations.archives import Archives
 from nuntwist.operations.cluster import Cluster
+from nuntwist.operations.common import Hashing
 from nuntwist.operations.conflicts import Conflicts
+from nuntwist.operations.connection import Connection
 from nuntwist.operations.databases import Databases
 from nuntwist.operations.expiry import Expiry
-from nuntwist.operations.logins import Connection
+from nuntwist.operations.logins import Logins
+from nuntwist.operations.plugin_commands import PluginCommands
 from nuntwist.operations.presence import Presence
-from nuntwist.operations.reads import Reading
+from nuntwist.operations.reads import Reads
 from nuntwist.operations.status import Status
 from nuntwist.operations.users import Users
-from nuntwist.operations.writes import Writing
+from nuntwist.operations.validators import PluginCalls, Validators
+from nuntwist.operations.watches import Watches
+from nuntwist.operations.write_kinds import add_methods
+from nuntwist.operations.writer import Writer
+from nuntwist.operations.writes import Writes
 from nuntwist.snapshots.snapshotter import Snapshotter
 from nuntwist.values import Epoch, StampClock
 
@@ -65,6 +65,8 @@ class Node:
     :param seconds: monotonic time, in seconds.
     :param call_at_end: as for the pipeline.
     :param is_new: as for the recovery.
+    :param plugins: objects that provide the interfaces of plugins.
+    :raise StartError: if a plugin is declared wrongly.
     :ivar replica_set: the set it is in; :mod:`nuntwist.server.replicas` sets it after the recovery.
     :ivar arbitration: sends conflicts to arbiters.
     """
@@ -85,102 +87,115 @@ class Node:
         limits: Limits | None = None,
         call_at_end: Callable[[Callable[[], None]], object] | None = None,
         is_new: bool = False,
+        plugins: Sequence[Any] = (),
     ) -> None:
         self.info, self.oplog, self.storage, self.secrets = info, oplog, storage, secrets
-        self.wall, self._is_new = wall, is_new
-        # The state, and the way of each command through it.
-        self.limits = limits or Limits()
-        self.counters = Counters()
-        self.catalogue = Catalogue(self.limits.quota)
-        self.stamps = StampClock(wall)
-        self.foreign_stamps = ForeignStamps(self.stamps, self.counters)
-        self.pipeline = Pipeline(
-            oplog=oplog,
-            stamps=self.stamps,
+        self.wall, self.plugins, self._is_new = wall, plugins, is_new
+        # The state, and the way of each call through it.
+        limits = self.limits = limits or Limits()
+        counters = self.counters = Counters()
+        catalogue = self.catalogue = Catalogue(limits.quota)
+        stamps = self.stamps = StampClock(wall)
+        self.foreign_stamps = ForeignStamps(stamps, counters)
+        self.registry = Registry()
+        self.plugin_calls = PluginCalls(counters, seconds)
+        validators = Validators(filter(IWriteValidator.providedBy, plugins), self.plugin_calls)
+        journal = self.journal = Journal(oplog, stamps)
+        pipeline = self.pipeline = Pipeline(
+            catalogue=catalogue,
+            journal=journal,
+            registry=self.registry,
+            limits=limits,
+            counters=counters,
+            wall=wall,
             call_later=call_later,
             seconds=seconds,
-            limits=self.limits,
-            counters=self.counters,
             call_at_end=call_at_end,
+            validated=validators.databases,
         )
+        state = self.state = pipeline.state
+        scheduler, batches, connections = pipeline.scheduler, pipeline.batches, pipeline.connections
         # What follows from its operations.
-        pipeline, catalogue = self.pipeline, self.catalogue
-        self.state = StateMachine(pipeline, catalogue)
-        self.arbitration = Arbitration(pipeline, catalogue, self.limits)
-        self.access = Access(pipeline, catalogue, self.arbitration, wall, call_later)
-        self.snapshots = Snapshotter(catalogue, storage, pipeline, call_later)
-        self.state.on_dropped = self.snapshots.drop
-        self.expiry = Expiry(pipeline, catalogue, wall, call_later)
-        # The commands, in both dialects.
-        self.login_throttle = LoginThrottle(self.limits.failed_logins, seconds)
+        self.arbitration = Arbitration(state.feed, connections, journal, scheduler, batches, limits)
+        self.access = Access(
+            catalogue,
+            state.feed,
+            batches,
+            connections,
+            pipeline.subscriptions,
+            self.arbitration,
+            limits,
+            counters,
+            wall,
+            call_later,
+        )
+        self.snapshots = Snapshotter(
+            catalogue, storage, journal, scheduler, batches.commit, limits, counters
+        )
+        state.feed.of_drops.append(self.snapshots.drop)
+        self.writer = Writer(
+            catalogue, state, self.arbitration, validators, stamps, limits, counters, wall, seconds
+        )
+        self.expiry = Expiry(state.feed, self.writer, journal, scheduler, catalogue, wall)
+        address = info.address.encode()
+        self.presence = Presence(pipeline, catalogue, self.expiry, address, self._reachable)
+        self.login_throttle = LoginThrottle(limits.failed_logins, seconds)
+        take_if_due = self.snapshots.take_if_due
         self.archives = Archives(
             catalogue,
-            pipeline.journal,
+            journal,
             Transfers("backup", call_later),
             Transfers("restore", call_later),
-            partial(Restore, self.state, pipeline, catalogue, self.snapshots.take_if_due),
+            partial(Restore, state, journal, scheduler, batches.commit, catalogue, take_if_due),
         )
-        pipeline.dispatcher.handlers = self._handlers(call_later)
-        address = info.address.encode()
-        self.presence = Presence(pipeline, catalogue, call_later, wall, address, self._reachable)
-        catalogue.on_lifetime = self._on_lifetime
-        self._add_json(call_later)
+        self._add_operations()
 
-    def _add_json(self, call_later: Callable[..., Any]) -> None:
-        pipeline = self.pipeline
-        pipeline.changes = changes = Changes(pipeline)
-        reads = reading.Reading(pipeline, changes, call_later, self.wall)
-        writes = writing.Writing(pipeline, self.expiry, self.wall)
-        pipeline.connections.on_left = self.presence.left
-        pipeline.fast_messages = fast_path.run
-        pipeline.dispatcher.parse_message = parser.parse
-        pipeline.dispatcher.handlers |= {
-            parser.GET.word: reads.get,
-            parser.LIST.word: reads.list_keys,
-            parser.WATCH.word: reads.watch,
-            parser.UNWATCH.word: reads.unwatch,
-            parser.LOGIN.word: self.presence.login,
-            parser.WRITE.word: writes.write,
-            parser.PUBLISH.word: writes.publish,
-            parser.END.word: writes.end,
-        }
-
-    def _on_lifetime(self, database: Database, key: bytes, lifetime: Lifetime) -> None:
-        self.expiry.note(database, key, lifetime)
-        if lifetime.owner:
-            self.presence.watch_owners()
-
-    def _handlers(self, call_later: Callable[..., Any]) -> dict[str, Handler]:
-        """Build the commands, each subject from what it uses."""
-        pipeline, catalogue, secrets = self.pipeline, self.catalogue, self.secrets
-        signing_keys = SigningKeys(secrets)
-        conflicts = Conflicts(pipeline, catalogue, self.arbitration)
-        writing = Writing(pipeline, catalogue, secrets, conflicts)
-        databases = Databases(pipeline, catalogue, self.state, secrets, self.snapshots)
+    def _add_operations(self) -> None:
+        """Build the operations, each subject from what it uses; then those of plugins."""
+        pipeline, catalogue, journal = self.pipeline, self.catalogue, self.journal
+        scheduler, batches, writer = pipeline.scheduler, pipeline.batches, self.writer
+        limits, counters, snapshots = self.limits, self.counters, self.snapshots
+        signing_keys = SigningKeys(self.secrets)
+        hashing = Hashing(self.secrets, catalogue, batches.commit)
+        reads = Reads(journal, scheduler, limits, self.wall)
+        writes = Writes(writer, catalogue, self.state, hashing)
+        history, subscriptions = History(journal, counters), pipeline.subscriptions
 
         def replica_set() -> ReplicaSet:
             return self.replica_set
 
-        return handlers(
+        self.registry.add(
+            reads,
+            writes,
             self.archives,
-            Cluster(replica_set, pipeline.dispatcher, catalogue, writing, databases),
-            conflicts,
-            databases,
-            Connection(
-                pipeline,
+            self.presence,
+            Watches(subscriptions, pipeline.changes, history, journal, scheduler, batches, limits),
+            Conflicts(catalogue, self.arbitration, writer, journal, limits),
+            Connection(self.registry, batches.concerns),
+            Cluster(replica_set),
+            Databases(limits, catalogue, self.state, hashing, snapshots),
+            Status(replica_set, catalogue, journal, scheduler, snapshots, counters, self.info),
+            Users(catalogue, writes, writer, hashing, signing_keys, scheduler, limits),
+            Logins(
                 catalogue,
                 self.info,
-                secrets,
+                self.secrets,
                 signing_keys,
                 self.access,
                 self.login_throttle,
-                call_later,
+                self.presence,
+                pipeline.retries,
+                journal,
+                scheduler,
+                batches,
+                limits,
+                counters,
             ),
-            Reading(pipeline, self.wall),
-            Status(replica_set, pipeline, catalogue, self.snapshots, self.info),
-            Users(pipeline, catalogue, writing, secrets, signing_keys),
-            writing,
         )
+        add_methods(self.registry.methods)
+        commands = PluginCommands(self.registry, reads, writer, self.plugin_calls)
+        for provider in filter(ICommandProvider.providedBy, self.plugins):
+            commands.add(provider)
 
     # -- the start ---------------------------------------------------------------------------
 
@@ -202,7 +217,7 @@ class Node:
             replayed, committed = recovery.run_after(received.position), self.oplog.committed
             self.stamps.observe(received.stamp)
             self.snapshots.run_exclusively(self.snapshots.discard_all)
-        self.pipeline.journal.reset(recovery.applied, committed)
+        self.journal.reset(recovery.applied, committed)
         self.stamps.observe(recovery.last_stamp)
         return replayed
 
@@ -214,18 +229,17 @@ class Node:
 
     def lead(self, epoch: Epoch) -> None:
         """Become primary in an epoch that was won."""
-        self.pipeline.commit()
-        self.pipeline.journal.epoch = epoch
+        self.pipeline.batches.commit()
+        self.journal.epoch = epoch
         self.info.role = "Primary"
         self._log.info(
             "this node is primary in epoch {number} at index {index}",
             number=epoch.number,
-            index=self.pipeline.journal.index,
+            index=self.journal.index,
         )
         self.state.drop_staged(self.catalogue.staged())
         self.expiry.lead()
-        if any(database.lifetimes.by_owner for database in self.catalogue.by_id.values()):
-            self.presence.watch_owners()
+        self.presence.watch_all_owners()
 
     def _reachable(self) -> set[bytes] | None:
         """The addresses of the nodes that this primary reaches; None if it is not primary."""

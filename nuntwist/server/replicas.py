@@ -11,6 +11,7 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from nuntwist.access.login_throttle import LoginThrottle
+from nuntwist.calls.requests import TIMEOUT_MS, Concern
 from nuntwist.cluster.election.hard_state import Identity
 from nuntwist.cluster.election.kinds import find_election
 from nuntwist.cluster.election.states import Timing
@@ -21,7 +22,6 @@ from nuntwist.cluster.membership.members import CHECK_SECONDS, SetOptions
 from nuntwist.cluster.replication.replica import Replica
 from nuntwist.cluster.transport.handshake import Peer, peer_key
 from nuntwist.config import NodeConfig
-from nuntwist.dialects.classic.parser import TIMEOUT_MS, Concern
 from nuntwist.errors import StartError
 from nuntwist.files import Files, InThread
 from nuntwist.net.peer_connections import PeerConnections, peer_endpoint
@@ -67,7 +67,9 @@ def real_world(config: NodeConfig, reactor: Any, in_thread: InThread) -> World:
 def replica_of(node: Node) -> Replica:
     """The log and the state of a node, as its set sees them."""
     return Replica(
-        node.pipeline,
+        node.journal,
+        node.pipeline.batches,
+        node.counters,
         node.state,
         node.catalogue,
         node.foreign_stamps,
@@ -78,8 +80,19 @@ def replica_of(node: Node) -> Replica:
 
 def installer_of(node: Node, files: Files, in_thread: InThread) -> Installer:
     """Installs full syncs in a node and its data directory."""
-    swap = StateSwap(node.catalogue, node.pipeline, node.foreign_stamps, node.access)
-    return Installer(swap, node.pipeline, node.snapshots, files, in_thread)
+    pipeline, journal, batches = node.pipeline, node.journal, node.pipeline.batches
+    swap = StateSwap(
+        node.catalogue,
+        journal,
+        pipeline.scheduler,
+        batches,
+        pipeline.connections,
+        node.foreign_stamps,
+        node.access,
+    )
+    return Installer(
+        swap, journal, batches.commit, node.limits, node.counters, node.snapshots, files, in_thread
+    )
 
 
 class Replicas:
@@ -105,7 +118,7 @@ class Replicas:
         journal.majority = config.write_concern == "majority"
         # The state of a full sync may not be committed, and must not be visible then.
         journal.reset(journal.index, journal.committed)
-        node.pipeline.concerns.default = Concern(journal.majority, TIMEOUT_MS)
+        node.pipeline.batches.concerns.default = Concern(journal.majority, TIMEOUT_MS)
         replica = replica_of(node)
         is_alone = not (config.replicate_addresses or identity.hard_state.formed or replica.members)
         identity.record_start(world.boot, config.durability == "disk", is_alone)
@@ -123,6 +136,7 @@ class Replicas:
         )
         self.member = member = Member(
             identity,
+            node.pipeline,
             replica,
             installer_of(node, files, world.in_thread),
             node.arbitration,
@@ -170,10 +184,10 @@ class Replicas:
 
     def flush(self) -> Deferred[None]:
         """Commit what this node can commit by itself, for the last snapshot; fires with None."""
-        pipeline = self.member.replica.pipeline
-        pipeline.commit()
-        flushed: Deferred[None] = pipeline.journal.oplog.sync()
-        return flushed.addCallback(lambda _: pipeline.journal.log.acknowledge())
+        replica = self.member.replica
+        replica.batches.commit()
+        flushed: Deferred[None] = replica.journal.oplog.sync()
+        return flushed.addCallback(lambda _: replica.journal.log.acknowledge())
 
     def stop(self) -> Deferred[None]:
         """Take part no longer; fires with None when the connections to other nodes are closed."""

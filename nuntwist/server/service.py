@@ -39,7 +39,6 @@ from nuntwist.cluster.full_sync import state_file
 from nuntwist.config import NodeConfig
 from nuntwist.counters import NodeInfo
 from nuntwist.database.limits import OUTPUT_LIMIT, Limits, Quota
-from nuntwist.engine.arbitration import DecidedConflicts
 from nuntwist.errors import CommandError, CorruptData, StartError, counted, damaged_file
 from nuntwist.files import DiskFiles, InThread
 from nuntwist.logs import AuditFile
@@ -53,6 +52,7 @@ from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.timeouts import PING_SECONDS
 from nuntwist.net.tls import Certificates
 from nuntwist.net.websocket import WebSocketFactory
+from nuntwist.operations.conflicts import DecidedConflicts
 from nuntwist.oplog.log import FileOplog
 from nuntwist.server import notify
 from nuntwist.server.deleted_files import DeletedFiles
@@ -286,7 +286,9 @@ class NodeService(Service):
             ) from None
         file.writer.start()
         self._closing.callback(file.close)
-        self.node.pipeline.dispatcher.audit = Audit(self.node.catalogue)
+        self.node.pipeline.dispatcher.audit = Audit(
+            self.node.catalogue, self.node.registry.operations
+        )
 
     def _listen(self) -> None:
         pipeline, config = self.node.pipeline, self.config
@@ -350,10 +352,12 @@ class NodeService(Service):
             self._files,
             self.config.dbs_dir,
             self._schedule,
-            node.pipeline.commit,
+            node.pipeline.batches.commit,
         )
         self._deleted_files.start(self._clock)
-        self._decided = DecidedConflicts(node.pipeline, node.catalogue, time.time, self._clock)
+        self._decided = DecidedConflicts(
+            node.writer, node.journal, node.catalogue, time.time, self._clock
+        )
         self._decided.start()
         self._certificates.start(self._clock)
         self._log_timer = LoopingCall(self._oplog.tick)

@@ -13,8 +13,6 @@ The life of a session::
 - ``lifecycle``            connects, ends and disconnects sessions, and selects their databases
 - ``subscriptions``        watches keys, turns an operation into events, and limits their memory
 - ``output``               sends replies and events when their operations are visible
-- ``login_throttle``       delays logins from addresses that failed too often
-- ``signed_tokens``        checks signed tokens, and keeps the keys for that
 - ``audit``                logs logins, and the commands of admins
 
 The caller is :class:`nuntwist.engine.pipeline.Pipeline`. It runs the commands of a session, which

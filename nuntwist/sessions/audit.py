@@ -14,19 +14,19 @@ secondary logs that it has forwarded a command; the primary logs its outcome.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Final, TypeVar
 
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from nuntwist.calls.call import Call, Needs, Operation
+from nuntwist.calls.results import Authenticated
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import PERMISSION_PREFIX, SIGNED
-from nuntwist.dialects.classic.commands import Command, Kind, Needs
-from nuntwist.dialects.classic.parser import SHOWN, Request, shorten
-from nuntwist.dialects.classic.replies import INVALID, STILL_VALID, Reply
-from nuntwist.errors import CommandError
+from nuntwist.dialects.classic.commands import BY_WORD, Command, Kind
+from nuntwist.errors import SHOWN, CommandError, Error, shorten
 from nuntwist.sessions.session import Session
 
 NAMESPACE: Final = "nuntwist.audit"
@@ -35,7 +35,8 @@ HIDDEN: Final = "***"
 LONGEST_LIST: Final = 4_096
 """Bytes of a permission list that are logged; other arguments are cut earlier."""
 _log = Logger(namespace=NAMESPACE)
-_LOGINS: Final = frozenset(("auth", "use-db"))
+_LOGINS: Final = {"auth": "auth", "use_db": "use-db", "login": "use-db"}
+"""The operations that log in, each with the command as which it is shown."""
 _Outcome = TypeVar("_Outcome")
 
 
@@ -43,26 +44,30 @@ class Audit:
     """Writes the audit log.
 
     :param catalogue: of the node.
+    :param operations: those of the node, by name.
     """
 
-    def __init__(self, catalogue: Catalogue) -> None:
+    def __init__(self, catalogue: Catalogue, operations: Mapping[str, Operation]) -> None:
         self._catalogue = catalogue
+        self._operations = operations
 
-    def outcome(self, client: Session, request: Request, outcome: _Outcome) -> _Outcome:
-        """Log a command when its outcome is known; returns the outcome."""
-        if not is_audited(request):
+    def outcome(self, client: Session, call: Call, outcome: _Outcome) -> _Outcome:
+        """Log a call when its outcome is known; returns the outcome."""
+        if not is_audited(call, self._operations[call.operation]):
             return outcome
-        before = _identity(client)
-        word, arguments = request.command.word, " ".join(self._texts(client, request))
+        command = BY_WORD.get(_LOGINS.get(call.operation, call.name).encode())
+        if command is None:
+            return outcome
+        before, arguments = _identity(client), " ".join(self._texts(client, command, call.words))
 
         def log(result: Any) -> Any:
-            who, database = _identity(client) if word in _LOGINS else before
+            who, database = _identity(client) if call.operation in _LOGINS else before
             _log.info(
                 "{peer} ({who}, {database}): {command} {arguments}: {outcome}",
                 peer=client.peer,
                 who=who,
                 database=database,
-                command=word,
+                command=command.word,
                 arguments=arguments,
                 outcome=_said(result),
             )
@@ -74,30 +79,27 @@ class Audit:
             log(outcome)
         return outcome
 
-    def forwarded(self, client: Session, request: Request) -> None:
-        """Log that a command is forwarded to the primary."""
-        self.outcome(client, request, "forwarded")
+    def forwarded(self, client: Session, call: Call) -> None:
+        """Log that a call is forwarded to the primary."""
+        self.outcome(client, call, "forwarded")
 
-    def _texts(self, client: Session, request: Request) -> list[str]:
-        command, arguments = request.command, tuple[Any, ...](request.arguments)
-        texts = shown(command, arguments)
-        if command.right == "w" and arguments[0].startswith(PERMISSION_PREFIX) and arguments[-1]:
-            # The same list as in set-permissions, and no secret.
-            texts[-1] = _text(arguments[-1], LONGEST_LIST)
+    def _texts(self, client: Session, command: Command, words: Sequence[Any]) -> list[str]:
+        texts = shown(command, words)
+        if command.kind == "set" and words[0].startswith(PERMISSION_PREFIX) and words[-1]:
+            # The value is a permission list as in set-permissions, and no secret.
+            texts[-1] = _text(words[-1], LONGEST_LIST)
         if command.word == "use-db" and len(texts) == 3 and not client.admin:
-            database, user = self._catalogue.by_name.get(arguments[0]), arguments[1]
+            database, user = self._catalogue.by_name.get(words[0]), words[1]
             if database is not None and (user == SIGNED or database.user_token(user) is not None):
                 texts[1] = _text(user)
         return texts
 
 
-def is_audited(request: Request) -> bool:
-    """Whether a command is logged."""
-    command = request.command
-    if command.needs & Needs.ADMIN or command.word in _LOGINS:
+def is_audited(call: Call, operation: Operation) -> bool:
+    """Whether a call is logged."""
+    if call.as_admin or operation.needs & Needs.ADMIN or call.operation in _LOGINS:
         return True
-    key = request.arguments[0] if command.right else b""
-    return isinstance(key, bytes) and key.startswith(b"$$")
+    return operation.right is not None and call.arguments[0].startswith(b"$$")
 
 
 def shown(command: Command, arguments: Sequence[bytes | int]) -> list[str]:
@@ -124,13 +126,15 @@ def _text(value: bytes | int, longest: int = SHOWN) -> str:
 
 def _said(outcome: object) -> str:
     match outcome:
-        case Reply(error=bytes(error)) | Failure(value=CommandError(message=error)):
-            return f"error {_text(error.strip())}"
+        case Error(message=message) | Failure(value=CommandError(message=message)):
+            return f"error {_text(message)}"
         case Failure():
             return "failed"
         case str():
             return outcome
-    return "invalid" if outcome is INVALID or outcome is STILL_VALID else "ok"
+        case Authenticated(was_right=False):
+            return "invalid"
+    return "ok"
 
 
 def _identity(client: Session) -> tuple[str, str]:
@@ -138,5 +142,6 @@ def _identity(client: Session) -> tuple[str, str]:
     if client.database is None:
         return "admin" if client.admin else "nobody", "-"
     by = "signed" if client.database in client.tokens else "user"
-    who = "token" if client.user is None else f"{by} {_text(client.user)}"
+    user = client.principal.user
+    who = "token" if user is None else f"{by} {_text(user)}"
     return "admin" if client.admin else who, _text(client.database.name)

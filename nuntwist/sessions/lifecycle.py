@@ -20,6 +20,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
+from nuntwist.access.policy import Principal
 from nuntwist.counters import Counters
 from nuntwist.database.database import CONNECTIONS_KEY, Database, local_entry
 from nuntwist.database.versions import version_of
@@ -48,7 +49,8 @@ class Connections:
     :param work: runs a generator, one step a turn.
     :param notify: notifies the watchers of a key.
     :param call_later: IReactorTime.callLater.
-    :ivar on_left: called with a session of the JSON dialect that has disconnected.
+    :ivar left_listeners: are called with a session and a database that it has selected no longer.
+    :ivar closed_listeners: are called with a session that has disconnected.
     """
 
     def __init__(
@@ -71,7 +73,8 @@ class Connections:
         self._notify = notify
         self._call_later = call_later
         self._counts: dict[Database, Op] = {}
-        self.on_left: Callable[[Session], None] = lambda client: None
+        self.left_listeners: list[Callable[[Session, Database], None]] = []
+        self.closed_listeners: list[Callable[[Session], None]] = []
 
     def connect(self, client: Session) -> None:
         """A client has connected."""
@@ -110,10 +113,10 @@ class Connections:
             self._subscriptions.unsubscribe_all(client, database)
             client.drop_token(database)
         for client in database.selected:
-            client.database = client.user = None
+            client.forget_database()
+            for listener in self.left_listeners:
+                listener(client, database)
         database.selected.clear()
-        for arbiter in tuple(database.arbiters):
-            database.drop_arbiter(arbiter)
         close_reason = REPLACED if replaced else DROPPED
         for client in everyone if replaced else watching:
             client.ending, client.close_reason = True, client.close_reason or close_reason
@@ -130,7 +133,7 @@ class Connections:
                     ended.update(clients)
         for client in ended:
             self._subscriptions.unsubscribe_all(client, database)
-            if client.page is not None or client.paused:
+            if client.audience is not None or client.paused:
                 # Nothing may follow, such as the position of an unfinished watch.
                 client.revoked = True
                 client.connection.abort("full sync")
@@ -185,27 +188,29 @@ class Connections:
         for database in tuple(client.tokens):
             client.drop_token(database)
         self._commit()
-        if client.page is not None:
-            self.on_left(client)
+        for listener in self.closed_listeners:
+            listener(client)
         # Before ``forget``, which fires the Deferreds that wait for its end.
         client.detach()
         self._delivery.forget(client)
 
-    def select(self, client: Session, database: Database, user: bytes | None) -> None:
+    def select(self, client: Session, database: Database, principal: Principal) -> None:
         """Select a database for the commands of a session."""
         if client.database is not database:
             self.deselect(client)
             client.database = database
             database.selected[client] = None
             self._count(database)
-        client.user = user
+        client.principal = principal
 
     def deselect(self, client: Session) -> None:
         """Leave the selected database, if there is one."""
-        database, client.database, client.user = client.database, None, None
+        database = client.database
+        client.forget_database()
         if database is None or client not in database.selected:
             return
-        database.drop_arbiter(client)
+        for listener in self.left_listeners:
+            listener(client, database)
         del database.selected[client]
         if database not in client.watching:
             client.drop_token(database)

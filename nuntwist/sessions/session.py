@@ -8,21 +8,27 @@ reading.
 
 from __future__ import annotations
 
-import math
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
-from nuntwist.access.permissions import Permissions
-from nuntwist.database.database import ALL_USERS, SERVER_PREFIXES
+from nuntwist.access.policy import ADMIN, NO_RIGHTS, Policy, Principal, policy_of
+from nuntwist.database.database import SERVER_PREFIXES
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IDelayedCall
 
+    from nuntwist.calls.call import Call
+    from nuntwist.calls.requests import Concern
+    from nuntwist.calls.results import Notice
     from nuntwist.database.database import Database
-    from nuntwist.dialects.classic.parser import Concern
-    from nuntwist.dialects.classic.replies import Encoding
+    from nuntwist.dialects.jsonrpc.encoding import Notify
+    from nuntwist.errors import Error
+
+Input: TypeAlias = "bytes | Call"
+"""A line or a message of a client; or a call, from a session inside the process."""
+NOBODY: Final = Principal()
 
 
 class Event(bytes):
@@ -67,6 +73,19 @@ class Connection(Protocol):
         """Close at once; what is buffered is lost."""
 
 
+class Encoding(Protocol):
+    """Lays out what a session is sent, in its dialect and for its transport."""
+
+    def answer(self, call: Call, result: Any) -> bytes:
+        """Encode the result of a call, or its error."""
+
+    def again(self, count: int, error: Error) -> bytes:
+        """Answer the last calls with an error, because their own answers were never sent."""
+
+    def notice(self, notice: Notice) -> bytes:
+        """Encode a notice."""
+
+
 def takes_nothing(data: bytes) -> int:
     """The value of ``Session.send`` if bytes may not bypass the transport's own buffer."""
     return 0
@@ -101,71 +120,34 @@ class ForwardedCommands:
     alone: bool = False
 
 
-class Page(NamedTuple):
-    """Names of a session of the JSON dialect.
-
-    :ivar name: the public name of the session, which is a hash of its secret name; empty for none.
-    :ivar node: the address of the node that it is connected to.
-    """
-
-    name: bytes
-    node: bytes
-
-    @property
-    def owner(self) -> bytes:
-        """The owner of its ephemeral keys."""
-        return self.name + b"@" + self.node
-
-
 @dataclass(frozen=True, slots=True)
 class Audience:
-    """What a session of the JSON dialect may read. Watchers with equal ones share their messages.
+    """What a session of the JSON dialect is shown. Watchers with equal ones share their messages.
 
-    :ivar wrap: puts a message into a frame or line of the transport.
-    :ivar scope: names the database and the rights.
-    :ivar permissions: None if all plain keys may be read.
+    :ivar notify: lays out a notification for the transport.
+    :ivar scope: names the database and the policy.
     """
 
-    wrap: Callable[[bytes], bytes]
+    notify: Notify
     scope: bytes = b""
-    admin: bool = False
-    permissions: Permissions | None = field(default=None, compare=False)
+    policy: Policy = field(default=NO_RIGHTS, compare=False)
 
     def sees(self, key: bytes, is_named: bool) -> bool:
-        """Whether a key may be read.
-
-        :param is_named: whether the client has asked for this key. One that a pattern finds needs
-            the right to be listed, too.
-        """
-        if key[:2] == b"$$":
-            return self.admin and not key.startswith(SERVER_PREFIXES)
-        listed = self.permissions
-        return listed is None or (listed.allow(b"r", key) and (is_named or listed.lists(key)))
-
-    def reaches(self, pattern: bytes) -> bool:
-        """Whether a key may be read, or any key of a pattern."""
-        listed, prefix = self.permissions, pattern[:-1]
-        if listed is None or pattern[:2] == b"$$" or not pattern.endswith(b"*"):
-            return self.sees(pattern, True)
-        return listed.reaches(b"r", prefix) and (listed.lists_all or listed.reaches(b"l", prefix))
+        """Whether a key is shown, as :meth:`Policy.shows` says. The server's records never are."""
+        return self.policy.shows(key, is_named) and not key.startswith(SERVER_PREFIXES)
 
 
+@dataclass(slots=True)
 class SignedToken:
-    """A valid signed token, by which a session has access to a database.
+    """The end of a signed token, by which a session has access to a database.
 
-    :ivar rights: its own permission list, as text; None if the permissions of the user apply.
-    :ivar permissions: the same, parsed.
-    :ivar told_at: when ``token-expiring`` is due, in seconds since 1970; None if it was sent.
+    :ivar expires: in seconds since 1970.
+    :ivar told_at: when ``token-expiring`` is due, likewise; None if it was sent.
     """
 
-    __slots__ = ("expires", "permissions", "rights", "timer", "told_at")
-
-    def __init__(self, rights: bytes | None, expires: float = math.inf) -> None:
-        self.rights = rights
-        self.permissions = None if rights is None else Permissions(rights)
-        self.expires = expires
-        self.told_at: float | None = None
-        self.timer: IDelayedCall | None = None
+    expires: float
+    told_at: float | None = None
+    timer: IDelayedCall | None = None
 
 
 @dataclass(slots=True, weakref_slot=True, eq=False, repr=False)
@@ -180,14 +162,14 @@ class Session:
     :ivar send: offers bytes to the socket and returns how many it took; the rest goes to ``write``.
         It may raise OSError, which means none.
     :ivar database: the selected database.
-    :ivar user: the user it was selected as; None with the database's own token.
-    :ivar admin: whether ``auth`` has succeeded.
-    :ivar page: the names of a session of the JSON dialect; None for a classic one.
-    :ivar audience: what such a session may read; it changes only while nothing is watched.
+    :ivar principal: who it is in that database.
+    :ivar name: its public name, a hash of the secret one in its login; empty if it has none.
+    :ivar owner: its name with the address of its node, which owns its ephemeral keys.
+    :ivar audience: what a session of the JSON dialect is shown; None for a classic one. It changes
+        only while nothing is watched.
     :ivar has_left: whether its client has closed the connection in order.
     :ivar watching: the watched keys, by database.
-    :ivar watched_as: the user as which it watches keys, by database; None with the database's own
-        token.
+    :ivar watched_as: the principal as which it watches keys, by database.
     :ivar watched_bytes: the memory that its subscriptions take.
     :ivar tokens: its signed tokens, by database.
     :ivar out: encoded replies and events of the current batch.
@@ -196,7 +178,7 @@ class Session:
     :ivar ready: output that is sent in a later turn.
     :ivar answers: how many commands ``out`` answers.
     :ivar stalled: so much is held that nothing is read until all of it is sent.
-    :ivar backlog: commands that wait, as (lines, next, plain).
+    :ivar backlog: input that waits, as (items, next, plain).
     :ivar waiting: a command waits for a hash, a disk, a slice of a long listing or the primary.
     :ivar forwards: commands that were sent to the primary; None if there are none.
     :ivar streaming: a long answer is being sent; nothing else may be written meanwhile.
@@ -222,13 +204,13 @@ class Session:
     write: Callable[[bytes], None] = field(init=False)
     send: Callable[[bytes], int] = takes_nothing
     database: Database | None = None
-    user: bytes | None = None
-    admin: bool = False
-    page: Page | None = None
+    principal: Principal = NOBODY
+    name: bytes = b""
+    owner: bytes = b""
     audience: Audience | None = None
     has_left: bool = False
     watching: dict[Database, set[bytes]] = field(default_factory=dict)
-    watched_as: dict[Database, bytes | None] = field(default_factory=dict)
+    watched_as: dict[Database, Principal] = field(default_factory=dict)
     tokens: dict[Database, SignedToken] = field(default_factory=dict)
     watch_count: int = 0
     watched_bytes: int = 0
@@ -237,7 +219,7 @@ class Session:
     held: deque[Held] = field(default_factory=deque)
     ready: list[bytes] = field(default_factory=list)
     answers: int = 0
-    backlog: deque[tuple[list[bytes], int, bool]] = field(default_factory=deque)
+    backlog: deque[tuple[list[Any], int, bool]] = field(default_factory=deque)
     waiting: bool = False
     forwards: ForwardedCommands | None = None
     streaming: bool = False
@@ -265,52 +247,21 @@ class Session:
         self.write = GONE.write
         self.send = takes_nothing
 
-    def may(self, letter: bytes, key: bytes) -> bool:
-        """Whether it has a permission for a plain key of the selected database.
-
-        :param letter: of the permission.
-        """
-        if self.admin or self.database is None:
-            return self.admin
-        listed = self.permissions
-        if listed is None:
-            return self.user is None
-        return listed.allow(letter, key)
+    @property
+    def admin(self) -> bool:
+        """Whether it has given the credentials of the node."""
+        return self.principal.admin
 
     @property
-    def may_write(self) -> bool:
-        """Whether it may change any key of the selected database."""
-        listed = self.permissions
-        if listed is None:
-            return self.unrestricted()
-        return any(map(listed.names, (b"w", b"i", b"x")))
+    def policy(self) -> Policy:
+        """What it may do now with the keys of the selected database."""
+        if self.database is None:
+            return ADMIN if self.principal.admin else NO_RIGHTS
+        return policy_of(self.principal, self.database.permissions)
 
-    @property
-    def may_arbitrate(self) -> bool:
-        """Whether it may decide conflicts of any key of the selected database."""
-        listed = self.permissions
-        if listed is None:
-            return self.admin or (self.database is not None and self.user is None)
-        return listed.names(b"a")
-
-    @property
-    def rights(self) -> bytes | None:
-        """The permission list in its signed token for the selected database, as text."""
-        signed = None if self.database is None else self.tokens.get(self.database)
-        return None if signed is None else signed.rights
-
-    @property
-    def permissions(self) -> Permissions | None:
-        """The permission list for plain keys; None if there is none, or if the session is an
-        admin's."""
-        if self.admin or self.database is None:
-            return None
-        return self.permissions_in(self.database, self.user)
-
-    def permissions_in(self, database: Database, user: bytes | None) -> Permissions | None:
-        """The permission list in its signed token for a database, or else that of a user."""
-        signed = self.tokens.get(database)
-        return (signed and signed.permissions) or database.permissions.get(user or ALL_USERS)
+    def forget_database(self) -> None:
+        """Select no database, and be nobody in it; an admin stays one."""
+        self.database, self.principal = None, Principal(admin=self.admin)
 
     def drop_token(self, database: Database) -> None:
         """End the access that it has to a database by a signed token, if any."""
@@ -322,9 +273,3 @@ class Session:
         """Set the write concern and the read concern of this session."""
         self.concern, self.linearizable = concern, linearizable
         self.has_concern = linearizable or concern is not None
-
-    def unrestricted(self) -> bool:
-        """Whether it may do everything with every plain key of the selected database."""
-        if self.database is None:
-            return False
-        return self.admin or (self.user is None and ALL_USERS not in self.database.permissions)

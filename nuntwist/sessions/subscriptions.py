@@ -21,11 +21,12 @@ from typing import Any, Final, TypeAlias
 
 from twisted.logger import Logger
 
+from nuntwist.access.policy import policy_of
 from nuntwist.counters import Counters
 from nuntwist.database.database import Database, is_secret
+from nuntwist.database.json_values import HIDDEN
 from nuntwist.database.limits import Limits
-from nuntwist.dialects.classic.replies import HIDDEN
-from nuntwist.errors import CommandError
+from nuntwist.errors import CommandError, ErrorKind
 from nuntwist.sessions.output import Delivery
 from nuntwist.sessions.session import Audience, Session
 from nuntwist.values import INDEX, KEY, VALUE, VERSION, Op
@@ -66,15 +67,6 @@ def all_watchers(database: Database) -> dict[Session, None]:
     return {client: None for clients in groups for client in clients}
 
 
-def _may_read(client: Session, database: Database, key: bytes) -> bool:
-    """Whether a classic watcher of a pattern may be told of a key: read it, and list it."""
-    if client.admin or key.startswith(b"$$"):
-        return client.admin
-    user = client.watched_as[database]
-    listed = client.permissions_in(database, user)
-    return user is None if listed is None else listed.allow(b"r", key) and listed.lists(key)
-
-
 class Subscriptions:
     """The subscriptions of all sessions of a node.
 
@@ -100,7 +92,7 @@ class Subscriptions:
         key, value = op[KEY], op[VALUE]
         if key[:2] == b"$$" and value is not None and is_secret(key):
             value = HIDDEN
-        found = watchers_of(database, key)
+        found, lists = watchers_of(database, key), database.permissions
         told: set[Session] = set()
         for watchers in found:
             is_named = watchers is database.watchers.get(key)
@@ -112,7 +104,10 @@ class Subscriptions:
                 # A session may watch a key by several patterns, some of whose keys it may not read.
                 if not is_named:
                     clients = {
-                        c: None for c in clients if c not in told and _may_read(c, database, key)
+                        client: None
+                        for client in clients
+                        if client not in told
+                        and policy_of(client.watched_as[database], lists).shows(key, False)
                     }
                 if len(found) > 1:
                     told.update(clients)
@@ -130,9 +125,11 @@ class Subscriptions:
         if key in client.watching.get(database, ()):
             return
         if client.watch_count >= self._most:
-            raise CommandError(b"too many watches: the limit is %d" % self._most)
+            raise CommandError(
+                b"too many watches: the limit is %d" % self._most, ErrorKind.TOO_LARGE
+            )
         client.watching.setdefault(database, set()).add(key)
-        client.watched_as[database] = client.user
+        client.watched_as[database] = client.principal
         if key not in database.watchers:
             database.watchers[key] = {}
             if key.endswith(b"*"):

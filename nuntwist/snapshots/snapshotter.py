@@ -23,15 +23,20 @@ from typing import Any, TypeVar
 from zlib import crc32
 
 from twisted.internet.defer import Deferred, DeferredList, DeferredLock, inlineCallbacks, succeed
-from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from nuntwist.counters import Counters
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import SHARDS, Database
 from nuntwist.database.limits import Limits
-from nuntwist.engine.pipeline import Pipeline
-from nuntwist.errors import CommandError, StorageUnavailable
+from nuntwist.engine.journal import Journal
+from nuntwist.engine.scheduler import Scheduler
+from nuntwist.errors import (
+    CommandError,
+    StorageUnavailable,
+    storage_unavailable,
+)
 from nuntwist.interfaces import ISnapshotWriter, IStorage, SnapshotHeader
 from nuntwist.values import INDEX, KEY, Op, stamp_milliseconds
 
@@ -53,7 +58,7 @@ class NotCommitted(StorageUnavailable):
 class Snapshotter:
     """The snapshots of a node. One round runs at a time.
 
-    :param call_later: IReactorTime.callLater.
+    :param commit: ends the current batch.
     """
 
     _log = Logger()
@@ -62,16 +67,20 @@ class Snapshotter:
         self,
         catalogue: Catalogue,
         storage: IStorage,
-        pipeline: Pipeline,
-        call_later: Callable[..., IDelayedCall],
+        journal: Journal,
+        scheduler: Scheduler,
+        commit: Callable[[], None],
+        limits: Limits,
+        counters: Counters,
     ) -> None:
-        self._call_later = call_later
-        self._commit_timeout = pipeline.limits.snapshot_commit
+        self._call_later = scheduler.call_later
+        self._commit_timeout = limits.snapshot_commit
         self._exclusive_waiting = 0
         self._waiting: dict[Callable[[], None], None] = {}
         self._catalogue = catalogue
         self._storage = storage
-        self._pipeline = pipeline
+        self._journal, self._scheduler, self._commit = journal, scheduler, commit
+        self._limits, self._counters = limits, counters
         self._lock = DeferredLock()
         self._taken_at = 0
 
@@ -92,7 +101,7 @@ class Snapshotter:
         ``$admin``.
         """
         admin = self._catalogue.admin
-        if not self._changed() and admin.saved_index >= self._pipeline.journal.visible:
+        if not self._changed() and admin.saved_index >= self._journal.visible:
             return self.take([])
         return self.take([admin])
 
@@ -104,7 +113,7 @@ class Snapshotter:
         """Remove the snapshot of a dropped database, when its drop cannot be lost any more. If the
         file was removed earlier, a start could find the database in the log without its snapshot.
         """
-        journal = self._pipeline.journal
+        journal = self._journal
         committed: Deferred[Any] = journal.when_committed(journal.index)
         committed.addCallback(lambda _: journal.oplog.sync())
         # After a failure the next start removes it.
@@ -147,13 +156,13 @@ class Snapshotter:
         """
         for number in sorted(self._storage.held):
             yield self._storage.drop(number)
-        self._taken_at = -self._pipeline.limits.replay
+        self._taken_at = -self._limits.replay
 
     def after_recovery(self) -> None:
         """Count the part of the log that the snapshots do not cover as new. Otherwise a node that
         always stops before its first round would fill its log.
         """
-        oplog = self._pipeline.journal.oplog
+        oplog = self._journal.oplog
         beyond = max(0, oplog.last.index - max(0, self.covered()))
         self._taken_at = -(oplog.size * beyond // max(1, oplog.count))
 
@@ -167,20 +176,20 @@ class Snapshotter:
 
     def is_due(self) -> bool:
         """Whether the log has grown so much since the last round that a replay would take long."""
-        appended: int = self._pipeline.journal.oplog.appended
-        return appended - self._taken_at >= self._pipeline.limits.replay
+        appended: int = self._journal.oplog.appended
+        return appended - self._taken_at >= self._limits.replay
 
     def log_is_full(self) -> bool:
         """Whether writes are refused until snapshots cover the beginning of the log."""
-        size: int = self._pipeline.journal.oplog.size
-        return size >= _FULL_LOG * self._pipeline.limits.replay
+        size: int = self._journal.oplog.size
+        return size >= _FULL_LOG * self._limits.replay
 
     def _changed(self) -> list[Database]:
         return [d for d in self._catalogue.by_id.values() if d.last_index > d.saved_index]
 
     def _failed(self, reason: Failure) -> None:
         error = reason.value
-        self._pipeline.counters.snapshots_failed += 1
+        self._counters.snapshots_failed += 1
         if not isinstance(error, StorageUnavailable):
             reason.raiseException()
         if isinstance(error, NotCommitted):
@@ -193,26 +202,26 @@ class Snapshotter:
             self._log.error(
                 "a snapshot could not be written, the previous one stays: {error}", error=str(error)
             )
-        raise CommandError(b"storage unavailable: " + str(error).encode())
+        raise CommandError(storage_unavailable(error))
 
     # -- one round ---------------------------------------------------------------------------
 
     async def _round(self, databases: Sequence[Database], whole: bool) -> None:
-        began, counters = self._pipeline.seconds(), self._pipeline.counters
+        began, counters = self._scheduler.seconds(), self._counters
         await self._take_all(databases, whole)
         await self._storage.finish_round()
         counters.snapshots_taken += 1
-        counters.snapshot_seconds = self._pipeline.seconds() - began
-        counters.snapshot_at = stamp_milliseconds(self._pipeline.journal.stamps.wall()) / 1000.0
+        counters.snapshot_seconds = self._scheduler.seconds() - began
+        counters.snapshot_at = stamp_milliseconds(self._journal.stamps.wall()) / 1000.0
 
     async def _next_turn(self) -> None:
         """Leave the command or the callback of the log that runs, and log the batch."""
-        await self._pipeline.streams.work(iter(()))
-        self._pipeline.commit()
+        await self._scheduler.work(iter(()))
+        self._commit()
 
     async def _take_all(self, databases: Sequence[Database], whole: bool) -> None:
         await self._next_turn()
-        journal, admin = self._pipeline.journal, self._catalogue.admin
+        journal, admin = self._journal, self._catalogue.admin
         start = journal.replayed_after
         names = tuple((d.number, d.name) for d in self._catalogue.by_id.values() if d is not admin)
         named = frozenset(databases) if whole else frozenset()
@@ -248,14 +257,14 @@ class Snapshotter:
         await self._next_turn()
         if self._is_dropped(database):
             return
-        journal, held = self._pipeline.journal, self._storage.held.get(database.number)
+        journal, held = self._journal, self._storage.held.get(database.number)
         header = SnapshotHeader(
             database_id=database.number,
             name=database.name,
             strategy=database.strategy,
             index=journal.replayed_after if index is None else index,
             epoch=journal.epoch,
-            partitions=partitions_for(database, held, self._pipeline.limits),
+            partitions=partitions_for(database, held, self._limits),
             stamp=journal.stamps.catch_up(),
             databases=names,
         )
@@ -284,14 +293,14 @@ class Snapshotter:
     async def _write(
         self, database: Database, header: SnapshotHeader, changed: set[int] | None
     ) -> None:
-        work, journal = self._pipeline.streams.work, self._pipeline.journal
+        work, journal = self._scheduler.work, self._journal
         if changed is not None:
             await work(_find_changed(database, changed))
         writer = self._storage.begin(header, changed)
         try:
             if changed is None or changed:
                 await work(write_partitions(writer, database, header.partitions, changed))
-            self._pipeline.commit()
+            self._commit()
             end = journal.index
             await journal.oplog.sync()
             await self._committed(end)
@@ -302,7 +311,7 @@ class Snapshotter:
 
     def _committed(self, index: int) -> Deferred[None]:
         """Wait until the set cannot lose an operation any more, but no longer than the timeout."""
-        settled = self._pipeline.journal.when_committed(index)
+        settled = self._journal.when_committed(index)
         if settled.called:
             return settled
 

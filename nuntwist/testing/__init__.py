@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import json
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from twisted.internet.defer import execute
@@ -31,7 +31,7 @@ from nuntwist.cluster.full_sync import state_file
 from nuntwist.config import NodeConfig
 from nuntwist.counters import NodeInfo
 from nuntwist.database.limits import Limits
-from nuntwist.dialects.classic.replies import frame
+from nuntwist.dialects.classic.encoding import frame
 from nuntwist.files import Files, MemoryFiles
 from nuntwist.interfaces import IOplog, IStorage
 from nuntwist.net.http.monitoring import Monitoring
@@ -280,6 +280,7 @@ class MemoryNode:
     :param in_set: whether it waits for the test to put it into a set; otherwise it is alone.
     :param files: the data directory for full syncs; by default an empty one.
     :param policy: limits and timeouts for clients, other than the defaults.
+    :param plugins: objects that provide the interfaces of plugins.
     :param seed: of its random numbers.
     :param public: the directory whose files the HTTP port serves; by default there is none.
     :ivar policy: shared by the transports.
@@ -298,6 +299,7 @@ class MemoryNode:
         files: Files | None = None,
         policy: PolicySettings | None = None,
         seed: int = 1,
+        plugins: Sequence[Any] = (),
         public: str | None = None,
     ) -> None:
         self.clock = clock or HeapClock()
@@ -317,6 +319,7 @@ class MemoryNode:
             call_later=self.clock.callLater,
             seconds=self.clock.seconds,
             limits=limits,
+            plugins=plugins,
         )
         self.node.recover(files)
         config = NodeConfig(replicate_addresses=(self.node.info.address,) if in_set else ())

@@ -6,11 +6,11 @@ from typing import Any
 from unittest import mock
 
 import pytest
+from nuntwist.dialects.classic.replies import LINES, OK, Reply
 from twisted.internet.defer import Deferred
 
 from nuntwist.dialects.classic.framing import TOO_LONG
 from nuntwist.dialects.classic.parser import Request
-from nuntwist.dialects.classic.replies import LINES, OK, Reply
 from nuntwist.engine.dispatch import Dispatcher
 from nuntwist.errors import CommandError
 from nuntwist.sessions.session import GONE, Session

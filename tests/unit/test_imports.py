@@ -16,33 +16,36 @@ pytestmark = pytest.mark.many_cases
 ROOT = Path(__file__).parents[2]
 PACKAGE = ROOT / "nuntwist"
 
-BASE = {"", "errors", "values", "interfaces", "files", "addresses", "security", "config"}
-STATE = {"counters", "language", "database", "sessions", "engine"}
-MIDDLE = BASE | STATE | {"commands", "snapshots", "archives", "oplog", "cluster"}
-TOP = MIDDLE | {"jsonrpc", "net", "logs", "server"}
+BASE = {"", "errors", "values", "interfaces", "files", "addresses", "config", "counters"}
+PURE = BASE | {"database", "access", "calls", "dialects"}
+ENGINE = PURE | {"sessions", "engine"}
+MIDDLE = ENGINE | {"plugins", "operations", "snapshots", "archives", "oplog", "cluster"}
+TOP = MIDDLE | {"net", "logs", "server"}
 
 MAY_IMPORT = {
-    "errors": set(),
     "values": set(),
+    "errors": {"values"},
     "addresses": set(),
+    "counters": set(),
     "interfaces": {"values", "errors"},
-    "security": {"errors"},
     "files": {"errors"},
     "settings": {"addresses"},
     "config": {"settings", "addresses", "errors"},
     "logs": {"config"},
-    "language": {"errors", "values"},
-    "counters": set(),
-    "database": BASE | {"counters", "language"},
-    "sessions": BASE | {"counters", "language", "database"},
-    "engine": BASE | {"counters", "language", "database", "sessions"},
-    "jsonrpc": BASE | STATE | {"commands"},
-    "snapshots": BASE | STATE | {"archives"},
-    "archives": BASE | STATE,
-    "commands": BASE | STATE | {"archives", "snapshots"},
+    "database": BASE,
+    "access": BASE | {"database"},
+    "calls": BASE | {"database", "access"},
+    "plugins": BASE | {"database", "access"},
+    "dialects": PURE - {"access"},
+    "sessions": PURE,
+    "engine": PURE | {"sessions"},
+    "archives": ENGINE,
+    "snapshots": ENGINE | {"archives"},
+    "operations": ENGINE | {"plugins", "archives", "snapshots"},
     "oplog": BASE,
-    "cluster": BASE | STATE | {"archives", "snapshots", "oplog"},
-    "net": BASE | STATE | {"commands", "cluster", "jsonrpc"},
+    "cluster": ENGINE | {"archives", "snapshots", "oplog"},
+    "net": ENGINE | {"operations", "cluster"},
+    "web": set(),
     "server": TOP,
     "testing": TOP,
     "tap": TOP | {"settings"},
@@ -149,7 +152,7 @@ def test_there_is_no_import_circle() -> None:
         ("nuntwist.engine.x", "from nuntwist import cluster"),
         ("nuntwist.engine.x", "from ..oplog import files"),
         ("nuntwist.engine.x", "def f():\n    from nuntwist.server import x"),
-        ("nuntwist.dialects.classic.x", "from nuntwist.engine.pipeline import Pipeline"),
+        ("nuntwist.dialects.x", "from nuntwist.engine.pipeline import Pipeline"),
         ("nuntwist.values", "from nuntwist.errors import X"),
     ],
 )

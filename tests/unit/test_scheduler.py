@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-
 from nuntwist.dialects.classic.replies import LINES
+
 from nuntwist.sessions.session import GONE, Session
 from nuntwist.testing import MemoryNode
 

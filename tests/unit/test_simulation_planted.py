@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import pytest
 from msgspec import structs
+from nuntwist.dialects.classic.replies import OK
 from twisted.internet.defer import succeed
 
 from nuntwist.cluster.election.bully import Bully
@@ -28,7 +29,6 @@ from nuntwist.cluster.replication.read_index import ReadIndex
 from nuntwist.cluster.replication.receiver import LogReceiver
 from nuntwist.cluster.replication.replica import Replica
 from nuntwist.cluster.replication.sender import last_index
-from nuntwist.dialects.classic.replies import OK
 from nuntwist.engine.arbitration import Arbitration
 from nuntwist.engine.changes import Changes
 from nuntwist.engine.history import History

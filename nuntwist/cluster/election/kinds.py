@@ -19,11 +19,10 @@ from nuntwist.cluster.election.bully import HANDLERS, Bully
 from nuntwist.cluster.election.messages import Rank
 from nuntwist.cluster.election.states import Effect, Persist, Send, State, StateChanged
 from nuntwist.cluster.election.voter import Voter
-from nuntwist.errors import CommandError
+from nuntwist.errors import NO_PRIMARY, CommandError
 from nuntwist.interfaces import IElection, IElectionKind, find_plugin
 from nuntwist.values import Epoch
 
-NO_PRIMARY: Final = b"no primary"
 _ROLES: Final = frozenset((State.PRIMARY, State.FOLLOWING))
 
 

@@ -26,32 +26,29 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from itertools import islice, zip_longest
+from itertools import islice
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from twisted.internet.interfaces import IDelayedCall
 
+from nuntwist.calls.call import Call, Operation
+from nuntwist.calls.results import WriteResult
 from nuntwist.cluster.forwarding.requests import (
     REQUEST_BYTES,
     REQUEST_ITEMS,
     ClientIdentity,
     Outcome,
+    encode_call,
     identity_of,
-    kind_of,
 )
-from nuntwist.dialects.classic.commands import Command
-from nuntwist.dialects.classic.parser import Request
-from nuntwist.dialects.classic.replies import Reply, failure
-from nuntwist.engine.blocking import NOT_MET
+from nuntwist.engine.concerns import not_met
+from nuntwist.engine.dispatch import unmet_need
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.engine.replica_set import WriteForwarder
-from nuntwist.sessions.session import ForwardedCommands, Session
+from nuntwist.errors import NO_PRIMARY, NOT_PRIMARY, Error, ErrorKind, outcome_unknown
+from nuntwist.sessions.session import ForwardedCommands, Input, Session
 
-NO_PRIMARY: Final = b"no primary"
-NOT_PRIMARY: Final = b"not primary"
-UNKNOWN: Final = b"outcome unknown: "
-NEVER_ANSWERED: Final = UNKNOWN + b"no primary answered"
-NOT_KEPT: Final = UNKNOWN + b"the primary does not know this node any more"
+NOT_KEPT: Final = outcome_unknown(b"the primary does not know this node any more")
 RESTORE_THERE: Final = (
     b"restore on the primary, whose TCP address is %b: run nun-db --host with the HTTP address of"
     b" that node"
@@ -66,23 +63,22 @@ Send = Callable[[int, int, int, tuple[tuple[ClientIdentity, bytes], ...]], None]
 
 
 class _Entry(NamedTuple):
-    """One command.
+    """One call.
 
-    :ivar word: of the command, for the counters.
+    :ivar data: the call as it is sent.
     :ivar came: when it came, in seconds.
     """
 
     client: Session
     identity: ClientIdentity
-    word: str
-    text: bytes
+    call: Call
+    data: bytes
     size: int
     came: float
     blocking: bool
 
 
-_Answer: TypeAlias = tuple[_Entry, Reply | None]
-"""A command with its reply; None if the primary has not run it."""
+_Answer: TypeAlias = tuple[_Entry, WriteResult]
 
 
 @dataclass(slots=True, eq=False)
@@ -96,10 +92,6 @@ class _Open:
     entries: list[_Entry]
     outcome: Outcome | None = None
     timer: IDelayedCall | None = None
-
-    def answers(self, replies: Sequence[Reply]) -> list[_Answer]:
-        """The commands with their replies."""
-        return list(zip_longest(self.entries, replies))
 
     def drop_outcome(self) -> None:
         """Discard the answer: it was delivered, or may be lost with its primary."""
@@ -124,7 +116,7 @@ class Forwarder(WriteForwarder):
         call_later: Callable[..., Any],
         seconds: Callable[[], float],
         wait: float,
-        obstacle: Callable[[], bytes | None] = lambda: None,
+        obstacle: Callable[[], Error | None],
     ) -> None:
         self._pipeline = pipeline
         self._call_later = call_later
@@ -146,20 +138,21 @@ class Forwarder(WriteForwarder):
 
     # -- commands come in --------------------------------------------------------------------
 
-    def takes(self, client: Session, request: Request) -> bool:
-        """Whether a command must be forwarded; then call :meth:`take_over`."""
-        return self._kind(client, request) is not None
+    def takes(self, client: Session, call: Call) -> bool:
+        """Whether a call must be forwarded; then call :meth:`take_over`."""
+        refusal = self._pipeline.journal.refusal
+        if refusal is not NO_PRIMARY and refusal is not NOT_PRIMARY:
+            return False
+        operation = self._pipeline.dispatcher.operations[call.operation]
+        return (
+            operation.writes and not operation.is_local and not unmet_need(client, operation, call)
+        )
 
-    def _kind(self, client: Session, request: Request) -> bool | None:
-        if self._pipeline.journal.refusal not in (NO_PRIMARY, NOT_PRIMARY):
-            return None
-        return kind_of(client, request)
-
-    def refusal(self, command: Command, reason: bytes) -> bytes:
+    def refusal(self, operation: Operation, reason: Error) -> Error:
         """The error for a write that is refused here and not forwarded."""
-        if command.word.startswith("restore-") and self._address and reason == NOT_PRIMARY:
-            return RESTORE_THERE % self._address
-        return (self._obstacle() or reason) if reason == NO_PRIMARY else reason
+        if operation.is_local and self._address and reason is NOT_PRIMARY:
+            return Error(ErrorKind.UNAVAILABLE, RESTORE_THERE % self._address)
+        return (self._obstacle() or reason) if reason is NO_PRIMARY else reason
 
     def take_over(self, client: Session) -> None:
         """The next command in the backlog of a session must be forwarded."""
@@ -185,37 +178,34 @@ class Forwarder(WriteForwarder):
         elif not (backlog or client.paused or client.stalled):
             client.connection.resume_reading()
         # At the end of the turn, so that commands of other sessions go with the same request.
-        self._pipeline.open_turn()
+        self._pipeline.scheduler.open_turn()
 
     def _take(
-        self, client: Session, forwards: ForwardedCommands, lines: list[bytes], at: int
+        self, client: Session, forwards: ForwardedCommands, lines: list[Input], at: int
     ) -> int:
         """Queue commands from a piece of input.
 
         :return: the position of the first command that was not queued.
         """
-        now, parse = self._seconds(), self._pipeline.dispatcher.parse
+        now, dispatcher, identity = self._seconds(), self._pipeline.dispatcher, identity_of(client)
         while at < len(lines):
-            request, text = parse(lines[at], client.page is not None), lines[at]
-            if isinstance(request, Reply):
+            call = dispatcher.parse(client, lines[at])
+            operation = dispatcher.operations[call.operation]
+            blocking = operation.waits
+            if not self.takes(client, call) or (forwards.count and (blocking or forwards.alone)):
                 break
-            blocking = self._kind(client, request)
-            if blocking is None or (forwards.count and (blocking or forwards.alone)):
-                break
-            size = len(text) + OVERHEAD
+            data = encode_call(call, operation)
+            size = len(data) + OVERHEAD
             if not self._has_room(client, size, forwards):
                 break
-            audit = self._pipeline.dispatcher.audit
-            if audit is not None:
-                audit.forwarded(client, request)
+            if dispatcher.audit is not None:
+                dispatcher.audit.forwarded(client, call)
             forwards.alone = blocking
             forwards.count += 1
             forwards.size += size
             self.pending += 1
             self._size += size
-            entry = _Entry(
-                client, identity_of(client), request.command.word, text, size, now, blocking
-            )
+            entry = _Entry(client, identity, call, data, size, now, blocking)
             self._queue.setdefault(client, []).append(entry)
             at += 1
         return at
@@ -237,7 +227,7 @@ class Forwarder(WriteForwarder):
         """All forwarded commands of a session are answered: it continues normally."""
         client.forwards = None
         client.waiting = False
-        self._pipeline.enqueue(client)
+        self._pipeline.scheduler.enqueue(client)
 
     # -- the primary -------------------------------------------------------------------------
 
@@ -287,7 +277,10 @@ class Forwarder(WriteForwarder):
 
     def _first(self) -> list[_Entry]:
         """Take the commands of the next request from the queue: those of one session or more."""
-        time_of, first = self._pipeline.concerns.time_of, next(iter(self._queue.values()))[0]
+        time_of, first = (
+            self._pipeline.batches.concerns.time_of,
+            next(iter(self._queue.values()))[0],
+        )
         taken: list[_Entry] = []
         clients, size = [], 0
         for client, entries in self._queue.items():
@@ -308,7 +301,7 @@ class Forwarder(WriteForwarder):
 
     def _send_request(self, number: int, request: _Open) -> None:
         if self._send is not None:
-            items = tuple((entry.identity, entry.text) for entry in request.entries)
+            items = tuple((entry.identity, entry.data) for entry in request.entries)
             self._send(self._session, number, next(iter(self._requests)), items)
 
     # -- outcomes ----------------------------------------------------------------------------
@@ -327,7 +320,7 @@ class Forwarder(WriteForwarder):
             if request is None or request.outcome is not None:
                 return
             request.outcome = outcome
-            milliseconds = self._pipeline.concerns.time_of(request.entries[0].client)
+            milliseconds = self._pipeline.batches.concerns.time_of(request.entries[0].client)
             request.timer = self._call_later(
                 milliseconds / 1000.0, self._expire, outcome.request, outcome, milliseconds
             )
@@ -342,7 +335,7 @@ class Forwarder(WriteForwarder):
         for number, request in tuple(self._requests.items()):
             outcome = request.outcome
             if outcome is not None and outcome.index <= visible and self._are_met(request):
-                self._done(number, request, outcome.replies)
+                self._done(number, request, outcome.results)
 
     def _opened(self, outcome: Outcome) -> None:
         """The session is open, or the primary refuses writes."""
@@ -351,7 +344,7 @@ class Forwarder(WriteForwarder):
         if outcome.session == 0:
             refused = [entry for entries in self._queue.values() for entry in entries]
             self._queue.clear()
-            self._answer([(entry, outcome.replies[0]) for entry in refused])
+            self._answer([(entry, outcome.results[0]) for entry in refused])
         self.start()
 
     def _end_session(self) -> None:
@@ -360,7 +353,7 @@ class Forwarder(WriteForwarder):
         failed: list[_Answer] = []
         for request in self._requests.values():
             request.drop_outcome()
-            failed += request.answers([failure(NOT_KEPT)] * len(request.entries))
+            failed += [(entry, NOT_KEPT) for entry in request.entries]
         self._requests.clear()
         self._answer(failed)
 
@@ -372,53 +365,61 @@ class Forwarder(WriteForwarder):
             or not any(_wants_majority(entry.client) for entry in request.entries)
         )
 
-    def _done(self, number: int, request: _Open, replies: Sequence[Reply]) -> None:
+    def _done(self, number: int, request: _Open, results: Sequence[WriteResult]) -> None:
         request.drop_outcome()
         del self._requests[number]
-        self._answer(request.answers(replies))
+        answers = list(zip(request.entries, results, strict=False))
+        served = {entry.client for entry, _ in answers}
+        first: dict[Session, list[_Entry]] = {}
+        returned: dict[Session, list[Input]] = {}
+        for entry in request.entries[len(answers) :]:
+            if entry.client in served:
+                # It waits like input on the direct path: for its turn, and until its client reads.
+                returned.setdefault(entry.client, []).append(entry.call)
+                self._forget(entry)
+            else:
+                first.setdefault(entry.client, []).append(entry)
+        for client, calls in returned.items():
+            if not (client.closed or client.revoked):
+                client.backlog.appendleft((calls, 0, False))
+        if first:
+            # Sessions that the primary has not reached keep their place, so that none starves.
+            self._queue = first | self._queue
+        self._answer(answers)
 
     def _expire(self, number: int, outcome: Outcome, milliseconds: int) -> None:
         """The changes were not applied here in time, or a write concern was not met."""
-        unmet = failure(NOT_MET % milliseconds)
-        replies = [unmet if reply.error is None else reply for reply in outcome.replies]
-        self._done(number, self._requests[number], replies)
+        unmet = not_met(milliseconds)
+        results = [one if isinstance(one, Error) else unmet for one in outcome.results]
+        self._done(number, self._requests[number], results)
 
     # -- answers -----------------------------------------------------------------------------
 
-    def _answer(self, answers: Sequence[_Answer]) -> None:
-        """Answer clients, and forward what they have sent meanwhile."""
-        pipeline = self._pipeline
-        answered: dict[Session, None] = {}
-        not_run: dict[Session, list[bytes]] = {}
-        for entry, reply in answers:
-            client = entry.client
-            self.pending -= 1
-            self._size -= entry.size
-            forwards = client.forwards
-            if forwards is None:
-                continue
+    def _forget(self, entry: _Entry) -> None:
+        self.pending -= 1
+        self._size -= entry.size
+        if (forwards := entry.client.forwards) is not None:
             forwards.count -= 1
             forwards.size -= entry.size
-            if reply is None:
-                not_run.setdefault(client, []).append(entry.text)
-                continue
-            answered[client] = None
-            pipeline.counters.note_command(entry.word)
-            if not client.closed:
-                pipeline.answer(client, reply)
-        for client, texts in not_run.items():
-            if not (client.closed or client.revoked):
-                client.backlog.appendleft((texts, 0, False))
-        pipeline.commit()
+
+    def _answer(self, answers: Sequence[_Answer]) -> None:
+        """Answer clients, and forward what they have sent meanwhile."""
+        batches, counters = self._pipeline.batches, self._pipeline.counters
+        clients: dict[Session, None] = {}
+        for entry, result in answers:
+            self._forget(entry)
+            clients[entry.client] = None
+            counters.note_command(entry.call.name)
+            if not entry.client.closed:
+                batches.answer(entry.client, entry.call, result)
+        batches.commit()
         waiting, self._without_room = self._without_room, {}
-        # Sessions that were not served go first in the next request.
-        clients = [*(client for client in not_run if client not in answered), *answered]
         for client in clients:
             if client.forwards is not None and not client.forwards.count:
                 waiting.pop(client, None)
                 if not client.closed:
                     self._release(client)
-        for client in dict.fromkeys([*waiting, *clients]):
+        for client in waiting:
             if client.backlog:
                 self.pull(client)
         self.start()
@@ -432,17 +433,17 @@ class Forwarder(WriteForwarder):
         """Answer commands that have waited too long for a primary."""
         self._timer = None
         now, obstacle = self._seconds(), self._obstacle()
-        unknown = failure(NEVER_ANSWERED if obstacle is None else UNKNOWN + obstacle)
+        unknown = outcome_unknown(b"no primary answered" if obstacle is None else obstacle.message)
         failed: list[_Answer] = []
         for number, request in tuple(self._requests.items()):
             if now >= self._due(request.entries[-1]):
-                failed += request.answers([unknown] * len(request.entries))
+                failed += [(entry, unknown) for entry in request.entries]
                 del self._requests[number]
         for client, entries in tuple(self._queue.items()):
             if now < self._due(entries[0]):
                 break
             del self._queue[client]
-            failed += [(entry, failure(obstacle or NO_PRIMARY)) for entry in entries]
+            failed += [(entry, obstacle or NO_PRIMARY) for entry in entries]
         self._answer(failed)
         self._set_timer()
 

@@ -3,46 +3,81 @@
 from __future__ import annotations
 
 import hmac
-import math
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESSIV
-from msgspec import structs
+from msgspec import Struct, msgpack, structs
 
+from nuntwist.access.policy import Principal
+from nuntwist.calls.call import Call, Operation
+from nuntwist.calls.requests import Numbering, Transaction, Write
+from nuntwist.calls.results import WriteResult
 from nuntwist.cluster.transport.frames import Message
-from nuntwist.dialects.classic.parser import Request, parse
-from nuntwist.dialects.classic.replies import Reply
-from nuntwist.engine.blocking import is_blocking
-from nuntwist.engine.dispatch import refusal_of
-from nuntwist.errors import CommandError
-from nuntwist.sessions.session import Page, Session
+from nuntwist.errors import Error
+from nuntwist.sessions.audit import is_audited
+from nuntwist.sessions.session import Session
 
-REQUEST_ITEMS: Final = 256
-"""Commands in one request, at most: some milliseconds of the primary's time."""
+REQUEST_ITEMS: Final = 512
+"""Calls in one request, at most: some milliseconds of the primary's time."""
 REQUEST_BYTES: Final = 256 << 10
-"""Bytes of commands in one request, at most; a longer command is sent alone."""
+"""Bytes of calls in one request, at most; a longer call is sent alone."""
 
 
 class ClientIdentity(NamedTuple):
-    """The client that sent a command; the primary checks its permissions again.
+    """The client that made a call; the primary checks its rights by its own state.
 
     :ivar database: the id of the selected database.
-    :ivar user: the user of the session; None with the token of the database.
-    :ivar admin: whether the session has passed ``auth``.
-    :ivar rights: the permissions in its signed token; None if those of the user apply.
-    :ivar until: when its signed token expires, in seconds since 1970; None if it has none. A
-        command that still waits for a primary then is refused.
-    :ivar page: the names of a session of the JSON dialect.
+    :ivar name: of its session; so is ``owner``.
     """
 
     database: int | None
-    user: bytes | None
-    admin: bool
-    rights: bytes | None = None
-    until: float | None = None
-    page: Page | None = None
+    principal: Principal
+    name: bytes = b""
+    owner: bytes = b""
+
+
+_Argument: TypeAlias = bytes | int | Write | Transaction | None
+
+
+class _SentCall(Struct, array_like=True, omit_defaults=True, gc=False):
+    """The fields of a call that the primary needs. The secondary encodes the result."""
+
+    operation: str
+    arguments: tuple[_Argument, ...]
+    numbering: Numbering | None = None
+    error: Error | None = None
+    name: str = ""
+    words: tuple[bytes | int, ...] = ()
+
+
+_decode_call = msgpack.Decoder(_SentCall).decode
+
+
+def encode_call(call: Call, operation: Operation) -> bytes:
+    """Encode a call for the primary."""
+    audited = (call.name, call.words) if is_audited(call, operation) else ("", ())
+    sent = _SentCall(call.operation, call.arguments, call.numbering, call.error, *audited)
+    return msgpack.encode(sent)
+
+
+def decode_call(data: bytes) -> Call:
+    """Decode a call of another node.
+
+    :raise msgspec.MsgspecError: if it is none.
+    """
+    sent = _decode_call(data)
+    return Call(
+        sent.operation,
+        sent.arguments,
+        sent.name,
+        None,
+        sent.words,
+        None,
+        sent.numbering,
+        sent.error,
+    )
 
 
 class Forward(Message):
@@ -51,7 +86,7 @@ class Forward(Message):
     :ivar session: of this node (:mod:`nuntwist.engine.retries`); 0 to open one.
     :ivar request: its number in that session.
     :ivar lowest: the lowest request that is not answered yet.
-    :ivar items: the commands, in order, each with its client.
+    :ivar items: the encoded calls, in order, each with its client.
     :ivar encrypted: whether their texts are; see :class:`RequestCipher`.
     """
 
@@ -63,17 +98,17 @@ class Forward(Message):
 
 
 class Outcome(Message):
-    """Primary to secondary: the replies to a request.
+    """Primary to secondary: the results of a request.
 
     :ivar session: 0 if the primary does not know the session.
     :ivar index: must be visible on the secondary before the clients are answered.
-    :ivar replies: to its first commands, in order; the others were not run.
+    :ivar results: of its first calls, in order; the others were not run.
     """
 
     session: int
     request: int
     index: int
-    replies: tuple[Reply, ...]
+    results: tuple[WriteResult, ...]
 
 
 class RequestCipher:
@@ -108,35 +143,6 @@ def _convert(message: Forward, convert: Callable[[bytes, list[bytes]], bytes]) -
 
 
 def identity_of(client: Session) -> ClientIdentity:
-    """The identity of a client of this node."""
-    database = client.database
-    signed = None if database is None else client.tokens.get(database)
-    number = None if database is None else database.number
-    if signed is None:
-        return ClientIdentity(number, client.user, client.admin, page=client.page)
-    until = signed.expires if math.isfinite(signed.expires) else None
-    return ClientIdentity(number, client.user, client.admin, signed.rights, until, client.page)
-
-
-def is_forwarded(request: Request) -> bool:
-    """Whether a command is for the primary: it changes replicated data, and does not read a file of
-    its node as a restore does."""
-    command = request.command
-    if command.word == "rp":
-        # What it carries decides.
-        try:
-            inner = parse(bytes(request.arguments[1]))
-        except (CommandError, TypeError):
-            return False
-        return inner.command.word != "rp" and is_forwarded(inner)
-    return command.writes and not command.word.startswith("restore-")
-
-
-def kind_of(client: Session, request: Request) -> bool | None:
-    """Whether a command for the primary is blocking; None if it is answered here, without the
-    primary."""
-    if not is_forwarded(request):
-        return None
-    if refusal_of(client, request.command, request.arguments) is not None:
-        return None
-    return is_blocking(request)
+    """Return the identity of a client of this node."""
+    number = None if client.database is None else client.database.number
+    return ClientIdentity(number, client.principal, client.name, client.owner)

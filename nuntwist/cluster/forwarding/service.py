@@ -12,17 +12,20 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Final
 
+from nuntwist.calls.results import WriteResult
 from nuntwist.cluster.forwarding.executor import Executor
 from nuntwist.cluster.forwarding.forwarder import Forwarder
 from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward, Outcome, RequestCipher
 from nuntwist.cluster.membership.peers import Link, Peers
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.dialects.classic.replies import Reply
 from nuntwist.engine.pipeline import Pipeline
+from nuntwist.errors import Error, ErrorKind, storage_unavailable
 
 WAIT_ROUNDS: Final = 1.0
 """How long a write waits for a primary, in election timeouts."""
-NO_PART: Final = b"this node takes no part in its replica set: its log says why"
+NO_PART: Final = Error(
+    ErrorKind.UNAVAILABLE, b"this node takes no part in its replica set: its log says why"
+)
 
 
 class ForwardingService:
@@ -41,8 +44,15 @@ class ForwardingService:
         self._cipher = RequestCipher(peers.options.key)
         self._peers = peers
         self._trouble = trouble
-        self._pipeline = pipeline
-        self._executor = Executor(pipeline, catalogue)
+        self._scheduler = pipeline.scheduler
+        self._executor = Executor(
+            pipeline.dispatcher,
+            pipeline.retries,
+            catalogue,
+            pipeline.journal,
+            pipeline.scheduler,
+            pipeline.limits,
+        )
         # Requests that wait for a later turn; each node has at most OPEN_REQUESTS.
         self._queue: deque[tuple[int, Link | None, Forward]] = deque()
         self._is_postponed = False
@@ -68,13 +78,13 @@ class ForwardingService:
 
         self.forwarder.found(peers.address_of(primary), send)
 
-    def _obstacle(self) -> bytes | None:
+    def _obstacle(self) -> Error | None:
         """Why this node forwards nothing, although there may be a primary."""
         peers, trouble = self._peers, self._trouble()
         if peers.failed is not None:
             return NO_PART
         if trouble is not None:
-            return b"storage unavailable: " + trouble.encode()
+            return storage_unavailable(trouble)
         return None
 
     def _send(self, node: int, message: Forward | Outcome) -> None:
@@ -94,13 +104,13 @@ class ForwardingService:
     def _run_queued(self) -> None:
         """Run requests until the turn is over, so that heartbeats and clients do not wait."""
         self._is_postponed = False
-        self._pipeline.open_turn()
+        self._scheduler.open_turn()
         while self._queue:
             sender, link, message = self._queue.popleft()
             # The requests of a lost connection are sent again over the next one.
             if link is self._peers.links.get(sender):
                 self._run(sender, message)
-            if self._pipeline.turn_is_over():
+            if self._scheduler.turn_is_over():
                 self._is_postponed = True
                 self._peers.clock.callLater(0.0, self._run_queued)
                 return
@@ -111,8 +121,8 @@ class ForwardingService:
         if self._peers.in_sync_with != peers.me or number != peers.number:
             return
 
-        def answer(session: int, index: int, replies: tuple[Reply, ...]) -> None:
-            self._send(sender, Outcome(number, session, message.request, index, replies))
+        def answer(session: int, index: int, results: tuple[WriteResult, ...]) -> None:
+            self._send(sender, Outcome(number, session, message.request, index, results))
 
         request = self._cipher.decrypt(message)
         if request is None:

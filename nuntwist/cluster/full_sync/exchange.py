@@ -10,36 +10,35 @@ released in slices.
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from itertools import chain
 
 from nuntwist.cluster.full_sync.state_file import StateLoader
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.clock_skew import ForeignStamps
 from nuntwist.database.database import CONNECTIONS_KEY, Database
-from nuntwist.engine.pipeline import Pipeline
+from nuntwist.engine.batches import Batches
+from nuntwist.engine.journal import Journal
 from nuntwist.engine.revocation import Access
+from nuntwist.engine.scheduler import Scheduler
+from nuntwist.sessions.lifecycle import Connections
 from nuntwist.values import IN_RESOLUTION, INDEX, REMOVE, STAMP, VALUE, VERSION, Op
 
 
+@dataclass(eq=False)
 class StateSwap:
     """Exchanges the state of one node.
 
-    :param catalogue: of the node.
-    :param foreign_stamps: of the node.
-    :param access: ends the sessions and subscriptions that the new state no longer allows.
+    :param _access: ends the sessions and subscriptions that the new state no longer allows.
     """
 
-    def __init__(
-        self,
-        catalogue: Catalogue,
-        pipeline: Pipeline,
-        foreign_stamps: ForeignStamps,
-        access: Access,
-    ) -> None:
-        self._catalogue = catalogue
-        self._pipeline = pipeline
-        self._foreign_stamps = foreign_stamps
-        self._access = access
+    _catalogue: Catalogue
+    _journal: Journal
+    _scheduler: Scheduler
+    _batches: Batches
+    _connections: Connections
+    _foreign_stamps: ForeignStamps
+    _access: Access
 
     def run(self, staged: StateLoader) -> int:
         """Exchange the states, and send events to watchers of keys whose value differs from what
@@ -47,7 +46,7 @@ class StateSwap:
 
         :return: how many keys these are.
         """
-        visible = self._pipeline.journal.visible
+        visible = self._journal.visible
         pairs: list[tuple[Database, Database]] = []
 
         def tell() -> int:
@@ -55,14 +54,14 @@ class StateSwap:
             self._access.recheck_all()
             for database, before in pairs:
                 self._access.apply_missed_sign_outs(database, before)
-                self._pipeline.connections.end_watches(database)
+                self._connections.end_watches(database)
             return sum(self._tell(database, before, visible) for database, before in pairs)
 
         def replace() -> Callable[[], int]:
             pairs.extend(self._replace(staged))
             return tell
 
-        return self._pipeline.replace_state(replace)
+        return self._batches.replace_state(replace)
 
     def _replace(self, staged: StateLoader) -> list[tuple[Database, Database]]:
         """Exchange the states.
@@ -77,8 +76,6 @@ class StateSwap:
             if is_same(catalogue.admin, coming.admin, old, new_by_id.get(number))
         ]
         catalogue.by_id = new_by_id | {number: old_by_id[number] for number in stays}
-        for number in new_by_id.keys() - stays:
-            catalogue.adopt(new_by_id[number])
         for number in stays:
             database, content = old_by_id[number], new_by_id[number]
             database.exchange(content)
@@ -92,23 +89,23 @@ class StateSwap:
         gone = [old for number, old in old_by_id.items() if catalogue.by_id.get(number) is not old]
         for database in gone:
             replaced = database.name in catalogue.by_name
-            self._pipeline.connections.database_gone(database, replaced)
+            self._connections.database_gone(database, replaced)
         self._foreign_stamps.observe(staged.begin.stamp)
         # The primary may have sent more than what is committed.
-        journal = self._pipeline.journal
+        journal = self._journal
         journal.reset(staged.begin.position.index, journal.committed)
         left = [*gone, *(content for _, content in pairs)]
-        self._pipeline.streams.work(chain.from_iterable(one.free() for one in left))
+        self._scheduler.work(chain.from_iterable(one.free() for one in left))
         return pairs
 
     def _tell(self, database: Database, before: Database, visible: int) -> int:
-        told, last = 0, self._pipeline.journal.index
+        told, last = 0, self._journal.index
         for key in tuple(database.watchers):
             old, new = before.find(key), database.find(key)
             if differ(old, new) or (old is not None and old[INDEX] > visible):
                 told += 1
                 gone: Op = (None, -1, last, 0, REMOVE, database.number, key)
-                self._pipeline.notify(database, new or gone)
+                self._batches.notify(database, new or gone)
         return told
 
 

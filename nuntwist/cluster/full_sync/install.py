@@ -22,8 +22,10 @@ from twisted.logger import Logger
 from nuntwist.cluster.full_sync.exchange import StateSwap
 from nuntwist.cluster.full_sync.messages import SyncBegin
 from nuntwist.cluster.full_sync.state_file import NAME, StagedState
+from nuntwist.counters import Counters
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.engine.pipeline import Pipeline
+from nuntwist.database.limits import Limits
+from nuntwist.engine.journal import Journal
 from nuntwist.errors import StorageUnavailable
 from nuntwist.files import Files, InThread
 from nuntwist.snapshots.snapshotter import Snapshotter
@@ -42,13 +44,17 @@ class Installer:
     def __init__(
         self,
         exchange: StateSwap,
-        pipeline: Pipeline,
+        journal: Journal,
+        commit: Callable[[], None],
+        limits: Limits,
+        counters: Counters,
         snapshots: Snapshotter,
         files: Files,
         in_thread: InThread,
     ) -> None:
         self._exchange = exchange
-        self._pipeline = pipeline
+        self._journal, self._commit = journal, commit
+        self._limits, self._counters = limits, counters
         self._snapshots = snapshots
         self._files = files
         self._in_thread = in_thread
@@ -58,7 +64,7 @@ class Installer:
 
         :raise OSError: its file cannot be created.
         """
-        catalogue = Catalogue(self._pipeline.limits.quota)
+        catalogue = Catalogue(self._limits.quota)
         return StagedState(begin, catalogue, self._files, self._in_thread)
 
     def install(
@@ -82,8 +88,8 @@ class Installer:
         lost = 0 if staged.discarded else (yield self._keep_end(common))
         if staged.discarded:
             return
-        position, counters = staged.begin.position, self._pipeline.counters
-        self._pipeline.journal.oplog.replace(position, staged.put_in_place)
+        position, counters = staged.begin.position, self._counters
+        self._journal.oplog.replace(position, staged.put_in_place)
         told = self._exchange.run(staged)
         counters.full_syncs += 1
         counters.full_sync_changed_watches += told
@@ -102,9 +108,9 @@ class Installer:
     @inlineCallbacks
     def _keep_end(self, common: int | None) -> Generator[Deferred[Any], Any, int]:
         """Copy the entries that may exist only in this log to a file; give their number."""
-        journal = self._pipeline.journal
+        journal = self._journal
         oplog = journal.oplog
-        self._pipeline.commit()
+        self._commit()
         begin = oplog.first - 1
         after = max(begin, journal.committed if common is None else common)
         for index in dict.fromkeys((after, begin)):
@@ -135,7 +141,7 @@ class Installer:
         :param covered: the index up to which they cover the log.
         :return: the index after which the file still needs the log; None if there is no file.
         """
-        base: int = self._pipeline.journal.oplog.base
+        base: int = self._journal.oplog.base
         if covered < base:
             return base
         try:

@@ -30,7 +30,7 @@ from nuntwist.cluster.full_sync.messages import (
     SyncRequest,
 )
 from nuntwist.cluster.full_sync.state_file import StagedState
-from nuntwist.engine.pipeline import Pipeline
+from nuntwist.engine.scheduler import Scheduler
 from nuntwist.errors import CorruptData, StorageUnavailable
 
 RETRY_SECONDS: Final = 5.0
@@ -50,7 +50,7 @@ class SyncReceiver:
 
     def __init__(
         self,
-        pipeline: Pipeline,
+        scheduler: Scheduler,
         installer: Installer,
         send: Callable[[SyncRequest | SyncAck], None],
         on_installed: Callable[[], None],
@@ -58,7 +58,7 @@ class SyncReceiver:
     ) -> None:
         self.is_wanted = False
         self._on_installed = on_installed
-        self._pipeline = pipeline
+        self._scheduler = scheduler
         self._installer = installer
         self._send = send
         self._call_later = call_later
@@ -107,7 +107,7 @@ class SyncReceiver:
             self._timer.cancel()
         staged, self._staged = self._staged, None
         if staged is not None:
-            self._pipeline.streams.work(staged.discard())
+            self._scheduler.work(staged.discard())
 
     def received(self, message: SyncNeeded | SyncBegin | SyncData) -> None:
         """Handle a message of the primary.

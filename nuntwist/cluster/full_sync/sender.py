@@ -27,7 +27,9 @@ from nuntwist.cluster.full_sync.messages import (
 )
 from nuntwist.cluster.transport.frames import Message
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.engine.pipeline import Pipeline
+from nuntwist.database.limits import Limits
+from nuntwist.engine.journal import Journal
+from nuntwist.engine.scheduler import Scheduler
 from nuntwist.errors import StorageUnavailable
 
 PIECE: Final = 64 << 10
@@ -72,7 +74,7 @@ class SyncSender:
     """The full syncs that one node sends.
 
     :param catalogue: of the node.
-    :param pipeline: of the node.
+    :param commit: ends the current batch.
     :param epoch: gives the number of the epoch in which this node is primary; None if it is not.
     :param send: sends a message to a node.
     :param call_later: IReactorTime.callLater.
@@ -84,13 +86,17 @@ class SyncSender:
     def __init__(
         self,
         catalogue: Catalogue,
-        pipeline: Pipeline,
+        journal: Journal,
+        scheduler: Scheduler,
+        commit: Callable[[], None],
+        limits: Limits,
         epoch: Callable[[], int | None],
         send: Callable[[int, Message], None],
         call_later: Callable[..., IDelayedCall],
     ) -> None:
         self._catalogue = catalogue
-        self._pipeline = pipeline
+        self._journal, self._scheduler = journal, scheduler
+        self._commit, self._limits = commit, limits
         self._epoch = epoch
         self._send = send
         self._call_later = call_later
@@ -114,8 +120,8 @@ class SyncSender:
         if message.number != self._epoch():
             return
         self.end(node)
-        self._pipeline.commit()
-        journal = self._pipeline.journal
+        self._commit()
+        journal = self._journal
         databases = [database for _, database in sorted(self._catalogue.by_id.items())]
         backup = Backup(self._catalogue, journal, databases, for_member=True)
         timer = self._call_later(TIMEOUT, self._expired, node)
@@ -123,13 +129,13 @@ class SyncSender:
         ends = tuple((database.number, database.last_index) for database in databases)
         begin = SyncBegin(message.number, journal.oplog.last, journal.stamps.last, ends)
         steps = self._steps(node, transfer, begin)
-        self._pipeline.streams.work(steps).addErrback(lambda why: why.trap(StorageUnavailable))
+        self._scheduler.work(steps).addErrback(lambda why: why.trap(StorageUnavailable))
 
     def _steps(
         self, node: int, transfer: _Transfer, begin: SyncBegin
     ) -> Iterator[Deferred[Any] | None]:
         # The secondary must not have what this node can still lose.
-        yield self._pipeline.journal.oplog.sync()
+        yield self._journal.oplog.sync()
         if self._transfers.get(node) is transfer:
             self._send(node, begin)
         while self._transfers.get(node) is transfer and not transfer.all_sent:
@@ -160,7 +166,7 @@ class SyncSender:
 
         :return: the index after which it must keep all entries; None if there is no full sync.
         """
-        journal, limits = self._pipeline.journal, self._pipeline.limits
+        journal, limits = self._journal, self._limits
         if self._transfers and journal.oplog.size > LONG_LOG * limits.replay:
             self._log.warn(
                 "full syncs to {count} nodes begin again, because the log grew too long meanwhile:"

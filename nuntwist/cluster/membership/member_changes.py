@@ -21,7 +21,7 @@ from twisted.logger import Logger
 
 from nuntwist.addresses import in_short
 from nuntwist.cluster.membership.members import MOST_MEMBERS, Membership
-from nuntwist.errors import CommandError
+from nuntwist.errors import NO_LONGER_PRIMARY, CommandError
 
 _log = Logger()
 
@@ -92,4 +92,4 @@ class MemberChanges:
     def end(self) -> None:
         """The epoch is over."""
         for done in self.leaving.values():
-            done.errback(CommandError(b"outcome unknown: this node is no longer primary"))
+            done.errback(CommandError(NO_LONGER_PRIMARY))

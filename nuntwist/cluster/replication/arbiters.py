@@ -37,8 +37,6 @@ class ArbitersOfSet:
         self._assume_until = 0.0
         self._sent: Arbiters | None = None
         peers.handlers[Arbiters] = self._received
-        arbitration.elsewhere = self._has_arbiter
-        arbitration.on_changed = self._changed
 
     def follow(self) -> None:
         """This node is in sync with another primary, is the primary, or is not in sync."""
@@ -50,7 +48,8 @@ class ArbitersOfSet:
         if peers.in_sync_with is not None:
             self._arbitration.send_again()
 
-    def _has_arbiter(self, database: int) -> bool:
+    def has_arbiter(self, database: int) -> bool:
+        """Whether another node has an arbiter of the database with an id."""
         peers = self._peers
         if peers.clock.seconds() < self._assume_until and any(
             peers.progress[node].arbiters is None for node in peers.members - {peers.me}
@@ -62,7 +61,8 @@ class ArbitersOfSet:
         if message.number == self._peers.number:
             self._peers.progress[sender].arbiters = message.databases
 
-    def _changed(self) -> None:
+    def changed(self) -> None:
+        """Arbiters have connected to this node, or have disconnected."""
         if self._peers.in_sync_with is not None:
             self._tell()
 

@@ -34,7 +34,7 @@ class CurrencyTracker:
     def __init__(self, peers: Peers, replica: Replica) -> None:
         self._peers = peers
         self._replica = replica
-        self._journal = replica.pipeline.journal
+        self._journal = replica.journal
         self._timer: IDelayedCall | None = None
 
     def start(self) -> None:

@@ -18,10 +18,9 @@ from twisted.internet.defer import Deferred, fail
 
 from nuntwist.cluster.election.voter import Voter
 from nuntwist.cluster.transport.frames import Message
-from nuntwist.errors import CommandError
+from nuntwist.errors import NO_PRIMARY, CommandError, Error, ErrorKind
 
-NO_PRIMARY: Final = b"no primary"
-TOO_MANY: Final = b"too many linearizable reads wait"
+TOO_MANY: Final = Error(ErrorKind.RATE_LIMITED, b"too many linearizable reads wait")
 MOST_WAITING: Final = 10_000
 """Requests that may wait on one node."""
 

@@ -15,15 +15,20 @@ from typing import Final
 
 from twisted.logger import Logger
 
-from nuntwist.cluster.forwarding.forwarder import NO_PRIMARY, NOT_PRIMARY
-from nuntwist.counters import NodeInfo
+from nuntwist.counters import Counters, NodeInfo
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.clock_skew import ForeignStamps
 from nuntwist.database.database import MEMBERS_KEY
 from nuntwist.engine import fast_path
-from nuntwist.engine.pipeline import Pipeline
+from nuntwist.engine.batches import Batches
+from nuntwist.engine.journal import Journal
 from nuntwist.engine.state_machine import StateMachine
-from nuntwist.errors import NeedsFullSync, StorageUnavailable
+from nuntwist.errors import (
+    NO_PRIMARY,
+    NOT_PRIMARY,
+    NeedsFullSync,
+    StorageUnavailable,
+)
 from nuntwist.interfaces import Received
 from nuntwist.values import (
     ADMIN_ID,
@@ -58,29 +63,30 @@ class Replica:
 
     def __init__(
         self,
-        pipeline: Pipeline,
+        journal: Journal,
+        batches: Batches,
+        counters: Counters,
         state: StateMachine,
         catalogue: Catalogue,
         foreign_stamps: ForeignStamps,
         info: NodeInfo,
         on_lead: Callable[[Epoch], None],
     ) -> None:
-        self.pipeline = pipeline
+        self.journal, self.batches, self.counters = journal, batches, counters
         self.state = state
         self.catalogue = catalogue
         self._foreign_stamps = foreign_stamps
         self.info = info
         self._on_lead = on_lead
-        self._journal = pipeline.journal
         self._waiting: deque[Op] = deque()
         # Lists of members in the log that are not applied yet.
         self._members: list[Op] = []
         self.committed = 0
-        self._journal.on_reset = self._forget
-        self._find_members(chain.from_iterable(self._journal.oplog.read(self._journal.index)))
+        self.journal.reset_listeners.append(self._forget)
+        self._find_members(chain.from_iterable(self.journal.oplog.read(self.journal.index)))
 
     def _find_members(self, ops: Iterable[Op]) -> None:
-        known = [op for op in self._members if op[INDEX] > self._journal.index]
+        known = [op for op in self._members if op[INDEX] > self.journal.index]
         new = [op for op in ops if op[KEY] == MEMBERS_KEY and op[DATABASE] == ADMIN_ID]
         self._members = known + new
 
@@ -92,17 +98,17 @@ class Replica:
     @property
     def last(self) -> Position:
         """Where the log ends."""
-        last: Position = self._journal.oplog.last
+        last: Position = self.journal.oplog.last
         return last
 
     @property
     def durable(self) -> int:
         """The last index that is on disk here."""
-        return self._journal.durable
+        return self.journal.durable
 
     def latest_epochs(self, count: int) -> Sequence[tuple[Epoch, int]]:
         """The last epochs of the log, ascending, each with the index of its first entry."""
-        epochs: Sequence[tuple[Epoch, int]] = self._journal.oplog.latest_epochs(count)
+        epochs: Sequence[tuple[Epoch, int]] = self.journal.oplog.latest_epochs(count)
         return epochs
 
     # -- as the primary ----------------------------------------------------------------------
@@ -116,8 +122,8 @@ class Replica:
         :return: the index of that entry; 0 for none.
         :raise StorageUnavailable: the log takes nothing new now.
         """
-        journal = self._journal
-        self.pipeline.commit()
+        journal = self.journal
+        self.batches.commit()
         refusal = journal.oplog.refusal
         if refusal is not None and not is_alone:
             raise StorageUnavailable(refusal)
@@ -127,7 +133,7 @@ class Replica:
         journal.refuse(None)
         self._on_lead(epoch)
         index = 0 if is_alone else journal.add(BEGIN_EPOCH, ADMIN_ID, b"", b"")[INDEX]
-        self.pipeline.commit()
+        self.batches.commit()
         return index
 
     def stand_by(self, primary: str | None) -> None:
@@ -136,18 +142,18 @@ class Replica:
 
         :param primary: the address of the primary; None if there is none.
         """
-        pipeline, led = self.pipeline, self.info.role == "Primary"
-        pipeline.commit()
+        led = self.info.role == "Primary"
+        self.batches.commit()
         self.info.role = "StartingUp" if primary is None else "Secoundary"
-        self._journal.refuse(NO_PRIMARY if primary is None else NOT_PRIMARY)
+        self.journal.refuse(NO_PRIMARY if primary is None else NOT_PRIMARY)
         if led:
-            pipeline.fail_writers()
+            self.batches.fail_writers()
 
     def pause(self) -> None:
         """Refuse writes of clients, as if there were no primary."""
-        self.pipeline.commit()
-        if self._journal.not_primary is None:
-            self._journal.refuse(NO_PRIMARY)
+        self.batches.commit()
+        if self.journal.not_primary is None:
+            self.journal.refuse(NO_PRIMARY)
 
     @property
     def members(self) -> bytes | None:
@@ -166,7 +172,7 @@ class Replica:
         return 0 if entry is None else entry[INDEX]
 
     def _members_entry(self) -> Op | None:
-        if self._members and self._members[-1][INDEX] > self._journal.index:
+        if self._members and self._members[-1][INDEX] > self.journal.index:
             return self._members[-1]
         return self.catalogue.admin.find(MEMBERS_KEY)
 
@@ -180,15 +186,15 @@ class Replica:
 
         :return: the index of that entry.
         """
-        pipeline, journal = self.pipeline, self._journal
-        pipeline.commit()
+        journal = self.journal
+        self.batches.commit()
         admin = self.catalogue.admin
         entry = admin.find(MEMBERS_KEY)
         version = 0 if entry is None else entry[VERSION] + 1
         # The members may have to change while clients may not write: that may end the refusal.
         journal.refusal = None
-        index = pipeline.change(admin, SET, MEMBERS_KEY, members, version)[INDEX]
-        pipeline.commit()
+        index = self.state.change(admin, SET, MEMBERS_KEY, members, version)[INDEX]
+        self.batches.commit()
         return index
 
     # -- as a secondary ----------------------------------------------------------------------
@@ -199,8 +205,8 @@ class Replica:
         :param records: they follow on the last entry of the log.
         :raise StorageUnavailable: the log takes nothing new now.
         """
-        self.pipeline.commit()
-        oplog = self._journal.oplog
+        self.batches.commit()
+        oplog = self.journal.oplog
         if oplog.refusal is not None:
             raise StorageUnavailable(oplog.refusal)
         ops = list(chain.from_iterable(record.ops for record in records))
@@ -216,15 +222,15 @@ class Replica:
 
     def commit(self, index: int) -> None:
         """The commit index has advanced: apply the entries up to it."""
-        journal = self._journal
+        journal = self.journal
         self.committed = max(self.committed, index)
         journal.committed = max(journal.committed, index)
         self._apply(min(journal.committed, self.last.index))
-        self.pipeline.progress()
+        self.batches.progress()
 
     def _apply(self, last: int) -> None:
         """Apply the entries of the log up to an index."""
-        journal, waiting = self._journal, self._waiting
+        journal, waiting = self.journal, self._waiting
         while journal.index < last:
             if waiting and waiting[0][INDEX] == journal.index + 1:
                 fast_path.apply_sets(journal, self.catalogue.by_id, waiting, last)
@@ -241,21 +247,21 @@ class Replica:
 
         :return: whether there were any.
         """
-        before = self._journal.index
-        for op in chain.from_iterable(self._journal.oplog.read(before)):
+        before = self.journal.index
+        for op in chain.from_iterable(self.journal.oplog.read(before)):
             if op[INDEX] > last:
                 break
             self._apply_one(op)
-        return self._journal.index > before
+        return self.journal.index > before
 
     def _apply_one(self, op: Op) -> None:
-        if op[INDEX] > self._journal.index:
-            self._journal.index = op[INDEX]
+        if op[INDEX] > self.journal.index:
+            self.journal.index = op[INDEX]
             self.state.apply(op)
 
     def reset(self) -> None:
         """Forget the commit index, because the node joins another set."""
-        self.committed = self._journal.committed = 0
+        self.committed = self.journal.committed = 0
 
     def cut(self, index: int) -> None:
         """Truncate the log after an index, and keep the removed entries in a file.
@@ -265,8 +271,8 @@ class Replica:
         :raise ValueError: no record ends at that index. Nothing has changed.
         :raise CorruptData: the log is damaged. Nothing has changed.
         """
-        self.pipeline.commit()
-        journal = self._journal
+        self.batches.commit()
+        journal = self.journal
         oplog = journal.oplog
         if index >= oplog.last.index:
             return
@@ -281,7 +287,7 @@ class Replica:
         while self._waiting and self._waiting[-1][INDEX] > index:
             self._waiting.pop()
         self._members = [op for op in self._members if op[INDEX] <= index]
-        counters = self.pipeline.counters
+        counters = self.counters
         counters.tails_cut += 1
         counters.operations_cut += count
         self._log.warn(

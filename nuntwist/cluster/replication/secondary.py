@@ -22,7 +22,12 @@ from nuntwist.cluster.replication.messages import Append, Truncate
 from nuntwist.cluster.replication.receiver import LogReceiver
 from nuntwist.cluster.replication.replica import Replica
 from nuntwist.cluster.transport.frames import Message
-from nuntwist.errors import CorruptData, NeedsFullSync, StorageUnavailable
+from nuntwist.engine.scheduler import Scheduler
+from nuntwist.errors import (
+    CorruptData,
+    NeedsFullSync,
+    StorageUnavailable,
+)
 
 RETRY_SECONDS: Final = 1.0
 """Seconds between attempts to follow the primary while the log here refuses records."""
@@ -44,7 +49,12 @@ class Secondary:
     """
 
     def __init__(
-        self, voter: Voter, replica: Replica, installer: Installer, caught_up: Callable[[], None]
+        self,
+        voter: Voter,
+        replica: Replica,
+        scheduler: Scheduler,
+        installer: Installer,
+        caught_up: Callable[[], None],
     ) -> None:
         self._caught_up = caught_up
         self._voter = voter
@@ -57,7 +67,7 @@ class Secondary:
         self.integrity = integrity = LogIntegrity(voter.identity, replica, voter.save)
         integrity.check_log()
         self.full_sync = SyncReceiver(
-            replica.pipeline, installer, self._send, self._installed, peers.clock.callLater
+            scheduler, installer, self._send, self._installed, peers.clock.callLater
         )
         peers.handlers[LogShortened] = lambda _, message: integrity.shortened(message.position)
         for kind in (Append, Truncate, LogRecovered, SyncNeeded, SyncBegin, SyncData):
@@ -139,7 +149,7 @@ class Secondary:
         stream.records(message)
         self._peers.set_in_sync_with(self._peers.primary if stream.in_sync else None)
         # A new primary reports 0 until it has committed an entry of its own epoch.
-        if stream.in_sync and 0 < message.committed <= self._replica.pipeline.journal.visible:
+        if stream.in_sync and 0 < message.committed <= self._replica.journal.visible:
             self._caught_up()
         if self.trouble is not None and stream.in_sync:
             self.trouble = None

@@ -19,6 +19,7 @@ from nuntwist.cluster.membership.peers import Peers
 from nuntwist.cluster.replication.replica import Replica
 from nuntwist.cluster.transport.frames import Message
 from nuntwist.database.view import checksum_steps
+from nuntwist.engine.scheduler import Scheduler
 from nuntwist.values import ADMIN_ID, CHECK_STATE
 
 _log = Logger()
@@ -38,18 +39,19 @@ class StateChecksum(Message):
 class StateCheck:
     """The checks of one node, as the primary and as a secondary."""
 
-    def __init__(self, peers: Peers, replica: Replica) -> None:
+    def __init__(self, peers: Peers, replica: Replica, scheduler: Scheduler) -> None:
+        self._scheduler = scheduler
         self._peers = peers
         self._replica = replica
         self._index = 0
         self._checksum: int | None = None
         self._due = peers.clock.seconds() + peers.options.check_every
-        replica.state.on_check_state = self._begin
+        replica.state.feed.of_checks.append(self._begin)
         peers.handlers[StateChecksum] = self._received
 
     def tick(self) -> None:
         """Log a check when it is due, if this node takes writes and anything has changed."""
-        now, journal = self._peers.clock.seconds(), self._replica.pipeline.journal
+        now, journal = self._peers.clock.seconds(), self._replica.journal
         if now >= self._due:
             self._due = now + self._peers.options.check_every
             if journal.refusal is None and journal.index != self._index:
@@ -67,7 +69,7 @@ class StateCheck:
             progress.checksum = None
         steps = checksum_steps(self._replica.catalogue, index)
         # The first step opens the views, so it must be now.
-        self._replica.pipeline.streams.work(self._compute(index, next(steps), steps))
+        self._scheduler.work(self._compute(index, next(steps), steps))
 
     def _compute(self, index: int, total: int, steps: Iterator[int]) -> Iterator[None]:
         peers = self._peers
@@ -95,7 +97,7 @@ class StateCheck:
             progress.agreed = self._index
         elif not progress.differs:
             progress.differs = True
-            self._replica.pipeline.counters.states_differed += 1
+            self._replica.counters.states_differed += 1
             _log.critical(
                 "the state of the node at {address} differs from that of this primary: its checksum"
                 " after operation {index} is {theirs:016x}, not {mine:016x}; they were equal at"

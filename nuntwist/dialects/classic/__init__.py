@@ -1,7 +1,10 @@
-"""The command language (NQL) as pure functions: no socket, no state, no clock.
+"""The classic dialect: the language and the wire of NunDB, byte for byte.
 
-1. ``framing`` cuts received bytes into the texts of commands.
-2. ``parser`` turns a text into a request, by the command table in ``commands``.
-3. ``replies`` encodes replies and events for a transport: as lines (TCP), as frames (WebSocket), or
-   as parts of an answer (HTTP).
+    bytes ──framing──▶ lines ──parser──▶ Call        result ──messages──▶ texts ──encoding──▶ bytes
+
+- ``commands``  the table of commands: their words, their arguments, and the operation of each
+- ``framing``   cuts input into commands
+- ``parser``    turns one command into a call, by the table
+- ``messages``  the text of each result
+- ``encoding``  lays out messages, errors and events for TCP, WebSocket and HTTP
 """

@@ -1,32 +1,26 @@
-"""The command table: each command of the language, as data.
+"""The table of classic commands: each command of the language, as data.
 
-The parser, the permission check, ``list-commands``, ``help`` and the reference (``make docs``)
-follow from this table. What a command does is in :mod:`nuntwist.operations`.
+The parser, ``list-commands``, ``help`` and the reference (``make docs``) follow from this table. A
+command calls the operation of its name (``create_db`` for ``create-db``), unless its row says
+otherwise. What that needs and does is in :mod:`nuntwist.operations`.
 
-The style (a command is data: arity, rights, write flag) follows Valkey's ``src/commands/*.json``.
+The style follows Valkey's ``src/commands/*.json``.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
-from enum import Enum, IntFlag
-from typing import Final
+from enum import Enum
+from typing import Any, Final, TypeAlias
 
-VERSION_MIN, VERSION_MAX = -(2**31), 2**53 - 1
-"""Of versions: the highest is the highest that every reader of JSON takes as it is."""
-INT64_MIN, INT64_MAX = -(2**63), 2**63 - 1
+from nuntwist.calls.requests import Write
+from nuntwist.database.versions import ANY_VERSION
+from nuntwist.dialects.classic import messages
+from nuntwist.dialects.classic.messages import Show, fixed, formatted, names
 
-
-class Needs(IntFlag):
-    """What a session must have done before a command."""
-
-    NOTHING = 0
-    ADMIN = 1
-    """``auth`` with the credentials of the node."""
-    DATABASE = 2
-    """``use-db``."""
-    ADMIN_OR_DATABASE = 4
-    """One of the two."""
+Build: TypeAlias = Callable[..., tuple[str, tuple[Any, ...]]]
+"""Takes the arguments of a command, and returns an operation with its arguments."""
 
 
 class Kind(Enum):
@@ -63,31 +57,28 @@ class Command:
 
     :param word: its first word.
     :param arguments: in order; optional ones come last, and a REST is the last of all.
-    :param needs: what the session must have done before.
-    :param right: the permission letter for the key in the first argument (r, w, i, x); empty if the
-        command names no key. One letter: a handler that needs a second right checks it itself.
-        (``keys`` checks l, and ``arbiter`` and ``resolve`` check a.)
-    :param writes: whether it can change data.
-    :param waits: whether it may wait (for a hash, a disk) or changes the session; it is in no batch
-        with other commands then.
+    :param operation: the name of the operation that it calls, with its arguments as they are.
+    :param build: chooses another operation, or other arguments; None if that is not needed.
+    :param show: makes the messages of the result; None if the closing line says all.
     :param missing: the error if a required argument is missing.
     :param help: one line.
     :param aliases: other words for the same command.
     :param cluster: whether it is meant for other nodes.
     :param answer: the forms of its message to a client, with ``|`` between them.
+    :param kind: the kind of write that it does, if any.
     """
 
     word: str
     arguments: tuple[Argument, ...]
-    needs: Needs
+    operation: str
     help: str
     missing: str = ""
-    right: str = ""
-    writes: bool = False
-    waits: bool = False
+    build: Build | None = None
+    show: Show | None = None
     aliases: tuple[str, ...] = ()
     cluster: bool = False
     answer: str = ""
+    kind: str = ""
 
     @property
     def synopsis(self) -> str:
@@ -100,35 +91,59 @@ _NUMBERS: Final = frozenset({"N", "ID", "STAMP", "POSITION", "DB-ID", "KEEP_BYTE
 _SECRETS: Final = frozenset({"TOKEN", "PWD", "VALUE", "VALUE64", "BASE64", "COMMAND", "KEYS"})
 
 
-def _row(usage: str, needs: str, help: str, missing: str = "", answer: str = "") -> Command:
+def command(usage: str, help: str, missing: str = "", **more: Any) -> Command:
     """Make a command.
 
     :param usage: its word with aliases (``use-db|use``), then the names of its arguments.
         ``[NAME]`` is optional and ``[NAME=1]`` has a default; ``NAME...`` takes the rest.
-    :param needs: ``anyone`` or what the session must have, then the letter of the right for the
-        key, then other properties of the command.
     :param missing: the error if a required argument is missing, where it is another than usual.
+    :param more: further fields of the command.
     """
-    first, *names = usage.split()
+    first, *given = usage.split()
     word, *aliases = first.split("|")
-    required = [name for name in names if name[0] != "["]
+    required = [name for name in given if name[0] != "["]
     if required and not missing:
         what = "contain a key" if required[0] == "KEY" else f"be followed by {' '.join(required)}"
         missing = f"{word} must {what}"
-    properties = needs.split()
-    return Command(
-        word,
-        tuple(map(_argument, names)),
-        Needs(sum(_NEEDS.get(one, 0) for one in properties)),
-        help,
-        missing,
-        right=next((one for one in properties if len(one) == 1), ""),
-        writes="writes" in properties,
-        waits="waits" in properties,
-        aliases=tuple(aliases),
-        cluster="cluster" in properties,
-        answer=answer,
-    )
+    operation = more.pop("operation", word.replace("-", "_"))
+    arguments = tuple(map(_argument, given))
+    return Command(word, arguments, operation, help, missing, aliases=tuple(aliases), **more)
+
+
+def write(usage: str, kind: str, help: str, missing: str = "", **more: Any) -> Command:
+    """Make a command that does a kind of write.
+
+    :param usage: as for :func:`command`. Its arguments are among ``DB`` (another database than the
+        selected one), ``KEY``, ``VERSION``, ``VALUE`` and ``N``.
+    """
+    given = [_argument(name).name for name in usage.split()[1:]]
+
+    def build(*arguments: Any) -> tuple[str, tuple[Any, ...]]:
+        by_name = dict(zip(given, arguments, strict=True))
+        key, version = by_name["KEY"], by_name.get("VERSION", ANY_VERSION)
+        one = Write(
+            "classic", kind, key, by_name.get("VALUE"), by_name.get("N", 1), version=version
+        )
+        if "DB" in by_name:
+            return "write_in", (by_name["DB"], one)
+        return "write_secure" if key.startswith(b"$$") else "write", (one,)
+
+    operation = "write_in" if "DB" in given else "write"
+    return command(usage, help, missing, operation=operation, build=build, kind=kind, **more)
+
+
+def plugin_command(word: str, operation: str, help: str) -> Command:
+    """Make the command of a plugin."""
+
+    def build(key: bytes, value: bytes) -> tuple[str, tuple[Any, ...]]:
+        return operation, (key, value or None, b"classic")
+
+    usage, show = f"{word} KEY [VALUE...]", messages.plugin_value
+    return command(usage, help, operation=operation, build=build, show=show)
+
+
+def _ignored(usage: str) -> Command:
+    return command(usage, "Ignored.", operation="ignore", cluster=True)
 
 
 def _argument(text: str) -> Argument:
@@ -141,181 +156,168 @@ def _argument(text: str) -> Argument:
     return Argument(name, Kind.REST if name != named else kind, value, name in _SECRETS)
 
 
-_NEEDS: Final = {
-    "admin": Needs.ADMIN,
-    "database": Needs.DATABASE,
-    "admin-or-database": Needs.ADMIN_OR_DATABASE,
-}
-
 # fmt: off
 TABLE: tuple[Command, ...] = (
-    _row(
-        "auth [USER] [PWD...]", "anyone waits", "Makes this connection an admin's.",
-        answer="valid auth|invalid auth",
+    command(
+        "auth [USER] [PWD...]", "Makes this connection an admin's.",
+        answer="valid auth|invalid auth", show=messages.authenticated,
     ),
-    _row(
-        "use-db|use DB USER_OR_TOKEN [TOKEN...]", "anyone waits",
+    command(
+        "use-db|use DB USER_OR_TOKEN [TOKEN...]",
         "Selects a database with its token, as one of its users, or (as jwt) with a signed token.",
         "use-db must be followed by a database name and a token",
     ),
-    _row(
-        "create-db DB TOKEN [STRATEGY=none]", "admin writes waits",
+    command(
+        "create-db DB TOKEN [STRATEGY=none]",
         "Creates a database; the strategy for conflicts is none, newer or arbiter.",
         "create-db must be followed by a token", answer="create-db success",
+        show=fixed(b"create-db success"),
     ),
-    _row(
-        "drop-db DB", "admin writes waits",
+    command(
+        "drop-db DB",
         "Removes a database with all it holds; closes connections that watch a key of it.",
+        show=fixed(b"drop-db success"),
     ),
-    _row("get KEY", "database r", "Reads a key.", answer="value VALUE|value <Empty>"),
-    _row(
-        "get-safe KEY", "database r", "Reads a key and its version.",
-        answer="value-version VERSION VALUE",
+    command("get KEY", "Reads a key.", answer="value VALUE|value <Empty>", show=messages.value),
+    command(
+        "get-safe KEY", "Reads a key and its version.", answer="value-version VERSION VALUE",
+        show=messages.value_and_version, operation="get",
     ),
-    _row("set KEY [VALUE...]", "database w writes", "Sets a key."),
-    _row(
-        "set-safe KEY VERSION [VALUE...]", "database w writes",
+    write("set KEY [VALUE...]", "set", "Sets a key."),
+    write(
+        "set-safe KEY VERSION [VALUE...]", "set",
         "Sets a key if its version is not higher than VERSION. Versions begin again when a key is"
         " removed: set it to an empty value instead.",
         "set-safe must be followed by a version and key",
     ),
-    _row(
-        "increment KEY [N=1]", "database i writes",
+    write(
+        "increment KEY [N=1]", "increment",
         "Adds N (1 if not given) to a key that holds a whole number.",
     ),
-    _row("remove KEY", "database x writes", "Removes a key."),
-    _row(
-        "keys|ls [PATTERN]", "database waits",
-        "Lists keys: all, x* those that begin, *x that end, x that contain.",
-        answer="keys ,KEY,KEY|keys ",
+    write("remove KEY", "remove", "Removes a key."),
+    command(
+        "keys|ls [PATTERN]", "Lists keys: all, x* those that begin, *x that end, x that contain.",
+        answer="keys ,KEY,KEY|keys ", show=names(b"keys"),
     ),
-    _row(
-        "watch KEY", "database r",
-        "Tells this connection each change of a key, or of all keys of a pattern: x*.",
+    command(
+        "watch KEY", "Tells this connection each change of a key, or of all keys of a pattern: x*.",
     ),
-    _row("unwatch KEY", "database", "Ends the watch of a key or pattern."),
-    _row("unwatch-all", "database waits", "Ends all watches of this connection on the database."),
-    _row("arbiter", "database", "Makes this connection an arbiter: it is sent all open conflicts."),
-    _row(
-        "resolve OPID DB KEY VERSION [VALUE...]", "admin-or-database writes",
-        "The arbiter's answer to a conflict.",
+    command("unwatch KEY", "Ends the watch of a key or pattern."),
+    command("unwatch-all", "Ends all watches of this connection on the database."),
+    command(
+        "arbiter", "Makes this connection an arbiter: it is sent all open conflicts.",
+        show=messages.conflicts,
     ),
-    _row(
-        "create-user NAME TOKEN", "admin database writes waits",
-        "Creates a user, or gives one a new token.",
+    command("resolve OPID DB KEY VERSION [VALUE...]", "The arbiter's answer to a conflict."),
+    command(
+        "create-user NAME TOKEN", "Creates a user, or gives one a new token.",
         "create-user must contain a name and a token",
     ),
-    _row(
-        "set-permissions NAME LIST...", "admin database writes waits",
+    command(
+        "set-permissions NAME LIST...",
         "Sets what a user (or all) may do: rwxl cards/*,=title|i =count",
         "permission list is mandatory",
     ),
-    _row(
-        "drop-user NAME", "admin database writes waits",
-        "Removes a user, and closes its connections.",
+    command("drop-user NAME", "Removes a user, and closes its connections."),
+    command("list-users", "Lists the users of the selected database.", show=names(b"users-list")),
+    command(
+        "get-permissions NAME", "Shows what a user (or all) may do.", show=messages.permissions,
     ),
-    _row("list-users", "admin database waits", "Lists the users of the selected database."),
-    _row(
-        "get-permissions NAME", "admin database waits",
-        "Shows what a user (or all) may do.",
-    ),
-    _row(
-        "set-token keep|close USER_OR_TOKEN [TOKEN]", "admin database writes waits",
+    command(
+        "set-token keep|close USER_OR_TOKEN [TOKEN]",
         "Gives the database or a user a new token; their connections are kept or closed.",
     ),
-    _row(
-        "set-signing-keys keep|close KEYS...", "admin database writes waits",
+    command(
+        "set-signing-keys keep|close KEYS...",
         "Sets what checks signed tokens: a JWK set, a secret of 32 bytes or more, or none.",
     ),
-    _row(
-        "get-signing-keys", "admin database waits",
-        "Lists the algorithms and names of signing keys.",
+    command(
+        "get-signing-keys", "Lists the algorithms and names of signing keys.",
+        show=names(b"signing-keys"),
     ),
-    _row(
-        "snapshot [RECLAIM] [DB|DB...]", "admin waits",
+    command(
+        "snapshot [RECLAIM] [DB|DB...]",
         "Writes snapshots of databases (the selected one) to storage.",
     ),
-    _row(
-        "cluster-state [json]", "admin",
+    command(
+        "cluster-state [json]",
         "Lists the members of the replica set and their roles; as JSON, all there is to know.",
+        show=messages.set_state,
     ),
-    _row("metrics-state", "admin", "Shows counters of this node."),
-    # It waits, so that earlier writes are in the log.
-    _row("oplog-state", "admin waits", "Shows what the log of this node holds."),
-    _row(
-        "oplog-clean [KEEP_BYTES=0]", "admin waits",
+    command("metrics-state", "Shows counters of this node.", show=messages.metrics),
+    command("oplog-state", "Shows what the log of this node holds.", show=messages.log_state),
+    command(
+        "oplog-clean [KEEP_BYTES=0]",
         "Drops operations from the log of this node that snapshots contain; keeps some bytes.",
+        show=formatted(b"oplog-clean %d bytes"),
     ),
-    _row(
-        "debug [WHAT] [json]", "admin waits",
-        "Shows pending-ops, pending-conflicts, list-dbs [json], elections or process-info;"
-        " force-election.",
+    command(
+        "debug [WHAT] [json]",
+        "Shows pending-ops, pending-conflicts, list-dbs [json], elections or process-info; "
+        "force-election.",
+        show=messages.debug,
     ),
-    _row(
-        "backup-begin [DB|DB...]", "admin waits",
-        "Begins a backup of databases (all); use nun-db backup.",
+    command(
+        "backup-begin [DB|DB...]", "Begins a backup of databases (all); use nun-db backup.",
+        show=formatted(b"backup %d %d"),
     ),
-    _row("backup-read ID", "admin waits", "Returns the next piece of a backup."),
-    _row("backup-drop ID", "admin waits", "Ends a backup early."),
-    _row(
-        "restore-begin MODE [DB|DB...]", "admin writes waits",
-        "Begins a restore: new, force or merge; use nun-db restore.",
+    command("backup-read ID", "Returns the next piece of a backup.", show=messages.backup_piece),
+    command("backup-drop ID", "Ends a backup early."),
+    command(
+        "restore-begin MODE [DB|DB...]",
+        "Begins a restore: new, force or merge; use nun-db restore.", show=formatted(b"restore %d"),
     ),
-    _row(
-        "restore-write ID BASE64...", "admin writes waits",
-        "Restores the next piece of a backup.",
+    command("restore-write ID BASE64...", "Restores the next piece of a backup."),
+    command(
+        "restore-commit ID", "Completes a restore: all its databases appear at once.",
+        show=formatted(b"restored %d %d"),
     ),
-    _row(
-        "restore-commit ID", "admin writes waits",
-        "Completes a restore: all its databases appear at once.",
-    ),
-    _row("restore-drop ID", "admin waits", "Ends a restore early."),
-    _row(
-        "replay DB-ID STAMP VERSION KEY64 [VALUE64] [LIFETIME64]", "admin writes",
+    command("restore-drop ID", "Ends a restore early."),
+    command(
+        "replay DB-ID STAMP VERSION KEY64 [VALUE64] [LIFETIME64]",
         "Writes an entry that a failover has cut off; use nun-db oplog replay.",
     ),
-    _row("list-commands", "admin", "Lists the words of all commands."),
-    _row("help [WORD]", "anyone", "Explains commands, one line each.", answer="help TEXT"),
-    _row("ping", "anyone", "Tests the connection.", answer="pong"),
-    _row(
-        "write-concern [CONCERN...]", "anyone waits",
-        "Shows or sets what writes wait for: primary or majority, with milliseconds; or default.",
-        answer="write-concern TEXT",
+    command("list-commands", "Lists the words of all commands.", show=names(b"commands-list")),
+    command(
+        "help [WORD]", "Explains commands, one line each.", answer="help TEXT",
+        show=messages.help_lines,
     ),
-    _row(
-        "read-concern CONCERN", "anyone waits",
+    command("ping", "Tests the connection.", answer="pong", show=fixed(b"pong")),
+    command(
+        "write-concern [CONCERN...]",
+        "Shows or sets what writes wait for: primary or majority, with milliseconds; or default.",
+        answer="write-concern TEXT", show=messages.write_concern,
+    ),
+    command(
+        "read-concern CONCERN",
         "How new what this connection reads must be: local, or linearizable.",
     ),
-    _row(
-        "full-sync", "admin waits",
-        "Replaces the state of this node, a secondary, by that of its primary.",
+    command("full-sync", "Replaces the state of this node, a secondary, by that of its primary."),
+    command("join ADDRESS", "Adds the node at an address to the set.", cluster=True),
+    command("leave ADDRESS", "Removes the member at an address from the set.", cluster=True),
+    _ignored("replicate-join [NODE]"),
+    _ignored("replicate-leave [NODE]"),
+    command("set-primary [NODE]", "Starts an election.", cluster=True),
+    command("set-secoundary [NODE]", "Makes this node step down.", cluster=True),
+    command(
+        "election WHAT [REST...]", "win starts an election; candidate and alive are ignored.",
+        "election must be followed by candidate, alive or win", cluster=True,
     ),
-    _row("join ADDRESS", "admin waits cluster", "Adds the node at an address to the set."),
-    _row("leave ADDRESS", "admin waits cluster", "Removes the member at an address from the set."),
-    _row("replicate-join [NODE]", "admin cluster", "Ignored."),
-    _row("replicate-leave [NODE]", "admin cluster", "Ignored."),
-    _row("set-primary [NODE]", "admin waits cluster", "Starts an election."),
-    _row("set-secoundary [NODE]", "admin waits cluster", "Makes this node step down."),
-    _row(
-        "election WHAT [REST...]", "admin waits cluster",
-        "win starts an election; candidate and alive are ignored.",
-        "election must be followed by candidate, alive or win",
+    _ignored("replicate-since NODE POSITION"),
+    command(
+        "rp OPID COMMAND...", "Carries a command of another node.", operation="ignore",
+        cluster=True,
     ),
-    _row("replicate-since NODE POSITION", "admin cluster", "Ignored."),
-    _row("rp OPID COMMAND...", "admin writes waits cluster", "Carries a command of another node."),
-    _row("ack OPID NODE", "admin cluster", "Ignored."),
-    _row(
-        "replicate DB KEY VERSION [VALUE...]", "admin writes waits cluster",
-        "Sets a key of a database.",
+    _ignored("ack OPID NODE"),
+    write("replicate DB KEY VERSION [VALUE...]", "set", "Sets a key of a database.", cluster=True),
+    write("replicate-remove DB KEY", "remove", "Removes a key of a database.", cluster=True),
+    write(
+        "replicate-increment DB KEY [N=1]", "increment", "Adds to a key of a database.",
+        cluster=True,
     ),
-    _row("replicate-remove DB KEY", "admin writes waits cluster", "Removes a key of a database."),
-    _row(
-        "replicate-increment DB KEY [N=1]", "admin writes waits cluster",
-        "Adds to a key of a database.",
-    ),
-    _row(
-        "replicate-snapshot DB|DB [RECLAIM=false]", "admin waits cluster",
-        "Writes snapshots of databases to storage.",
+    command(
+        "replicate-snapshot DB|DB [RECLAIM=false]", "Writes snapshots of databases to storage.",
+        cluster=True,
     ),
 )
 # fmt: on
@@ -325,18 +327,7 @@ BY_WORD = {word.encode(): one for one in TABLE for word in (one.word, *one.alias
 """Every word of the language, aliases too, with its command."""
 
 
-def help_line(command: Command) -> str:
+def help_line(one: Command) -> str:
     """The line of ``help`` for a command."""
-    also = f" (also: {', '.join(command.aliases)})" if command.aliases else ""
-    return f"{command.synopsis}: {command.help}{also}"
-
-
-def help_message(word: bytes) -> bytes | None:
-    """The message of ``help WORD``, or of ``help`` if the word is empty.
-
-    :return: None if there is no such command.
-    """
-    if not word:
-        return ("help \n" + "".join(help_line(c) + "\n" for c in TABLE)).encode()
-    command = BY_WORD.get(word)
-    return None if command is None else f"help {help_line(command)}\n".encode()
+    also = f" (also: {', '.join(one.aliases)})" if one.aliases else ""
+    return f"{one.synopsis}: {one.help}{also}"

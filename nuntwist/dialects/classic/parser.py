@@ -1,68 +1,60 @@
-"""Parses the text of one command into a request, by the command table.
+"""Parses the text of one command into a call, by the table of commands.
 
 Leading spaces are skipped, ``;`` and line ends are stripped from the end, and words are separated
 by single spaces. A value keeps its inner and trailing spaces. Two spaces in a row make an empty
 word, which counts as missing.
 
-``parse`` raises only :class:`~nuntwist.errors.CommandError`, whatever the bytes are.
+``parse`` never raises, whatever the bytes are: a wrong command gives a call that has an error.
 """
 
 from __future__ import annotations
 
-import re
-from typing import Final, NamedTuple, TypeAlias
+from collections.abc import Mapping
+from typing import Final, TypeAlias
 
-from nuntwist.dialects.classic.commands import (
-    BY_WORD,
-    INT64_MAX,
-    INT64_MIN,
-    VERSION_MAX,
-    VERSION_MIN,
-    Argument,
-    Command,
-    Kind,
-)
+from nuntwist.calls.call import INVALID, Call
+from nuntwist.database.json_values import whole_number
+from nuntwist.database.versions import VERSION_MAX, VERSION_MIN
+from nuntwist.dialects.classic.commands import BY_WORD, Argument, Command, Kind
 from nuntwist.dialects.classic.framing import is_text
-from nuntwist.errors import CommandError
+from nuntwist.errors import CommandError, shorten
 
 Value: TypeAlias = bytes | int
 
-_NUMBER = re.compile(rb"[+-]?[0-9]{1,19}\Z")
-_LIMITS = {Kind.VERSION: (VERSION_MIN, VERSION_MAX), Kind.NUMBER: (INT64_MIN, INT64_MAX)}
-SPACES = b"a token cannot hold spaces"
-SHOWN = 64
-"""How many bytes of bad input an error text repeats."""
+_LIMITS: Final = {Kind.VERSION: (VERSION_MIN, VERSION_MAX), Kind.NUMBER: (-(2**63), 2**63 - 1)}
 
 
-class Request(NamedTuple):
-    """A command with one value for each argument in the table, defaults included."""
-
-    command: Command
-    arguments: tuple[Value, ...]
-
-
-def parse_number(text: bytes, low: int = INT64_MIN, high: int = INT64_MAX) -> int | None:
-    """Parse a whole number (sign and ASCII digits only).
-
-    :return: the number; None if the text is none, or is outside ``low`` to ``high``.
-    """
-    if _NUMBER.match(text) is None:
-        return None
-    number = int(text)
-    return number if low <= number <= high else None
-
-
-def shorten(text: bytes, longest: int = SHOWN) -> bytes:
-    """Cut a text of a client to a length for an error message, at a character's edge."""
-    if len(text) <= longest:
-        return text
-    return text[:longest].decode("utf-8", "ignore").encode() + b"..."
-
-
-def parse(text: bytes) -> Request:
+def parse(text: bytes, commands: Mapping[bytes, Command] = BY_WORD) -> Call:
     """Parse one command.
 
     :param text: a line, or the text between two ``;``.
+    :param commands: all commands of the node, by word.
+    """
+    try:
+        command, words = split(text, commands)
+    except CommandError as error:
+        return Call(INVALID, error=error.error)
+    if command.word == "rp":
+        return _carried(bytes(words[1]), commands)
+    name, arguments = command.build(*words) if command.build else (command.operation, words)
+    return Call(name, arguments, command.word, command.show, words)
+
+
+def _carried(text: bytes, commands: Mapping[bytes, Command]) -> Call:
+    """Parse the command inside ``rp``, with which a node of NunDB sends one to another."""
+    if text.lstrip(b" ").partition(b" ")[0] == b"rp":
+        call = Call(INVALID, error=CommandError(b"rp cannot carry rp").error)
+    else:
+        call = parse(text, commands)
+    call.as_admin = True
+    return call
+
+
+def split(
+    text: bytes, commands: Mapping[bytes, Command] = BY_WORD
+) -> tuple[Command, tuple[Value, ...]]:
+    """Find a command, and one value for each of its arguments, defaults included.
+
     :raise CommandError: with the message that the language defines.
     """
     if not is_text(text):
@@ -71,14 +63,14 @@ def parse(text: bytes) -> Request:
     word, _, rest = text.partition(b" ")
     if not word:
         raise CommandError(b"empty command")
-    command = BY_WORD.get(word)
+    command = commands.get(word)
     if command is None:
         raise CommandError(b"unknown command: " + shorten(word))
     arguments: list[Value] = []
     for argument in command.arguments:
         value, rest = _take(command, argument, rest)
         arguments.append(value)
-    return Request(command, tuple(arguments))
+    return command, tuple(arguments)
 
 
 def _take(command: Command, argument: Argument, rest: bytes) -> tuple[Value, bytes]:
@@ -91,7 +83,7 @@ def _take(command: Command, argument: Argument, rest: bytes) -> tuple[Value, byt
         word, _, rest = rest.partition(b" ")
         if argument.secret and argument is command.arguments[-1] and rest.strip(b" "):
             # The rest would be ignored, and the token would be another one.
-            raise CommandError(SPACES)
+            raise CommandError(b"a token cannot hold spaces")
     if not word:
         if argument.default is None:
             raise CommandError(command.missing.encode())
@@ -99,45 +91,7 @@ def _take(command: Command, argument: Argument, rest: bytes) -> tuple[Value, byt
     limits = _LIMITS.get(argument.kind)
     if limits is None:
         return word, rest
-    number = parse_number(word, *limits)
+    number = whole_number(word, *limits)
     if number is None:
         raise CommandError(b"invalid number: " + shorten(word))
     return number, rest
-
-
-TIMEOUT_MS: Final = 5000
-"""The default timeout of a write concern."""
-LONGEST_MS: Final = 3_600_000
-
-
-class Concern(NamedTuple):
-    """A write concern.
-
-    :ivar majority: whether a majority of the members must have a write before it is answered;
-        otherwise the primary is enough.
-    :ivar milliseconds: the timeout; None for that of the node.
-    """
-
-    majority: bool
-    milliseconds: int | None = None
-
-    def encode(self) -> bytes:
-        """The text form, as :func:`parse_concern` takes it."""
-        text = b"majority" if self.majority else b"primary"
-        return text if self.milliseconds is None else b"%b %d" % (text, self.milliseconds)
-
-
-def parse_concern(text: bytes) -> Concern:
-    """Parse ``primary`` or ``majority``, optionally followed by milliseconds.
-
-    :raise CommandError: the text is no write concern.
-    """
-    word, _, rest = text.strip().partition(b" ")
-    if word not in (b"primary", b"majority"):
-        raise CommandError(b"a write concern is primary or majority")
-    milliseconds = None
-    if rest:
-        milliseconds = parse_number(rest, 1, LONGEST_MS) if rest.isdigit() else None
-        if milliseconds is None:
-            raise CommandError(b"a write concern waits 1 to %d milliseconds" % LONGEST_MS)
-    return Concern(word == b"majority", milliseconds)

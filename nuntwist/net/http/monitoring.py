@@ -41,9 +41,10 @@ from twisted.web.server import Request
 
 from nuntwist import __version__
 from nuntwist.addresses import in_short, is_loopback
+from nuntwist.calls.results import SetView
 from nuntwist.counters import BOUNDS, EVENTS
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.engine.replica_set import ReplicaSet, SetView
+from nuntwist.engine.replica_set import ReplicaSet
 from nuntwist.net.http.site import PLAIN_TEXT, answer
 from nuntwist.net.proxy import TrustedProxies
 from nuntwist.net.tcp import TcpFactory
@@ -182,8 +183,7 @@ class Monitoring(Resource):
         yield "databases", "Databases, without $admin.", len(databases)
         yield "keys", "Keys of all databases, those of the node itself included.", keys
 
-        refused = (journal.refusal or b"").startswith(b"storage unavailable")
-        failing = refused or oplog.refusal is not None
+        failing = oplog.refusal is not None
         pending = max(0, view.last - journal.durable)
         yield "log_size_bytes", "Size of the log on the disk.", oplog.size
         yield "log_operations", "Operations that the log holds.", oplog.count

@@ -1,4 +1,4 @@
-"""One request below ``/v1`` as a session: it logs in, sends one message, and translates the answer.
+"""One request below ``/v1`` as a session: it logs in, makes one call, and answers with its result.
 
 Errors are problems as of RFC 9457.
 
@@ -14,23 +14,29 @@ from __future__ import annotations
 from http import HTTPStatus
 from typing import Any, Final
 
-from msgspec import Raw, json
+from msgspec import json
 from twisted.internet.interfaces import IPushProducer
 from twisted.web.server import Request
 from zope.interface import implementer
 
+from nuntwist.calls.call import Call
+from nuntwist.calls.results import Notice, Watching
+from nuntwist.database.json_values import to_json, version_of
+from nuntwist.dialects.jsonrpc import methods
+from nuntwist.dialects.jsonrpc.encoding import ended, error_members, notification_of, result_of
 from nuntwist.engine.pipeline import Pipeline
+from nuntwist.errors import Error, ErrorKind
 from nuntwist.net.connection import RateLimiter
 from nuntwist.net.limits import ConnectionPolicy
 from nuntwist.net.timeouts import PING_SECONDS
-from nuntwist.operations.local import Call, Exchange
+from nuntwist.operations.local import LocalSession
+from nuntwist.values import VALUE
 
 EVENT_STREAM: Final = b"text/event-stream"
 REFUSED: Final = b"refused"
 """The name and the id of the event with a final error. The next attempt is answered with 204."""
 RETRY_MS: Final = 2_000
-members = json.Decoder(dict[str, Raw]).decode
-"""Takes a JSON object apart, and leaves the text of its values as it is."""
+_ENDED: Final = Error(ErrorKind.UNAVAILABLE, b"the session was ended")
 
 
 def respond(request: Request, status: int, body: bytes = b"", kind: bytes = b"json") -> None:
@@ -65,28 +71,25 @@ def tags_in(request: Request, header: bytes) -> list[bytes]:
 class Problem(Exception):
     """A request is answered with an error.
 
-    :param status: the HTTP status.
-    :param kind: as in the errors of the dialect.
-    :param more: further members of the problem.
+    :param status: the HTTP status, if it is not that of the error's kind.
     """
 
-    def __init__(self, status: int, kind: str, detail: str, **more: Raw) -> None:
-        super().__init__(detail)
-        self.status = status
-        self._members = {"kind": kind, "detail": detail, **more}
+    def __init__(self, error: Error, status: int | None = None) -> None:
+        super().__init__(error.text)
+        self._error = error
+        # In HTTP a condition that does not hold is a failed precondition.
+        self.status = status or (412 if error.kind is ErrorKind.CONFLICT else error.kind.status)
 
     @classmethod
-    def of(cls, error: Raw) -> Problem:
-        """Translate the error in an answer."""
-        found = members(error)
-        data = members(found["data"])
-        code, kind, text = map(json.decode, (found["code"], data.pop("kind"), found["message"]))
-        return cls(412 if kind == "conflict" else max(code, 400), kind, text, **data)
+    def of(cls, kind: ErrorKind, detail: str, status: int | None = None) -> Problem:
+        """Make a problem from a sentence."""
+        return cls(Error(kind, detail.encode()), status)
 
     def body(self) -> bytes:
         """The problem as JSON."""
-        title = HTTPStatus(self.status).phrase
-        return json.encode({"title": title, "status": self.status, **self._members})
+        title, detail = HTTPStatus(self.status).phrase.encode(), json.encode(self._error.text)
+        text = b'{"title":"%b","status":%d,"detail":%b,%b}'
+        return text % (title, self.status, detail, error_members(self._error))
 
     def send(self, request: Request) -> None:
         """Answer a request with it."""
@@ -95,54 +98,57 @@ class Problem(Exception):
         respond(request, self.status, self.body(), b"problem+json")
 
 
-class HttpExchange(Exchange):
+def _as_event(method: bytes, position: bytes, members: bytes) -> bytes:
+    known = b"id: %b\n" % position if position else b""
+    return b"event: %b\n%bdata: {%b}\n\n" % (method, known, members)
+
+
+class HttpExchange(LocalSession):
     """The session of a request.
 
     :ivar is_over: whether the request was answered, or its connection is lost.
     """
 
     def __init__(self, request: Request, pipeline: Pipeline, peer: str) -> None:
-        super().__init__(pipeline, peer)
+        super().__init__(pipeline, peer, _as_event)
         channel: Any = request.channel
         self.request = request
         self.policy: ConnectionPolicy = channel.site.policy
         self.is_over = False
         self._limiter: RateLimiter = channel.limiter
-        self._answers: list[dict[str, Raw]] = []
+        self._results: list[tuple[Call, Any]] = []
         request.notifyFinish().addBoth(self.finished)
 
     def start(self, login: Call, call: Call) -> None:
-        """Send the requests. If the login fails, the other one fails for lack of it."""
+        """Make the calls. If the login fails, the other one fails for lack of it."""
         self.send(login)
         self.receive = self._limiter.receiver(self.pipeline)
         self.send(call)
         self.resume_reading()
 
-    def received(self, message: bytes) -> None:
-        found = members(message)
-        if "id" in found:
-            self._answers.append(found)
+    def answered(self, call: Call, result: Any) -> None:
+        self._results.append((call, result))
 
     def respond(self) -> None:
         """The session ends: answer the request."""
-        request, answers = self.request, self._answers
-        errors = [one["error"] for one in answers if "error" in one]
-        if errors or len(answers) < 2:
-            ended = Problem(503, "unavailable", "the session was ended")
-            (Problem.of(errors[0]) if errors else ended).send(request)
+        request, results = self.request, self._results
+        errors = [result for _, result in results if isinstance(result, Error)]
+        if errors or len(results) < 2:
+            Problem(errors[0] if errors else _ENDED).send(request)
             return
-        result = members(answers[1]["result"])
-        version = bytes(result.get("version", b"null"))
-        if version != b"null":
-            request.setHeader(b"etag", version)
-        if request.method not in (b"GET", b"HEAD") or "entries" in result:
-            respond(request, 200, bytes(answers[1]["result"]))
-        elif "value" not in result:
-            Problem(404, "not_found", "there is no such key").send(request)
-        elif {version.strip(b'"'), b"*"}.intersection(tags_in(request, b"if-none-match")):
-            respond(request, 304)
+        call, result = results[1]
+        if call.operation != "get":
+            if (version := getattr(result, "version", None)) is not None:
+                request.setHeader(b"etag", f'"{version}"')
+            respond(request, 200, result_of(call, result))
+        elif result is None:
+            Problem.of(ErrorKind.NOT_FOUND, "there is no such key").send(request)
         else:
-            respond(request, 200, bytes(result["value"]))
+            request.setHeader(b"etag", b'"%b"' % version_of(result))
+            if {version_of(result), b"*"}.intersection(tags_in(request, b"if-none-match")):
+                respond(request, 304)
+            else:
+                respond(request, 200, to_json(result[VALUE]))
 
     def finished(self, result: object) -> None:
         """The request was answered, or its connection is lost."""
@@ -179,35 +185,29 @@ class EventStream(HttpExchange):
     def resume_reading(self) -> None:
         """The session stays open when its requests are answered."""
 
-    def received(self, message: bytes) -> None:
-        found = members(message)
-        if "error" in found:
-            self._problem = self._problem or Problem.of(found["error"])
+    def answered(self, call: Call, result: Any) -> None:
+        if isinstance(result, Error):
+            self._problem = self._problem or Problem(result)
             self._end_soon()
-        elif "method" in found:
-            method, params = json.decode(found["method"]).encode(), members(found["params"])
-            self._send(method, params)
-            if method == b"ended":
-                self._end_soon()
-        elif found["id"] == Raw(b'"watch"'):
-            self._send(b"" if self._is_ready else b"ready", members(found["result"]))
+        elif isinstance(result, Watching):
+            ready = _as_event(b"ready", result.position, b'"reset":' + json.encode(result.reset))
+            self.notified(b"id: %b\n\n" % result.position if self._is_ready else ready)
             self._is_ready = True
             # A watch of nothing is answered with the position, which keeps the stream alive.
-            again = "watch", {"patterns": list[str]()}
+            again = methods.watch(methods.WatchParams([]))
             self._timer = self.policy.call_later(PING_SECONDS, self.send, again)
+
+    def notice(self, notice: Notice) -> bytes:
+        method, position, members = notification_of(notice)
+        if method == b"ended":
+            self._end_soon()
+        return _as_event(method, position, members)
 
     def _end_soon(self) -> None:
         self.client.ending = True
-        self.pipeline.enqueue(self.client)
+        self.pipeline.scheduler.enqueue(self.client)
 
-    def _send(self, event: bytes, data: dict[str, Raw]) -> None:
-        position = bytes(data.pop("position", b"")).strip(b'"')
-        text = b"id: %b\n" % position if position else b""
-        if event:
-            text = b"event: %b\n%bdata: %b\n" % (event, text, json.encode(data))
-        self._write(text + b"\n")
-
-    def _write(self, text: bytes) -> None:
+    def notified(self, text: bytes) -> None:
         request = self.request
         if self.is_over:
             return
@@ -225,10 +225,12 @@ class EventStream(HttpExchange):
                 problem.send(request)
                 return
             if problem.status < 429:
-                self._write(b"event: %b\nid: %b\ndata: %b\n\n" % (REFUSED, REFUSED, problem.body()))
+                self.notified(
+                    b"event: %b\nid: %b\ndata: %b\n\n" % (REFUSED, REFUSED, problem.body())
+                )
         elif reason is not None:
-            self.write(self.encoding.farewell(reason))
-        self._write(b"retry: %d\n\n" % RETRY_MS)
+            self.notified(_as_event(*ended([b"*"], reason)))
+        self.notified(b"retry: %d\n\n" % RETRY_MS)
         request.unregisterProducer()
         request.finish()
 

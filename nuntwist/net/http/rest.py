@@ -2,11 +2,11 @@
 
     GET PUT PATCH DELETE  /v1/db/DB/keys/KEY        one key; also ?key=KEY
     GET                   /v1/db/DB/keys?pattern=   keys with their values
-    POST                  /v1/db/DB/transaction     operations that are done together
-    POST                  /v1/db/DB/publish         a message to those who watch a key
+    POST                  /v1/db/DB/METHOD          a transaction, a message, any kind of write, or
+                                                    a command of a plugin
     GET                   /v1/db/DB/events?watch=   each change, as it is made
 
-This module translates a request into a login and one message of the dialect. ``request`` runs
+This module translates a request into a login and one call. ``request`` runs
 them, and ``openapi.json`` describes the routes.
 """
 
@@ -21,18 +21,22 @@ from urllib.parse import unquote_to_bytes
 from msgspec import MsgspecError, Raw, json
 from twisted.web.server import Request
 
+from nuntwist.calls.call import Call
+from nuntwist.calls.requests import Write
+from nuntwist.dialects.jsonrpc import methods
+from nuntwist.dialects.jsonrpc.parser import call_of
 from nuntwist.engine.pipeline import Pipeline
+from nuntwist.engine.registry import Registry
+from nuntwist.errors import CommandError, ErrorKind
 from nuntwist.net.http.request import (
     REFUSED,
     EventStream,
     HttpExchange,
     Problem,
     count_client,
-    members,
     respond,
     tags_in,
 )
-from nuntwist.operations.local import Call
 
 ROOT: Final = b"/v1/db/"
 PREFLIGHT: Final = (
@@ -48,8 +52,6 @@ _JSON: Final = b"application/json"
 _ROUTES: Final = {
     "key": (b"GET", b"HEAD", b"PUT", b"PATCH", b"DELETE"),
     "keys": (b"GET", b"HEAD"),
-    "transaction": (b"POST",),
-    "publish": (b"POST",),
     "events": (b"GET",),
 }
 _WRITES: Final = {b"PUT": "set", b"PATCH": "merge", b"DELETE": "remove"}
@@ -60,7 +62,7 @@ def _text(given: bytes) -> str:
     try:
         return given.decode()
     except UnicodeDecodeError:
-        raise Problem(400, "invalid", "the address is not UTF-8") from None
+        raise Problem.of(ErrorKind.INVALID, "the address is not UTF-8") from None
 
 
 def _argument(request: Request, name: bytes) -> str | None:
@@ -72,7 +74,7 @@ def _number(request: Request, name: str) -> dict[str, int]:
     """An optional number in the query, as a parameter."""
     text = _argument(request, name.encode())
     if text is not None and not re.fullmatch("[0-9]{1,18}", text):
-        raise Problem(400, "invalid", f"{name} must be a whole number")
+        raise Problem.of(ErrorKind.INVALID, f"{name} must be a whole number")
     return {} if text is None else {name: int(text)}
 
 
@@ -91,23 +93,22 @@ def _credentials(request: Request) -> dict[str, str]:
         return {"user": user, "token": token}
     given_token = _argument(request, b"token")
     if given_token is None:
-        raise Problem(401, "unauthorized", "send the database's token: Authorization: Bearer TOKEN")
+        raise Problem.of(
+            ErrorKind.UNAUTHORIZED, "send the database's token: Authorization: Bearer TOKEN"
+        )
     return {"user": _argument(request, b"user") or "", "token": given_token}
 
 
-def _value(request: Request) -> Raw:
-    """The body, which must be one JSON value.
-
-    It becomes a part of a message, so nothing may follow the value.
-    """
+def _value(request: Request) -> bytes:
+    """The body, which must be one JSON value; without white space around it."""
     assert request.content is not None
     body = request.content.read()
     try:
         body.decode()
-        return _raw(body)
+        return bytes(_raw(body))
     except (MsgspecError, UnicodeDecodeError, RecursionError):
-        raise Problem(
-            400, "invalid", 'the body must be a JSON value; a string needs quotes: "text"'
+        raise Problem.of(
+            ErrorKind.INVALID, 'the body must be a JSON value; a string needs quotes: "text"'
         ) from None
 
 
@@ -117,8 +118,8 @@ def _conditions(request: Request) -> dict[str, Any]:
     # An empty header may be a variable that a script has not set.
     headers = sum(map(request.requestHeaders.hasHeader, (b"if-match", b"if-none-match")))
     if headers > 1 or len(match) + len(none) != headers or none not in ([], [b"*"]):
-        raise Problem(
-            400, "invalid", "a write takes If-Match with one version, or If-None-Match: *"
+        raise Problem.of(
+            ErrorKind.INVALID, "a write takes If-Match with one version, or If-None-Match: *"
         )
     if match and match != [b"*"]:
         return {"if_version": match[0].decode("latin-1")}
@@ -144,15 +145,20 @@ class RestApi:
         try:
             content: Any = request.content
             if len(content.getvalue()) > (longest := self._pipeline.limits.line):
-                raise Problem(413, "too_large", f"a body may have at most {longest} bytes")
-            database, call = _translate(request)
-            login = "login", {"database": database, **_credentials(request)}
+                raise Problem.of(ErrorKind.TOO_LARGE, f"a body may have at most {longest} bytes")
+            database, call = _translate(request, self._pipeline.dispatcher.registry)
+            login = methods.login(methods.LoginParams(database, **_credentials(request)))
             if not count_client(request, behind):
-                raise Problem(429, "rate_limited", "there are too many requests from your address")
+                raise Problem.of(
+                    ErrorKind.RATE_LIMITED, "there are too many requests from your address"
+                )
         except Problem as problem:
             problem.send(request)
             return
-        kind = EventStream if call[0] == "watch" else HttpExchange
+        except CommandError as error:
+            Problem(error.error).send(request)
+            return
+        kind = EventStream if call.operation == "watch_patterns" else HttpExchange
         exchange = kind(request, self._pipeline, peer)
         self._open[exchange] = None
         request.notifyFinish().addBoth(lambda _: self._open.pop(exchange))
@@ -164,44 +170,51 @@ class RestApi:
             self._pipeline.connections.finish(exchange.client)
 
 
-def _translate(request: Request) -> tuple[str, Call]:
-    """The database, and the message for it.
+def _translate(request: Request, registry: Registry) -> tuple[str, Call]:
+    """The database, and the call for it.
 
-    :raise Problem: the request is invalid.
+    :raise Problem: if the request is invalid; so may CommandError.
     """
     path = [*request.path.removeprefix(ROOT).split(b"/", 2), b"", b""]
     database, route, rest = (_text(unquote_to_bytes(part)) for part in path[:3])
-    if route not in _ROUTES or route == "key" or (rest and route != "keys"):
-        raise Problem(404, "not_found", "there is no such resource; /v1/openapi.json lists them")
+    method = registry.methods.get(route)
+    is_posted = method is not None and method.over_http
+    if not (is_posted or route in _ROUTES) or route == "key" or (rest and route != "keys"):
+        raise Problem.of(
+            ErrorKind.NOT_FOUND, "there is no such resource; /v1/openapi.json lists them"
+        )
     key = (rest or _argument(request, b"key")) if route == "keys" else None
-    methods = _ROUTES[route if key is None else "key"]
-    if request.method not in methods:
-        request.setHeader(b"allow", b", ".join(methods))
-        raise Problem(405, "invalid", f"this resource takes {b', '.join(methods).decode()}")
+    verbs = _ROUTES.get(route if key is None else "key", (b"POST",))
+    if request.method not in verbs:
+        request.setHeader(b"allow", b", ".join(verbs))
+        raise Problem.of(
+            ErrorKind.INVALID, f"this resource takes {b', '.join(verbs).decode()}", 405
+        )
     if key is not None:
         return database, _of_key(request, key)
     if route == "keys":
-        return database, ("get", _listing(request))
-    if route == "events":
-        return database, ("watch", _watch(request))
+        return database, methods.get(methods.GetParams(**_listing(request)))
+    if method is None:
+        return database, methods.watch(_watch(request))
     if not (request.getHeader(b"content-type") or b"").lower().startswith(_JSON):
-        raise Problem(415, "invalid", "the content type must be application/json")
-    try:
-        return database, (route, members(_value(request)))
-    except MsgspecError:
-        raise Problem(400, "invalid", "the body must be a JSON object") from None
+        raise Problem.of(ErrorKind.INVALID, "the content type must be application/json", 415)
+    return database, call_of(method, _value(request), registry.commands)
 
 
-def _watch(request: Request) -> dict[str, Any]:
+def _watch(request: Request) -> methods.WatchParams:
     patterns = [_text(one) for one in (request.args or {}).get(b"watch", ())]
-    if not patterns:
-        raise Problem(400, "invalid", "say what to watch: ?watch=cards/*")
+    if not 0 < len(patterns) <= methods.MOST_PATTERNS:
+        raise Problem.of(
+            ErrorKind.INVALID, "say what to watch, with up to 1,000 patterns: ?watch=cards/*"
+        )
     # A browser connects again to the same address, with the later position in the header.
     last = (request.getHeader(b"last-event-id") or b"").decode("latin-1")
-    return {"patterns": patterns, "since": last or _argument(request, b"since") or ""}
+    return methods.WatchParams(patterns, last or _argument(request, b"since") or "")
 
 
 def _listing(request: Request) -> dict[str, Any]:
+    if _number(request, "limit") == {"limit": 0}:
+        raise Problem.of(ErrorKind.INVALID, "limit must be 1 or more")
     return {
         "pattern": _argument(request, b"pattern") or "*",
         "after": _argument(request, b"after") or "",
@@ -213,8 +226,8 @@ def _listing(request: Request) -> dict[str, Any]:
 def _of_key(request: Request, key: str) -> Call:
     verb = request.method
     if verb not in _WRITES:
-        return "get", {"key": key}
-    params: dict[str, Any] = {"key": key, **_conditions(request)}
+        return methods.get(methods.GetParams(key))
+    params = _conditions(request)
     if verb != b"DELETE":
         params |= {"value": _value(request), **_number(request, "ttl_ms")}
-    return _WRITES[verb], params
+    return methods.write_call(Write("json", _WRITES[verb], key.encode(), **params))

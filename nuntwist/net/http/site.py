@@ -32,9 +32,10 @@ from twisted.web.resource import Resource
 from twisted.web.server import NOT_DONE_YET, Request, Site
 
 from nuntwist.addresses import UNIX, peer_name
+from nuntwist.dialects.classic.encoding import MARKED, first_messages
 from nuntwist.dialects.classic.framing import TOO_LONG, parts_of, split_commands
-from nuntwist.dialects.classic.replies import MARKED, first_messages
 from nuntwist.engine.pipeline import Pipeline
+from nuntwist.errors import ErrorKind
 from nuntwist.net.connection import RateLimiter
 from nuntwist.net.http.public import MODULES, module_response, page_response
 from nuntwist.net.http.request import Problem, count_client
@@ -151,18 +152,18 @@ class CommandRequest:
         client, pipeline, parts = self._client, self._pipeline, self._parts
         limit = self._pipeline.limits.line
         self._is_running = True
-        pipeline.open_turn()
+        pipeline.scheduler.open_turn()
         while parts and not self._done:
             lines = [line.strip() for line in split_commands(parts.popleft())]
             lines = [line if len(line) <= limit else TOO_LONG for line in lines if line]
             if lines:
                 self._commands.extend(lines)
                 self._receive(client, (lines, False))
-            is_waiting = client.backlog or client.waiting or pipeline.turn_is_over()
+            is_waiting = client.backlog or client.waiting or pipeline.scheduler.turn_is_over()
             if self._limiter.is_waiting or (parts and is_waiting):
                 # It goes on when these are done (resume_reading).
                 self._is_running = False
-                pipeline.enqueue(client)
+                pipeline.scheduler.enqueue(client)
                 return
         self._pipeline.connections.finish(client)
 
@@ -311,9 +312,9 @@ class HttpConnection(HTTPChannel):
     def _parse(self) -> None:
         pipeline = self.site.pipeline
         while self._input and not self.is_closing:
-            pipeline.open_turn()
+            pipeline.scheduler.open_turn()
             is_waiting = self._handlingRequest or self._waitingForTransport
-            if is_waiting or pipeline.turn_is_over():
+            if is_waiting or pipeline.scheduler.turn_is_over():
                 self._networkProducer.pauseProducing()
                 if not is_waiting:
                     self.callLater(0.0, self._resume)
@@ -487,7 +488,9 @@ class HttpResource(Resource):
             policy.report("pages_refused", f"{peer}, of the origin {origin!s:.100}")
             if not is_rest:
                 return _refuse(request, 403, b"pages of this origin may not send commands\n")
-            Problem(403, "forbidden", "this origin is not in NUN_ALLOWED_ORIGINS").send(request)
+            Problem.of(ErrorKind.FORBIDDEN, "this origin is not in NUN_ALLOWED_ORIGINS").send(
+                request
+            )
             return NOT_DONE_YET
         if is_rest:
             if request.method == b"OPTIONS":
@@ -519,7 +522,7 @@ def _refuse_host(request: Request, asked: str, is_rest: bool) -> int:
     channel.site.policy.report("pages_refused", client, FOREIGN_HOST)
     if not is_rest:
         return _refuse(request, 403, FOREIGN_HOST.encode() + b"\n")
-    Problem(403, "forbidden", FOREIGN_HOST).send(request)
+    Problem.of(ErrorKind.FORBIDDEN, FOREIGN_HOST).send(request)
     return NOT_DONE_YET
 
 

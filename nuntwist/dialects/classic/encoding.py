@@ -1,4 +1,4 @@
-"""Encodes replies and events in the classic dialect, for each transport.
+"""Encodes answers and events in the classic dialect, for each transport.
 
 A command is answered with messages, then one closing line. An :class:`Encoding` lays them out for a
 transport: as lines (TCP), as one text frame each (WebSocket), or with marks between them (HTTP),
@@ -10,75 +10,77 @@ Frames are those of RFC 6455 from a server: final, text, not masked.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import NamedTuple
+from collections.abc import Iterable, Sequence
+from typing import Any, Final
 
-HIDDEN = b"<hidden>"
-EMPTY = b"<Empty>"
+from nuntwist.calls.call import Call
+from nuntwist.calls.results import (
+    ConflictOpened,
+    Notice,
+    RightsChanged,
+    TokenExpired,
+    TokenExpiring,
+)
+from nuntwist.errors import Error
 
-
-class Reply(NamedTuple):
-    """The answer to a command.
-
-    :ivar messages: in order, each with its line end.
-    :ivar error: the text of the closing line; None if that is ``ok``.
-    """
-
-    messages: tuple[bytes, ...] = ()
-    error: bytes | None = None
-
-
-OK = Reply()
-VALID = Reply((b"valid auth\n",))
-INVALID = Reply((b"invalid auth\n",))
-STILL_VALID = Reply((b"valid auth\n",))
-"""Answers a wrong ``auth`` of an admin's session; the audit log tells it from ``VALID``."""
-NO_DATABASE = Reply((b"error no-db-selected\n",), b"error no-db-selected\n")
-DENIED = Reply((b"permission denied\n",), b"permission denied\n")
-NOT_ADMIN = Reply(error=b"Not auth")
-SECURE_KEY = Reply(error=b"To read security keys you must auth as an admin!")
-TOO_LONG_MESSAGE = b"command too long: the limit is %d bytes"
-
-
-NOT_CAUGHT_UP = b"unavailable: this node has not caught up with its replica set"
-NO_LONGER_PRIMARY = b"outcome unknown: this node is no longer primary"
-
-
-def failure(message: bytes) -> Reply:
-    """A reply that is an error and nothing else."""
-    return Reply(error=message)
+_ERRORS: Final[dict[str, tuple[Sequence[bytes], bytes]]] = {
+    "no_database": ((b"error no-db-selected\n",), b"error no-db-selected\n"),
+    "denied": ((b"permission denied\n",), b"permission denied\n"),
+    "secure_key": ((), b"To read security keys you must auth as an admin!"),
+    "unknown_database": ((), b"Not a valid database name"),
+}
+"""The errors for which NunDB has words of its own: their messages, and their closing line."""
 
 
 class Encoding:
     """How messages, closing lines and events are encoded for one kind of transport.
 
-    This class is that of TCP: each message as it is.
+    This class is that of TCP, which sends each message as it is.
     """
 
     __slots__ = ()
     ok = b"ok \n"
 
+    def answer(self, call: Call, result: Any) -> bytes:
+        """Encode the result of a call, or its error."""
+        if isinstance(result, Error):
+            return self.again(1, result)
+        if call.encode is None:
+            return self.ok
+        return self._lay_out(call.encode(result, *call.arguments), None)
+
+    def again(self, count: int, error: Error) -> bytes:
+        """Answer the last calls with an error, because their own answers were never sent."""
+        return self._lay_out(*_ERRORS.get(error.code, ((), error.message))) * count
+
+    def notice(self, notice: Notice) -> bytes:
+        """Encode a notice."""
+        match notice:
+            case RightsChanged(patterns):
+                return self._event(b"unwatched %b\n" % b" ".join(patterns))
+            case TokenExpiring(seconds):
+                return self._event(b"token-expiring %d\n" % seconds)
+            case TokenExpired(database):
+                return self._event(b"token-expired %b\n" % database)
+            case ConflictOpened(stored):
+                return self._event(stored)
+        return b""
+
     def message_head(self, length: int) -> bytes:
         """The bytes before a message of a given length."""
         return b""
-
-    def reply(self, reply: Reply) -> bytes:
-        closing = self.ok if reply.error is None else b"error %b \n" % reply.error
-        return b"".join([*reply.messages, closing])
-
-    def again(self, count: int, reply: Reply) -> bytes:
-        """The answer to the last ``count`` commands, whose own answers were never sent."""
-        return self.reply(reply) * count
-
-    def event(self, message: bytes) -> bytes:
-        """A message that answers no command."""
-        return message
 
     def changed(self, key: bytes, value: bytes, version: int) -> bytes:
         return b"changed %b %b\nchanged-version %b %d %b\n" % (key, value, key, version, value)
 
     def removed(self, key: bytes) -> bytes:
-        return self.event(b"removed %b\n" % key)
+        return self._event(b"removed %b\n" % key)
+
+    def _lay_out(self, messages: Sequence[bytes], error: bytes | None) -> bytes:
+        return b"".join([*messages, self.ok if error is None else b"error %b \n" % error])
+
+    def _event(self, message: bytes) -> bytes:
+        return message
 
 
 SMALL_HEADS = [bytes((0x81, n)) for n in range(126)]
@@ -103,11 +105,11 @@ class FrameEncoding(Encoding):
 
     ok = frame(b"ok \n")
     message_head = staticmethod(frame_head)
-    event = staticmethod(frame)
+    _event = staticmethod(frame)
 
-    def reply(self, reply: Reply) -> bytes:
-        closing = self.ok if reply.error is None else frame(b"error %b \n" % reply.error)
-        return b"".join([*map(frame, reply.messages), closing])
+    def _lay_out(self, messages: Sequence[bytes], error: bytes | None) -> bytes:
+        closing = self.ok if error is None else frame(b"error %b \n" % error)
+        return b"".join([*map(frame, messages), closing])
 
     def changed(self, key: bytes, value: bytes, version: int) -> bytes:
         return frame(b"changed %b %b\n" % (key, value)) + frame(
@@ -131,11 +133,11 @@ class MarkedEncoding(Encoding):
     def message_head(self, length: int) -> bytes:
         return _MESSAGE
 
-    def reply(self, reply: Reply) -> bytes:
-        closing = self.ok if reply.error is None else _ERROR + reply.error + _END
-        return b"".join([*(_MESSAGE + message for message in reply.messages), closing])
+    def _lay_out(self, messages: Sequence[bytes], error: bytes | None) -> bytes:
+        closing = self.ok if error is None else _ERROR + error + _END
+        return b"".join([*(_MESSAGE + message for message in messages), closing])
 
-    def event(self, message: bytes) -> bytes:
+    def _event(self, message: bytes) -> bytes:
         return b""
 
     def changed(self, key: bytes, value: bytes, version: int) -> bytes:

@@ -1,0 +1,131 @@
+"""Principals, and the one policy that decides all their rights on keys.
+
+Every read, listing, watch, delivery and write asks :meth:`Policy.allows`, in every dialect. What no
+permission list gives is denied.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from enum import Enum
+from functools import lru_cache
+from typing import Final, NamedTuple
+
+from nuntwist.access.permissions import Permissions
+from nuntwist.database.database import ALL_USERS
+from nuntwist.errors import DENIED, SECURE_KEY, CommandError
+
+PARSED_LISTS: Final = 16_384
+"""How many permission lists are kept parsed; each signed token may bring its own."""
+
+
+class Action(bytes, Enum):
+    """What is done with a key. The value is its letter in a permission list."""
+
+    READ = b"r"
+    WRITE = b"w"
+    INCREMENT = b"i"
+    REMOVE = b"x"
+    LIST = b"l"
+    ARBITRATE = b"a"
+
+
+_READ, _LIST = Action.READ, Action.LIST
+
+
+class Principal(NamedTuple):
+    """Who is asking, within one database. A new login replaces it; it never changes.
+
+    :ivar user: None with the token of the database.
+    :ivar admin: whether the credentials of the node were given.
+    :ivar rights: the permission list in its signed token; None if that of the user applies.
+    :ivar expires: when its signed token ends, in seconds since 1970; None if it has none.
+    """
+
+    user: bytes | None = None
+    admin: bool = False
+    rights: bytes | None = None
+    expires: float | None = None
+
+    @property
+    def name(self) -> str | None:
+        """The user as text; None with the token of the database."""
+        return None if self.user is None else self.user.decode("utf-8", "replace")
+
+
+@dataclass(frozen=True, slots=True)
+class Policy:
+    """What a principal may do with the keys of a database. Equal policies allow the same.
+
+    :ivar text: the permission list; None if all keys may be used that do not begin with ``$$``.
+    :ivar admin: whether those keys may be used too.
+    """
+
+    text: bytes | None
+    admin: bool = False
+    _permissions: Permissions | None = field(default=None, compare=False)
+
+    def allows(self, action: Action, key: bytes) -> bool:
+        """Decide one action on one key."""
+        if key[:2] == b"$$":
+            return self.admin
+        listed = self._permissions
+        if listed is None:
+            return True
+        return listed.lists(key) if action is _LIST else listed.allow(action, key)
+
+    def allows_any(self, *actions: Action) -> bool:
+        """Whether one of the actions is allowed on some key."""
+        return self._permissions is None or any(map(self._permissions.names, actions))
+
+    def shows(self, key: bytes, is_named: bool) -> bool:
+        """Whether the value of a key may be sent.
+
+        :param is_named: whether the client has asked for this key. A key that a pattern has found
+            needs the right to be listed too.
+        """
+        return self.allows(_READ, key) and (is_named or self.allows(_LIST, key))
+
+    def check(self, action: Action, key: bytes) -> None:
+        """Require an action on a key. ``LIST`` takes a pattern too, which must show some key.
+
+        :raise CommandError: if it is not allowed.
+        """
+        if not (self._reaches(key) if action is _LIST else self.allows(action, key)):
+            raise CommandError(SECURE_KEY if key[:2] == b"$$" else DENIED)
+
+    def _reaches(self, pattern: bytes) -> bool:
+        listed, prefix = self._permissions, pattern[:-1]
+        if listed is None or pattern[:2] == b"$$" or not pattern.endswith(b"*"):
+            return self.allows(_READ, pattern)
+        return listed.reaches(_READ, prefix) and (listed.lists_all or listed.reaches(_LIST, prefix))
+
+
+ADMIN: Final = Policy(None, admin=True)
+UNRESTRICTED: Final = Policy(None)
+NO_RIGHTS: Final = Policy(b"", False, Permissions())
+
+
+def policy_of(principal: Principal, lists: Mapping[bytes, bytes]) -> Policy:
+    """Find the policy of a principal as it is now.
+
+    :param lists: the permission lists of its database, by the name of the user.
+    """
+    user, admin, text, _ = principal
+    if admin:
+        return ADMIN
+    if text is None:
+        text = lists.get(user or ALL_USERS)
+    if text is None:
+        return UNRESTRICTED if user is None else NO_RIGHTS
+    return _parsed(text)
+
+
+@lru_cache(PARSED_LISTS)
+def _parsed(text: bytes) -> Policy:
+    try:
+        return Policy(text, False, Permissions(text))
+    except CommandError:
+        # A list that cannot be parsed, such as one of a later version, allows nothing.
+        return NO_RIGHTS

@@ -1,0 +1,243 @@
+"""The results of operations, and the notices that answer no request.
+
+An operation without a result returns None, and one that reads a key returns its entry.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple, TypeAlias
+
+from msgspec import Struct
+
+from nuntwist.errors import Error
+from nuntwist.values import Op
+
+# -- keys ------------------------------------------------------------------------------------------
+
+
+class Written(Struct, array_like=True, tag=True, omit_defaults=True, gc=False):
+    """Writes were done.
+
+    :ivar version: of the last change, as the JSON dialect shows it; None if nothing has changed.
+    :ivar values: as JSON text, the new values of the kinds of writes that show theirs, or the
+        result of a plugin's command. A value that the session may not read is ``null``.
+    """
+
+    version: str | None
+    values: tuple[str, ...] = ()
+
+
+WriteResult: TypeAlias = Written | Error | None
+"""What an operation that writes can return. These are sent between nodes, and kept in the log."""
+
+
+class Entries(NamedTuple):
+    """Keys of a pattern with their values, in order.
+
+    :ivar more: whether there are further keys after the last one.
+    :ivar position: in the log, at which the listing began.
+    """
+
+    entries: Sequence[Op]
+    more: bool
+    position: bytes
+
+
+class Watching(NamedTuple):
+    """A watch has begun, and the client knows everything up to a position.
+
+    :ivar reset: whether it was sent the whole state, not only what had changed.
+    """
+
+    position: bytes
+    reset: bool
+
+
+# -- logins ----------------------------------------------------------------------------------------
+
+
+class Authenticated(NamedTuple):
+    """The result of giving the credentials of the node.
+
+    :ivar is_admin: stays true after wrong credentials, if the session was an admin's before.
+    """
+
+    was_right: bool
+    is_admin: bool
+
+
+class LoggedIn(Struct):
+    """A session of the JSON dialect has selected a database.
+
+    :ivar resumed: whether writes of the session are known.
+    :ivar time: of the node, in milliseconds since 1970.
+    :ivar message_limit: bytes that a message may have.
+    :ivar rights: its permission list.
+    """
+
+    resumed: bool
+    time: int
+    message_limit: int
+    user: str | None
+    rights: str
+
+
+# -- the state of a node ---------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class ReplicaView:
+    """The status of one node of the set.
+
+    :ivar address: ``host:port``.
+    :ivar role: ``StartingUp``, ``Primary`` or ``Secoundary``, as on the wire.
+    :ivar is_self: whether it is this node.
+    :ivar connected: whether there is a connection to it, or it is this node.
+    :ivar member: whether it counts in elections and acknowledgements.
+    :ivar index: the last operation that it is known to have; None if unknown.
+    :ivar durable: the last operation that it is known to have on its disk; None if unknown.
+    :ivar lag: how many operations it is behind this node; None if unknown.
+    :ivar heard: seconds since the last message from it; None for never, or this node.
+    :ivar epoch: the number of the epoch of the operation ``index``; None if unknown.
+    :ivar agreed: the index up to which its state was found equal to that of this primary; None if
+        nothing was compared.
+    :ivar differs: whether its state was found to differ, and it has had no full sync since.
+    """
+
+    address: str
+    role: str
+    is_self: bool
+    connected: bool
+    member: bool
+    index: int | None = None
+    durable: int | None = None
+    lag: int | None = None
+    heard: float | None = None
+    epoch: int | None = None
+    agreed: int | None = None
+    differs: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class SetView:
+    """The status of the set.
+
+    :ivar set_id: 16 hexadecimal digits; all 0 while there is none.
+    :ivar formed: whether it has ever had more than one member.
+    :ivar epoch: the number of the epoch that this node serves or follows; 0 for none.
+    :ivar primary: its address; None if there is none.
+    :ivar state: of the election on this node.
+    :ivar committed: the commit index, as far as it is known here.
+    :ivar last: the last index of this node's log.
+    :ivar stopped: why this node does not follow, or takes no part; None while it does.
+    """
+
+    set_id: str
+    formed: bool
+    epoch: int
+    primary: str | None
+    state: str
+    committed: int
+    last: int
+    stopped: str | None
+    replicas: Sequence[ReplicaView]
+
+
+class SetState(NamedTuple):
+    """The status of the set, and the counters of events on this node by name."""
+
+    view: SetView
+    counters: Mapping[str, int]
+
+
+class Metrics(NamedTuple):
+    """The figures that the exporter of NunDB reads.
+
+    :ivar pending: operations that some replica does not have.
+    :ivar log_size: in bytes.
+    :ivar log_count: operations of clients in the log.
+    :ivar replication_ms: moving average of the time until a replica acknowledges an operation.
+    :ivar command_ms: moving average of the time of a command.
+    """
+
+    pending: int
+    log_size: int
+    log_count: int
+    replication_ms: float
+    command_ms: float
+
+
+class LogState(NamedTuple):
+    """What the log of a node holds.
+
+    :ivar pending: operations that some replica does not have.
+    :ivar size: in bytes.
+    :ivar operations: how many it holds, from the index ``first`` to ``last``.
+    :ivar covered: the index up to which snapshots contain it.
+    """
+
+    pending: int
+    segments: int
+    size: int
+    operations: int
+    first: int
+    last: int
+    epoch: int
+    covered: int
+    takes_writes: bool
+
+
+@dataclass(slots=True)
+class DatabaseState:
+    """The size and the use of a database. Times are in seconds since 1970; 0 if they are unknown.
+
+    :ivar bytes: of its keys and values.
+    :ivar changed_since: whether it has changed since its last snapshot.
+    """
+
+    name: str
+    strategy: str
+    keys: int = 0
+    bytes: int = 0
+    last_write: float = 0.0
+    last_selected: float = 0.0
+    connections: int = 0
+    watched_keys: int = 0
+    last_snapshot: float = 0.0
+    changed_since: bool = False
+
+
+# -- notices ---------------------------------------------------------------------------------------
+
+
+class RightsChanged(NamedTuple):
+    """The watches of some keys or patterns have ended, because the rights have changed."""
+
+    patterns: Sequence[bytes]
+
+
+class TokenExpiring(NamedTuple):
+    """The signed token of the session expires in some seconds."""
+
+    seconds: int
+
+
+class TokenExpired(NamedTuple):
+    """The signed token of the session for a database has expired, and its watches have ended."""
+
+    database: bytes
+
+
+class CutOff(NamedTuple):
+    """All watches have ended, because the node gets no changes from a primary."""
+
+
+class ConflictOpened(NamedTuple):
+    """An arbiter is asked to decide a conflict; ``stored`` is the value of the conflict's key."""
+
+    stored: bytes
+
+
+Notice: TypeAlias = RightsChanged | TokenExpiring | TokenExpired | CutOff | ConflictOpened

@@ -1,0 +1,35 @@
+"""All that clients can ask of a node: its operations, and their commands and methods.
+
+Built-in parts and plugins are added in the same way. The dispatcher, ``help``, REST, the OpenAPI
+description and the reference (``make docs``) all read this one registry.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from nuntwist.calls.call import INVALID, Operation
+from nuntwist.dialects.classic.commands import BY_WORD, Command
+from nuntwist.dialects.jsonrpc.methods import METHODS, Method
+
+
+class Registry:
+    """The operations of one node.
+
+    :ivar operations: by name.
+    :ivar commands: the classic commands, by each of their words.
+    :ivar methods: the methods of the JSON dialect, by name.
+    """
+
+    def __init__(self) -> None:
+        self.operations = {INVALID: Operation(lambda client: None)}
+        self.commands: dict[bytes, Command] = dict(BY_WORD)
+        self.methods: dict[str, Method] = dict(METHODS)
+
+    def add(self, *subjects: object) -> None:
+        """Add the methods of objects that :func:`nuntwist.calls.call.operation` has declared."""
+        for subject in subjects:
+            for name, method in vars(type(subject)).items():
+                declared = getattr(method, "operation", None)
+                if isinstance(declared, Operation):
+                    self.operations[name] = replace(declared, run=getattr(subject, name))

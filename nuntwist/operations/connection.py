@@ -1,0 +1,75 @@
+"""The operations about a connection itself: its concerns, ``ping`` and ``help``."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from nuntwist.calls.call import Needs, operation
+from nuntwist.calls.requests import Concern
+from nuntwist.database.json_values import whole_number
+from nuntwist.dialects.classic.commands import help_line
+from nuntwist.engine.concerns import WriteConcerns
+from nuntwist.engine.registry import Registry
+from nuntwist.errors import CommandError, shorten
+from nuntwist.sessions.session import Session
+
+LONGEST_MS: Final = 3_600_000
+"""The longest timeout of a write concern."""
+
+
+@dataclass(eq=False)
+class Connection:
+    """The operations about a connection itself."""
+
+    registry: Registry
+    concerns: WriteConcerns
+
+    @operation(Needs.NOTHING)
+    def ping(self, client: Session) -> None:
+        """Do nothing, so that the answer shows that the connection works."""
+
+    @operation(Needs.NOTHING)
+    def help(self, client: Session, word: bytes) -> list[str]:
+        """Explain one command, or all, with one line each."""
+        commands = self.registry.commands
+        if word and word not in commands:
+            raise CommandError(b"unknown command: " + shorten(word))
+        return list(dict.fromkeys(map(help_line, [commands[word]] if word else commands.values())))
+
+    @operation(Needs.ADMIN)
+    def list_commands(self, client: Session) -> list[bytes]:
+        """Return the words of all commands."""
+        return list(self.registry.commands)
+
+    @operation(Needs.NOTHING, waits=True)
+    def write_concern(self, client: Session, text: bytes) -> Concern | None:
+        """Set the write concern of this session; without an argument, return it."""
+        if not text:
+            return self.concerns.of(client)
+        concern = None if text == b"default" else parse_concern(text)
+        client.set_concerns(concern, client.linearizable)
+        return None
+
+    @operation(Needs.NOTHING, waits=True)
+    def read_concern(self, client: Session, word: bytes) -> None:
+        """Set the read concern of this session."""
+        if word not in (b"local", b"linearizable"):
+            raise CommandError(b"a read concern is local or linearizable: " + shorten(word))
+        client.set_concerns(client.concern, word == b"linearizable")
+
+
+def parse_concern(text: bytes) -> Concern:
+    """Parse ``primary`` or ``majority``, optionally followed by milliseconds.
+
+    :raise CommandError: if the text is no write concern.
+    """
+    word, _, rest = text.strip().partition(b" ")
+    if word not in (b"primary", b"majority"):
+        raise CommandError(b"a write concern is primary or majority")
+    milliseconds = None
+    if rest:
+        milliseconds = whole_number(rest, 1, LONGEST_MS) if rest.isdigit() else None
+        if milliseconds is None:
+            raise CommandError(b"a write concern waits 1 to %d milliseconds" % LONGEST_MS)
+    return Concern(word == b"majority", milliseconds)

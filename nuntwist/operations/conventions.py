@@ -1,0 +1,80 @@
+"""Where the sources of writes differ on purpose. All else about a write is the same for all.
+
+======================  ================================  =====================================
+                        classic                           JSON dialect and REST
+======================  ================================  =====================================
+keys that get a value   any word; ``$x`` too              no ``$`` first, no ``*`` last, no
+                                                          control character, no segment ``..``
+a value                 is stored as it is                is JSON, and stored as ``to_text`` says
+an increment            has 64 bits                       has 53 bits, as in JavaScript
+the condition           is a version number; the          is ``if_version`` or ``if_exists``
+                        strategy decides a conflict
+a key with an open      gets another conflict             is unavailable
+conflict
+``$admin``              is a database like others         cannot be written
+======================  ================================  =====================================
+
+An arbiter and the node itself write like a classic client, but name the version to store, and have
+no quota. Only the node may write the keys that belong to the server.
+
+Reads differ too. A classic version counts the writes of a key, and one of the JSON dialect names a
+log entry. The classic ``keys cards`` lists the keys that contain that word, while a pattern of the
+JSON dialect is a key or a prefix with ``*``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from typing import Final
+
+from nuntwist.access.policy import Action
+from nuntwist.calls.requests import Source
+from nuntwist.database.database import CONFLICT_PREFIX, CONNECTIONS_KEY
+from nuntwist.database.json_values import key_of, to_text, writable_key_of
+from nuntwist.errors import CommandError, ErrorKind
+
+
+def _check_json_key(key: bytes, gets_value: bool) -> None:
+    (writable_key_of if gets_value else key_of)(key.decode())
+    # A key such as "$x", which a classic client has made, can be removed.
+    is_servers = key == CONNECTIONS_KEY or key.startswith((b"$$", CONFLICT_PREFIX))
+    if key.startswith(b"$") and (gets_value or is_servers):
+        raise CommandError(b"keys that begin with $ belong to the server", ErrorKind.FORBIDDEN)
+
+
+@dataclass(frozen=True, slots=True)
+class Conventions:
+    """How the writes of one source are understood.
+
+    :ivar stored: returns the text to store for a value; it may raise CommandError.
+    :ivar sums: the lowest and the highest result of an increment.
+    :ivar no_sum: the error for an increment that has no such result.
+    :ivar check_key: takes a key and whether it gets a value, and may raise CommandError.
+    :ivar counts_versions: whether a write carries a classic version, and may go to an arbiter.
+    :ivar is_decided: whether the write is a decision that names its version, and has no quota.
+    :ivar right: the right that its writes need, in place of that of their kind.
+    """
+
+    stored: Callable[[bytes], bytes] = bytes
+    sums: tuple[int, int] = (-(2**63), 2**63 - 1)
+    no_sum: bytes = b"Key is not numeric"
+    check_key: Callable[[bytes, bool], None] | None = None
+    counts_versions: bool = True
+    is_decided: bool = False
+    right: Action | None = None
+
+
+_CLASSIC: Final = Conventions()
+CONVENTIONS: Final[dict[Source, Conventions]] = {
+    "classic": _CLASSIC,
+    "json": Conventions(
+        stored=to_text,
+        sums=(-(2**53) + 1, 2**53 - 1),
+        no_sum=b"the key holds no whole number, or the sum is beyond 2^53",
+        check_key=_check_json_key,
+        counts_versions=False,
+    ),
+    "arbiter": replace(_CLASSIC, is_decided=True, right=Action.ARBITRATE),
+    "node": replace(_CLASSIC, is_decided=True),
+}

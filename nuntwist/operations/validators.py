@@ -1,0 +1,109 @@
+"""Asks the validators of plugins about a write."""
+
+from __future__ import annotations
+
+import inspect
+import math
+from collections.abc import Callable, Iterable
+from typing import Any, TypeVar
+
+from twisted.internet.defer import Deferred
+from twisted.logger import Logger
+
+from nuntwist.access.policy import Principal
+from nuntwist.counters import Counters
+from nuntwist.database.database import Database
+from nuntwist.database.limits import TELL_SECONDS
+from nuntwist.errors import INTERNAL, CommandError, StartError
+from nuntwist.interfaces import IWriteValidator
+from nuntwist.plugins import ProposedWrite
+
+_Result = TypeVar("_Result")
+_log = Logger()
+
+
+class PluginCalls:
+    """Calls the code of plugins, so that an error in it costs one request and nothing else.
+
+    :param seconds: monotonic time, in seconds.
+    """
+
+    def __init__(self, counters: Counters, seconds: Callable[[], float]) -> None:
+        self._counters, self._seconds = counters, seconds
+        self._logged_at: dict[str, float] = {}
+
+    def call(self, name: str, function: Callable[..., _Result], *arguments: Any) -> _Result:
+        """Call a function of a plugin.
+
+        :raise CommandError: what the function has raised; for any other exception, an internal
+            error. That is counted, and logged once a minute for each plugin.
+        """
+        try:
+            result = function(*arguments)
+            if isinstance(result, Deferred) or inspect.iscoroutine(result):
+                raise TypeError("a validator or a command must not wait, but this one does")
+        except CommandError:
+            raise
+        except Exception:
+            self._counters.plugin_errors += 1
+            if self._seconds() >= self._logged_at.get(name, -math.inf) + TELL_SECONDS:
+                self._logged_at[name] = self._seconds()
+                _log.failure("the plugin {name} has failed, so a request was refused", name=name)
+            raise CommandError(INTERNAL) from None
+        return result
+
+
+class _Selected:
+    """A validator, with its database and its patterns as bytes."""
+
+    def __init__(self, validator: IWriteValidator) -> None:
+        if isinstance(validator.patterns, str):
+            raise StartError(f"The patterns of the plugin {validator.name} must be a list.")
+        self.validator = validator
+        self.database: bytes = (validator.database or "").encode()
+        patterns = [pattern.encode() for pattern in validator.patterns]
+        self._keys = {one for one in patterns if not one.endswith(b"*")}
+        self._prefixes = tuple(one[:-1] for one in patterns if one.endswith(b"*"))
+
+    def covers(self, database: bytes, key: bytes) -> bool:
+        is_here = self.database in (b"", database)
+        return is_here and (key in self._keys or key.startswith(self._prefixes))
+
+
+class Validators:
+    """The validators of a node, in the order of their plugins.
+
+    :raise StartError: if one is declared wrongly.
+    """
+
+    def __init__(self, validators: Iterable[IWriteValidator], calls: PluginCalls) -> None:
+        self._selected = [_Selected(one) for one in validators]
+        self._calls = calls
+
+    @property
+    def databases(self) -> frozenset[bytes]:
+        """The names of the databases that have a validator; the empty name stands for all."""
+        return frozenset(one.database for one in self._selected)
+
+    def run(
+        self,
+        principal: Principal,
+        database: Database,
+        key: bytes,
+        held: bytes | None,
+        value: bytes | None,
+    ) -> bytes | None:
+        """Ask each validator of a key. None is asked about ``$admin`` or a key with ``$$``.
+
+        :param held: the stored text of the key; None if it has none.
+        :param value: the text to store; None for a removal.
+        :return: the text to store, which a validator may have replaced.
+        :raise CommandError: if one refuses the write, or fails.
+        """
+        for one in self._selected:
+            if one.covers(database.name, key) and key[:2] != b"$$" and database.name[:1] != b"$":
+                name, text = database.name.decode(), key.decode("utf-8", "replace")
+                write = ProposedWrite(principal, name, text, held, value)
+                self._calls.call(one.validator.name, one.validator.validate, write)
+                value = write.text
+        return value

@@ -1,0 +1,93 @@
+"""The kinds of writes: for each, the right that it needs and how its new value is computed.
+
+A row here becomes a method of the JSON dialect, an ``op`` of transactions and a route of REST.
+Conditions, lifetimes, validators and quotas apply to every kind; the writer sees to that.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final, TypeAlias
+
+from nuntwist.access.policy import Action
+from nuntwist.calls.requests import Write
+from nuntwist.database.json_values import merge, to_json, whole_number
+from nuntwist.dialects.jsonrpc.methods import Method, transaction_method, write_method
+from nuntwist.errors import CommandError, ErrorKind
+from nuntwist.operations.conventions import CONVENTIONS
+
+Compute: TypeAlias = Callable[[bytes | None, Write], bytes]
+"""Takes the stored text of the key, or None if it has none, and the write. It returns the text to
+store, or raises CommandError."""
+
+
+@dataclass(frozen=True, slots=True)
+class WriteKind:
+    """One kind of write.
+
+    :ivar right: what it needs on its key.
+    :ivar compute: None if it gives the key no value.
+    :ivar help: one sentence for the reference; empty if it exists only inside transactions.
+    :ivar takes: the main parameters of its method, optional ones in brackets.
+    :ivar replaces: whether it ignores the old value; the lifetime of the key ends with that.
+    :ivar shows_value: whether the result has the new value.
+    """
+
+    right: Action
+    compute: Compute | None
+    help: str = ""
+    takes: str = "key value"
+    replaces: bool = False
+    shows_value: bool = False
+
+
+def given_text(write: Write) -> bytes:
+    """Return the value of a write as it would be stored.
+
+    :raise CommandError: if it has none, or one that cannot be stored.
+    """
+    if write.value is None:
+        raise CommandError(b"there is no `value`")
+    return CONVENTIONS[write.source].stored(write.value)
+
+
+def _set(held: bytes | None, write: Write) -> bytes:
+    return held if write.renew and held is not None else given_text(write)
+
+
+def _merge(held: bytes | None, write: Write) -> bytes:
+    patch = given_text(write)
+    if held is None:
+        raise CommandError(b"there is no such key", ErrorKind.NOT_FOUND)
+    return merge(to_json(held), patch) if (write.value or b"").startswith(b"{") else patch
+
+
+def _increment(held: bytes | None, write: Write) -> bytes:
+    conventions = CONVENTIONS[write.source]
+    lowest, highest = conventions.sums
+    number = 0 if held is None else whole_number(held, lowest, highest)
+    if number is None or not lowest <= number + write.by <= highest:
+        raise CommandError(conventions.no_sum)
+    return b"%d" % (number + write.by)
+
+
+KINDS: Final = {
+    "set": WriteKind(Action.WRITE, _set, "Sets a key.", replaces=True),
+    "merge": WriteKind(Action.WRITE, _merge, "Sets members of an object (RFC 7396)."),
+    "increment": WriteKind(
+        Action.INCREMENT, _increment, "Adds to a whole number.", "key [by]", shows_value=True
+    ),
+    "remove": WriteKind(Action.REMOVE, None, "Removes a key.", "key", replaces=True),
+    "check": WriteKind(Action.READ, None),
+}
+"""The kinds, by name. ``check`` changes nothing: it gives a transaction a further condition."""
+
+
+def add_methods(methods: dict[str, Method]) -> None:
+    """Add a method for each kind, and ``transaction``, to those of the JSON dialect."""
+    for name, kind in KINDS.items():
+        if kind.help:
+            gives = "version value" if kind.shows_value else "version"
+            methods[name] = write_method(name, kind.takes, gives, kind.help)
+    methods["transaction"] = transaction_method(KINDS)

@@ -1,0 +1,123 @@
+"""What a plugin gets and gives; :mod:`nuntwist.interfaces` has the interfaces that it provides.
+
+Keys are ``str``. Values are what ``json.loads`` gives: dict, list, str, int, float, bool or None.
+docs/extend.md has examples.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any, Literal, Protocol
+
+from msgspec import json
+
+from nuntwist.access.policy import Principal
+from nuntwist.database.json_values import stored_text, to_json
+from nuntwist.errors import CommandError, ErrorKind
+
+__all__ = ["Command", "CommandContext", "Principal", "ProposedWrite", "Refused"]
+
+
+class Refused(CommandError):
+    """Raise this in a validator or a command to refuse the request. Nothing is changed.
+
+    :param reason: one sentence, which the client is sent.
+    :param kind: the kind of error that the client sees, which decides the HTTP status.
+    """
+
+    def __init__(
+        self,
+        reason: str,
+        kind: Literal["invalid", "forbidden", "not_found", "conflict", "rate_limited"] = "invalid",
+    ) -> None:
+        # A line break in the text would end the answer of the classic language early.
+        super().__init__(" ".join(reason.split()).encode("utf-8", "replace"), ErrorKind(kind))
+
+
+class ProposedWrite:
+    """A write that a validator is asked about.
+
+    :ivar principal: who writes; see its ``name`` and ``admin``.
+    :ivar database: the name of the database.
+    :ivar key: the key.
+    :ivar is_new: whether the key has no value yet.
+    :ivar is_removal: whether the key is removed.
+    :ivar text: the new value as it will be stored; None for a removal.
+    """
+
+    def __init__(
+        self, principal: Principal, database: str, key: str, held: bytes | None, text: bytes | None
+    ) -> None:
+        self.principal, self.database, self.key = principal, database, key
+        self.is_new, self.is_removal = held is None, text is None
+        self._held, self.text = held, text
+
+    @cached_property
+    def old(self) -> Any:
+        """The value that the key has; None if it ``is_new``."""
+        return None if self._held is None else json.decode(to_json(self._held))
+
+    @cached_property
+    def new(self) -> Any:
+        """The value that results, also from ``merge`` or ``increment``; None for a removal. It is a
+        copy: call :meth:`replace` to store a change of it."""
+        return None if self.text is None else json.decode(to_json(self.text))
+
+    def replace(self, value: Any) -> None:
+        """Store another value in place of the new one.
+
+        :raise ValueError: if the write is a removal, or the value is not JSON.
+        """
+        if self.is_removal:
+            raise ValueError("a removal has no value to replace")
+        self.text, self.new = stored_text(value), value
+
+
+class CommandContext(Protocol):
+    """The keys of one database, for one run of a command.
+
+    Reads see the earlier writes of the same run. The writes are done together when the command
+    returns, or not at all; they pass validators and quotas like those of any client.
+
+    :ivar principal: who has sent the command; see its ``name`` and ``admin``.
+    :ivar database: the name of the database.
+    """
+
+    principal: Principal
+    database: str
+
+    def get(self, key: str, default: Any = None) -> Any:
+        """Return the value of a key, or ``default`` if it has none."""
+
+    def set(self, key: str, value: Any, ttl_ms: int | None = None, keep_ttl: bool = False) -> None:
+        """Set a key.
+
+        :param ttl_ms: after how many milliseconds the key is removed.
+        :param keep_ttl: whether the key ends as it would have; otherwise it becomes permanent.
+        """
+
+    def remove(self, key: str) -> None:
+        """Remove a key."""
+
+
+@dataclass(frozen=True)
+class Command:
+    """A command of a plugin. Each takes a key and, optionally, a value.
+
+    :ivar name: a word of lower-case letters, digits and hyphens.
+    :ivar run: is called with a :class:`CommandContext`, the key, and the value or None. It returns
+        a value for the client, or None. It runs on the primary, and must not wait for anything.
+    :ivar right: the letter of the right that the client needs on the key, as in a permission list.
+        A command with ``r`` cannot write, and runs on the node of its client.
+    :ivar help: one sentence, for ``help`` and the OpenAPI description.
+    :ivar trusted: whether the context may use all keys. Otherwise each of its reads and writes
+        needs the rights of the client too.
+    """
+
+    name: str
+    run: Callable[[CommandContext, str, Any], Any]
+    right: Literal["r", "w", "i", "x"]
+    help: str
+    trusted: bool = False
