@@ -33,7 +33,7 @@ run: $(VENV)/.run-installed
 # With ARGS a part of the tests is run: then coverage says nothing, and one half may have no such
 # test (status 5). Modules are compiled once, whatever the environment says.
 unexport PYTHONDONTWRITEBYTECODE
-UNIT := -n auto --dist worksteal tests/unit tests/fuzz
+UNIT := -n auto --dist worksteal tests/unit tests/fuzz tests/simulation
 INTEGRATION := -n 2 --dist loadfile tests/integration
 COVERED = $(if $(strip $(ARGS)),--no-cov,--cov)
 test: $(VENV)/.test-installed
@@ -53,7 +53,7 @@ campaign: $(VENV)/.test-installed
 	NUNTWIST_CAMPAIGN=1 $(BIN)/python -m pytest --no-cov -n auto --dist loadfile $(ARGS)
 
 simulate: $(VENV)/.run-installed
-	$(BIN)/python -m nuntwist.testing.simulation --seeds $(SEEDS) $(ARGS)
+	$(BIN)/python -m tests.simulation --seeds $(SEEDS) $(ARGS)
 
 # One target, or several, or all where none is named, one after the other; see docs/testing.md.
 fuzz: $(VENV)/.fuzz-installed

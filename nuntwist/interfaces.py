@@ -5,7 +5,7 @@
 - :class:`IElection`: elects the primary of a set; :class:`IElectionKind` makes one, also as a
   plugin.
 
-Each has a suite of tests that an implementation must pass (``tests/unit/conformance_*.py``).
+Each has a suite of tests that an implementation must pass (``nuntwist.testing.conformance``).
 """
 
 from __future__ import annotations

@@ -15,8 +15,8 @@ import coverage
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests.cases import CAMPAIGN
-from tests.ports import free_ports
+from tests.support.cases import CAMPAIGN
+from tests.support.ports import free_ports
 
 _HERE = Path(__file__).parent
 
@@ -83,7 +83,7 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None]:
 @pytest.fixture(autouse=True)
 def _no_real_network(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     """Unit tests touch no real socket: one that tries fails."""
-    if not {_HERE / "unit", _HERE / "fuzz"} & {*request.path.parents}:
+    if not {_HERE / "unit", _HERE / "fuzz", _HERE / "simulation"} & {*request.path.parents}:
         return
 
     def refuse(*_: object) -> NoReturn:

@@ -20,7 +20,7 @@ To add a command, such as ``getset KEY VALUE``:
    The table checks one right, so this handler checks ``client.may(b"r", key)`` itself. It reads
    through ``common.depends_on``, and refuses ``$$`` keys: their values may be secret, and a write
    of one may wait for a hash.
-3. Test it in ``tests/unit/test_commands.py``.
+3. Test it in ``tests/unit/operations/test_commands.py``.
 
 Then ``make docs`` writes it into the reference. CHANGELOG.md gets a line.
 """

@@ -10,7 +10,7 @@ test says so. Its clients send and receive the real bytes of all three protocols
 
 Nothing sleeps: ``send`` runs the turns of the reactor until nothing is due.
 
-:mod:`nuntwist.testing.simulation` runs whole replica sets under faults.
+:mod:`nuntwist.testing.conformance` has the test suites for a storage, a log and an election.
 """
 
 from __future__ import annotations

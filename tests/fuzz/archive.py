@@ -15,9 +15,9 @@ from nuntwist.files import MemoryFiles
 from nuntwist.oplog.log import FileOplog
 from nuntwist.testing import MemoryNode
 from nuntwist.values import IN_RESOLUTION, KEY, SET, VALUE, VERSION, Op
-from tests.archives import archive_of
 from tests.fuzz.oplog import CHEAP, content_of, use
 from tests.fuzz.target import nothing_fails, put, tried, unbundle, ways_to_cut
+from tests.support.archives import archive_of
 
 LONGEST_REASON = 300
 

@@ -16,10 +16,10 @@ from nuntwist.cluster.transport.frames import encode
 from nuntwist.oplog import record
 from nuntwist.oplog.segment import SEGMENT_HEAD
 from nuntwist.values import INDEX, SET, Epoch
-from tests.archives import archive_of
 from tests.fuzz.seeds import seeds_of
 from tests.fuzz.table import TARGETS
 from tests.fuzz.target import Target, bundle
+from tests.support.archives import archive_of
 
 FACTOR = 4
 QUICK = 1 << 16

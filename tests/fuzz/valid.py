@@ -31,12 +31,12 @@ from nuntwist.snapshots.storage.manifest import Part, Snapshot
 from nuntwist.snapshots.storage.manifest import encode as encode_manifest
 from nuntwist.testing import client_frame
 from nuntwist.values import DATABASE, KEY, KIND, VALUE, VERSION, Epoch, Op, Position
-from tests.archives import archive_of
 from tests.fuzz.cluster import handshake_lines
 from tests.fuzz.signing import NOW
 from tests.fuzz.signing import SECRET as SECRET_KEY
 from tests.fuzz.storage import NUMBER
 from tests.fuzz.target import bundle
+from tests.support.archives import archive_of
 
 EPOCH = Epoch(3, 0x0123456789ABCDEF)
 POSITION = Position(EPOCH, 9)

@@ -18,9 +18,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.certificates import Authority
-from tests.integration.conftest import Start
-from tests.integration.harness import (
+from tests.support.certificates import Authority
+from tests.support.fixtures import Start
+from tests.support.harness import (
     ANY_PORT,
     LIMIT,
     PASSWORD,

@@ -15,10 +15,11 @@ import pytest
 
 from nuntwist.archives.entries import entry
 from nuntwist.archives.format import DatabaseHead
-from tests.archives import archive_of
-from tests.cases import CAMPAIGN
-from tests.integration.conftest import Start
-from tests.integration.harness import (
+from tests.support.archives import archive_of
+from tests.support.cases import CAMPAIGN
+from tests.support.command_line import CREDENTIALS, NUN_DB, Ended, is_refused, nun_db, url
+from tests.support.fixtures import Start
+from tests.support.harness import (
     LIMIT,
     PASSWORD,
     USER,
@@ -28,7 +29,6 @@ from tests.integration.harness import (
     post,
     wait_until,
 )
-from tests.integration.test_cli_real import CREDENTIALS, NUN_DB, Ended, is_refused, nun_db, url
 
 MADE = "2026-01-02T03:04:05+00:00"
 HASH = b"$scrypt$ln=14,r=8,p=1$c2FsdA$aGFzaA"

@@ -10,9 +10,9 @@ from collections.abc import Callable, Sequence
 
 import pytest
 
-from tests.cases import CAMPAIGN
-from tests.integration.conftest import Start
-from tests.integration.harness import (
+from tests.support.cases import CAMPAIGN
+from tests.support.fixtures import Start
+from tests.support.harness import (
     BINARY,
     CLOSE,
     LIMIT,

@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 
 from nuntwist.logs import QUEUED_LINES
-from tests.integration.conftest import Start
-from tests.integration.harness import (
+from tests.support.fixtures import Start
+from tests.support.harness import (
     LIMIT,
     PASSWORD,
     USER,
@@ -28,7 +28,7 @@ from tests.integration.harness import (
     wait_until,
     with_limits,
 )
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 WRONG = 6_000
 """Failed logins, each a line in the log: more than may wait."""

@@ -6,37 +6,18 @@ skipped with a message without them.  The node is the real one, in a process of 
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.integration.harness import Process
-from tests.ports import free_ports
+from tests.support.browser import SECONDS, expect
+from tests.support.browser import browser as browser  # a fixture
+from tests.support.browser import pytestmark as pytestmark
+from tests.support.harness import Process
+from tests.support.ports import free_ports
 
-playwright = pytest.importorskip(
-    "playwright.sync_api", reason="Playwright for Python is not installed"
-)
-CHROMIUM = shutil.which("chromium")
-pytestmark = [
-    pytest.mark.browser,
-    pytest.mark.skipif(CHROMIUM is None, reason="no chromium is installed"),
-]
-
-BROWSER_OPTIONS = [
-    "--headless",
-    "--no-sandbox",
-    "--disable-gpu",
-    "--disable-quic",
-    "--no-first-run",
-    "--disable-background-networking",
-    "--disable-component-update",
-    "--disable-sync",
-]
-SECONDS = 60
-"""For all that a page waits for; nothing takes that long on a healthy machine."""
 Open = Callable[..., Any]
 Page = Any
 
@@ -69,20 +50,6 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[PageNode]:
         yield node
 
 
-@pytest.fixture(scope="module")
-def browser() -> Iterator[Any]:
-    playwright.expect.set_options(timeout=SECONDS * 1000)
-    with playwright.sync_playwright() as started:
-        browser = started.chromium.launch(
-            executable_path=CHROMIUM,
-            args=BROWSER_OPTIONS,
-            # Users have this cache, and Playwright switches it off.
-            ignore_default_args=["--disable-back-forward-cache"],
-        )
-        yield browser
-        browser.close()
-
-
 @pytest.fixture
 def complaints() -> list[str]:
     """What the browser complains of: script errors, console errors, policy violations."""
@@ -113,10 +80,6 @@ def open_page(browser: Any, node: PageNode, complaints: list[str]) -> Iterator[O
     yield open_page
     context.close()
     assert complaints == []
-
-
-def expect(locator: Any) -> Any:
-    return playwright.expect(locator)
 
 
 def cells(page: Page) -> Any:

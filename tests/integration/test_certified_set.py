@@ -13,11 +13,11 @@ from typing import Any
 
 import pytest
 
-from tests.integration.certificates import Authority
-from tests.integration.harness import LIMIT, OK, Lines, Process, no_trace_of_trouble, wait_until
-from tests.integration.replica_set import NodeSet
-from tests.integration.steady import steadily
-from tests.ports import free_ports
+from tests.support.certificates import Authority
+from tests.support.harness import LIMIT, OK, Lines, Process, no_trace_of_trouble, wait_until
+from tests.support.ports import free_ports
+from tests.support.replica_set import NodeSet
+from tests.support.steady import steadily
 
 FILES = ":privateKey=key.pem:certificate=cert.pem"
 """Of each node, in the directory where it runs."""

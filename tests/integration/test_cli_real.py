@@ -17,9 +17,10 @@ from pathlib import Path
 import jwt
 import pytest
 
-from tests.integration.certificates import Authority
-from tests.integration.conftest import Start
-from tests.integration.harness import (
+from tests.support.certificates import Authority
+from tests.support.command_line import CREDENTIALS, NUN_DB, is_refused, nun_db, url
+from tests.support.fixtures import Start
+from tests.support.harness import (
     LIMIT,
     PASSWORD,
     ROOT,
@@ -30,36 +31,6 @@ from tests.integration.harness import (
     post,
     wait_until,
 )
-
-NUN_DB = (sys.executable, "-m", "nuntwist.cli")
-CREDENTIALS = ("-u", USER, "-p", PASSWORD)
-Ended = subprocess.CompletedProcess[str]
-
-
-def nun_db(*words: str, **variables: str) -> Ended:
-    """Run the command line to its end."""
-    return subprocess.run(
-        [*NUN_DB, *words],
-        env=clean_environment(**variables),
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        encoding="utf-8",
-        timeout=LIMIT,
-    )
-
-
-def url(node: Process, scheme: str = "http") -> str:
-    host, port = node.address("HTTP")
-    return f"{scheme}://{host}:{port}"
-
-
-def is_refused(ended: Ended, part: str) -> None:
-    """Assert that it ended with status 1 and one sentence."""
-    assert ended.returncode == 1, ended
-    assert part in ended.stderr
-    assert ended.stderr.count("\n") == 1, ended.stderr
-    assert ended.stderr.endswith(".\n")
-
 
 # -- against a node ----------------------------------------------------------------------------
 

@@ -17,7 +17,7 @@ from typing import TypeVar
 
 import pytest
 
-from tests.integration.harness import CLOSE, LIMIT, PASSWORD, TEXT, USER, Frames, Process, frame
+from tests.support.harness import CLOSE, LIMIT, PASSWORD, TEXT, USER, Frames, Process, frame
 
 T = TypeVar("T")
 EMPTY = "<Empty>"

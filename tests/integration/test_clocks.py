@@ -14,9 +14,9 @@ import pytest
 from nuntwist.files import DiskFiles
 from nuntwist.oplog.inspect import operations
 from nuntwist.values import STAMP
-from tests.integration.harness import no_trace_of_trouble
-from tests.integration.replica_set import Nodes
-from tests.integration.steady import steadily
+from tests.support.harness import no_trace_of_trouble
+from tests.support.replica_set import Nodes
+from tests.support.steady import steadily
 
 LIBRARY = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)
 ELECTION_TIMEOUT = 1600

@@ -24,8 +24,8 @@ from typing import Any
 
 from nuntwist.net.peer import PeerProtocol
 from nuntwist.testing import UPGRADE
-from tests.integration.certificates import Authority
-from tests.integration.harness import (
+from tests.support.certificates import Authority
+from tests.support.harness import (
     BINARY,
     CLOSE,
     LIMIT,
@@ -39,7 +39,7 @@ from tests.integration.harness import (
     post,
     read_to_end,
 )
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 KINDS = (
     *("FastTransport", "TlsTransport", "BufferingTLSTransport", "Client", "PeerProtocol"),

@@ -19,9 +19,9 @@ import pytest
 from nuntwist.files import DiskFiles
 from nuntwist.oplog.record import records
 from nuntwist.oplog.segment import SEGMENT_HEAD, segments_in
-from tests.cases import CAMPAIGN
-from tests.integration.crashes import DURABILITIES, KINDS, Campaign, Plan, schedule
-from tests.integration.writers import Author, Churner, Record, State, Step, apply, check
+from tests.support.cases import CAMPAIGN
+from tests.support.crashes import DURABILITIES, KINDS, Campaign, Plan, schedule
+from tests.support.writers import Author, Churner, Record, State, Step, apply, check
 
 ROOT = os.environ.get("NUNTWIST_CRASH_ROOT", "")
 KILLS = 500 if CAMPAIGN else 12

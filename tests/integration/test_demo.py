@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.harness import LIMIT
+from tests.support.harness import LIMIT
 
 
 def test_the_demo_runs_until_it_is_interrupted(tmp_path: Path) -> None:

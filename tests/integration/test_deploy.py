@@ -24,9 +24,9 @@ import pytest
 import yaml
 
 from nuntwist.config import make_config
-from tests.integration.harness import LIMIT, clean_environment, post, wait_until
-from tests.integration.test_install import SOURCES
-from tests.ports import free_ports
+from tests.support.harness import LIMIT, clean_environment, post, wait_until
+from tests.support.ports import free_ports
+from tests.support.sources import SOURCES
 
 ROOT = Path(__file__).parents[2]
 PROGRAMS = Path(sys.executable).parent

@@ -6,8 +6,8 @@ import socket
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from tests.integration.conftest import Start
-from tests.integration.harness import LIMIT
+from tests.support.fixtures import Start
+from tests.support.harness import LIMIT
 
 HEAD = b"POST / HTTP/1.1\r\nHost: node\r\n"
 

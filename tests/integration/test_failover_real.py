@@ -12,12 +12,12 @@ from pathlib import Path
 import pytest
 
 from nuntwist.files import DiskFiles
-from nuntwist.testing.simulation.acknowledged_writes import values_in_tails
-from tests.cases import CAMPAIGN
-from tests.integration.harness import OK, Lines, no_trace_of_trouble, wait_until
-from tests.integration.replica_set import Nodes
-from tests.integration.set_clients import TOKEN, Writer, first_done, missing
-from tests.integration.steady import steadily
+from tests.simulation.acknowledged_writes import values_in_tails
+from tests.support.cases import CAMPAIGN
+from tests.support.harness import OK, Lines, no_trace_of_trouble, wait_until
+from tests.support.replica_set import Nodes
+from tests.support.set_clients import TOKEN, Writer, first_done, missing
+from tests.support.steady import steadily
 
 KILLS, ROUNDS = (30, 30) if CAMPAIGN else (2, 2)
 ENOUGH = 20

@@ -21,8 +21,8 @@ from nuntwist.net.fast import FastTransport
 from nuntwist.net.listeners import ListeningReactor
 from nuntwist.sessions.session import takes_nothing
 from nuntwist.testing import MemoryNode
-from tests.integration.conftest import Start
-from tests.integration.harness import OK, no_trace_of_trouble
+from tests.support.fixtures import Start
+from tests.support.harness import OK, no_trace_of_trouble
 
 LARGE = 8 << 20
 """More than any socket buffer takes."""

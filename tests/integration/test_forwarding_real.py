@@ -13,8 +13,8 @@ import pytest
 from nuntwist.files import DiskFiles
 from nuntwist.oplog.inspect import Logged, operations
 from nuntwist.values import KEY
-from tests.integration.harness import LIMIT, Lines, no_trace_of_trouble, wait_until
-from tests.integration.replica_set import Nodes
+from tests.support.harness import LIMIT, Lines, no_trace_of_trouble, wait_until
+from tests.support.replica_set import Nodes
 
 UNKNOWN = b"outcome unknown"
 MORE = 30

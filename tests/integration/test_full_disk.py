@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.harness import OK, Lines, Process, no_trace_of_trouble, wait_until
-from tests.integration.replica_set import Nodes
+from tests.support.harness import OK, Lines, Process, no_trace_of_trouble, wait_until
+from tests.support.replica_set import Nodes
 
 SIZE = 16 << 20
 VALUE = "x" * 60_000

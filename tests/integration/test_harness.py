@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
-from tests.integration import steady
-from tests.integration.harness import LIMIT, ROOT
-from tests.integration.replica_set import Switch
-from tests.ports import free_ports, sole_use
+from tests.support import steady
+from tests.support.harness import LIMIT, ROOT
+from tests.support.ports import free_ports, sole_use
+from tests.support.replica_set import Switch
 
 NODE = "00000000000000aa"
 """The id of the node that calls."""
@@ -22,7 +22,7 @@ NODE = "00000000000000aa"
 def test_a_port_is_given_to_one_process_and_once() -> None:
     given = free_ports(200)
     assert len(set(given)) == 200
-    code = f"from tests.ports import _mark; print([_mark(port) for port in {given}])"
+    code = f"from tests.support.ports import _mark; print([_mark(port) for port in {given}])"
     if sys.platform != "linux":
         pytest.skip("only Linux has names that are in no directory")
     told = subprocess.run(

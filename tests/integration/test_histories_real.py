@@ -13,12 +13,12 @@ from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 
-from nuntwist.testing.linearizability.history import GET, GET_SAFE, Fate, History, merge
-from nuntwist.testing.linearizability.search import Verdict, check
-from tests.cases import CAMPAIGN
-from tests.integration.harness import LIMIT, Lines, no_trace_of_trouble, wait_until
-from tests.integration.replica_set import Nodes
-from tests.integration.set_clients import KINDS, TOKEN, Historian
+from tests.simulation.linearizability.history import GET, GET_SAFE, Fate, History, merge
+from tests.simulation.linearizability.search import Verdict, check
+from tests.support.cases import CAMPAIGN
+from tests.support.harness import LIMIT, Lines, no_trace_of_trouble, wait_until
+from tests.support.replica_set import Nodes
+from tests.support.set_clients import KINDS, TOKEN, Historian
 
 SECONDS = 600.0 if CAMPAIGN else 8.0
 SEED = int(os.environ.get("NUNTWIST_HISTORY_SEED", "0")) or random.SystemRandom().randrange(

@@ -16,8 +16,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.sources import SOURCES
+
 ROOT = Path(__file__).parents[2]
-SOURCES = ("nuntwist", "twisted", "pyproject.toml", "README.md", "LICENSE")
 
 
 def of_the_page() -> list[str]:

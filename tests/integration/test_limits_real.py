@@ -7,8 +7,8 @@ import socket
 import time
 from pathlib import Path
 
-from tests.integration.conftest import Start
-from tests.integration.harness import (
+from tests.support.fixtures import Start
+from tests.support.harness import (
     ANY_PORT,
     LIMIT,
     PASSWORD,

@@ -41,9 +41,9 @@ from nuntwist.net.timeouts import LINGER_SECONDS
 from nuntwist.sessions.session import GONE, takes_nothing
 from nuntwist.testing import MemoryNode
 from nuntwist.values import Epoch, Position
-from tests.integration.certificates import Authority
-from tests.integration.harness import Lines
-from tests.integration.replica_set import Switch
+from tests.support.certificates import Authority
+from tests.support.harness import Lines
+from tests.support.replica_set import Switch
 
 reactor: Any = real_reactor
 

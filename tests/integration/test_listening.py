@@ -20,9 +20,9 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from tests.integration.certificates import DAY, Authority
-from tests.integration.conftest import Start
-from tests.integration.harness import (
+from tests.support.certificates import DAY, Authority
+from tests.support.fixtures import Start
+from tests.support.harness import (
     LIMIT,
     OK,
     Frames,

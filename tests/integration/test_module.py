@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from tests.integration.harness import Process
-from tests.integration.replica_set import Nodes
+from tests.support.harness import Process
+from tests.support.replica_set import Nodes
 
 NODE = shutil.which("node")
 SECRET = "a-secret-of-signed-tokens-0123456789"

@@ -15,10 +15,10 @@ from typing import Any
 import jwt
 import pytest
 
-from tests.integration.harness import Process
-from tests.integration.test_browser import SECONDS
-from tests.integration.test_browser import browser as browser  # a fixture
-from tests.integration.test_browser import pytestmark as pytestmark
+from tests.support.browser import SECONDS
+from tests.support.browser import browser as browser  # a fixture
+from tests.support.browser import pytestmark as pytestmark
+from tests.support.harness import Process
 
 CASES = Path(__file__).with_name("module_in_browser.mjs")
 NAMES = re.findall(r'^test\("(.*?)"', CASES.read_text(), re.MULTILINE)

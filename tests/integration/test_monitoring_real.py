@@ -5,8 +5,8 @@ from __future__ import annotations
 import http.client
 import socket
 
-from tests.integration.conftest import Start
-from tests.integration.harness import ANY_PORT
+from tests.support.fixtures import Start
+from tests.support.harness import ANY_PORT
 
 
 def get(address: tuple[str, int], path: str) -> tuple[int, bytes]:

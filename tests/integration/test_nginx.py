@@ -13,16 +13,16 @@ from typing import Any
 
 import pytest
 
-from tests.integration import test_browser
-from tests.integration.harness import LIMIT, Process, wait_until
-from tests.integration.test_browser import BROWSER_OPTIONS, CHROMIUM, expect
-from tests.integration.test_browser import browser as browser  # a fixture
-from tests.integration.test_pages import BOARD, ROOT
-from tests.ports import free_ports
+from tests.support.board import BOARD, ROOT
+from tests.support.browser import BROWSER_OPTIONS, CHROMIUM, expect
+from tests.support.browser import browser as browser  # a fixture
+from tests.support.browser import pytestmark as browser_marks
+from tests.support.harness import LIMIT, Process, wait_until
+from tests.support.ports import free_ports
 
 NGINX = shutil.which("nginx", path=f"{os.environ.get('PATH', '')}:/usr/sbin")
 pytestmark = [
-    *test_browser.pytestmark,
+    *browser_marks,
     pytest.mark.skipif(NGINX is None, reason="no nginx is installed"),
 ]
 GUIDE = (ROOT / "docs/operations/network.md").read_text()

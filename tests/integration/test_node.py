@@ -13,8 +13,8 @@ from typing import Any
 
 import pytest
 
-from tests.integration.conftest import Start
-from tests.integration.harness import (
+from tests.support.fixtures import Start
+from tests.support.harness import (
     LIMIT,
     OK,
     PASSWORD,

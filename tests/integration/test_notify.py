@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.conftest import Start
-from tests.integration.harness import LIMIT, wait_until
+from tests.support.fixtures import Start
+from tests.support.harness import LIMIT, wait_until
 
 
 @pytest.mark.parametrize("abstract", [False, True])

@@ -6,8 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.cases import CAMPAIGN
-from tests.integration.harness import Process
+from tests.support.cases import CAMPAIGN
+from tests.support.harness import Process
 
 CHECKS = (
     "not_a_server_error,status_code_conformance,content_type_conformance,"
@@ -25,7 +25,7 @@ def test_the_routes_are_as_described(tmp_path: Path) -> None:
             *(f"http://{host}:{port}/v1/openapi.json", "--header", "Authorization: Bearer tok"),
             *("--checks", CHECKS, "--phases", "coverage,fuzzing", "--generation-deterministic"),
             *("--max-examples", "1000" if CAMPAIGN else "20"),
-            # A stream has no end; tests/unit/test_rest.py reads some.
+            # A stream has no end; tests/unit/net/http/test_rest.py reads some.
             *("--exclude-operation-id", "events"),
         ]
         done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=280)

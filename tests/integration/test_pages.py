@@ -12,16 +12,14 @@ from typing import Any
 
 import pytest
 
-from tests.integration.harness import Process
-from tests.integration.replica_set import Nodes
-from tests.integration.test_browser import browser as browser  # a fixture
-from tests.integration.test_browser import expect
-from tests.integration.test_browser import pytestmark as pytestmark
-from tests.ports import free_ports
+from tests.support.board import BOARD, README, ROOT
+from tests.support.browser import browser as browser  # a fixture
+from tests.support.browser import expect
+from tests.support.browser import pytestmark as pytestmark
+from tests.support.harness import Process
+from tests.support.ports import free_ports
+from tests.support.replica_set import Nodes
 
-ROOT = Path(__file__).parents[2]
-README = (ROOT / "README.md").read_text().partition("\n## A first session")[0]
-(BOARD,) = re.findall(r"^```html\n(.*?)^```", README, re.MULTILINE | re.DOTALL)
 CURL = re.findall(r"^curl .*$", README, re.MULTILINE)
 
 

@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from tests.integration.harness import wait_until
-from tests.integration.replica_set import Nodes
-from tests.integration.test_browser import SECONDS
-from tests.integration.test_browser import browser as browser  # a fixture
-from tests.integration.test_browser import pytestmark as pytestmark
+from tests.support.browser import SECONDS
+from tests.support.browser import browser as browser  # a fixture
+from tests.support.browser import pytestmark as pytestmark
+from tests.support.harness import wait_until
+from tests.support.replica_set import Nodes
 
 CONNECT = """async ([name, url]) => {
     const { connect } = await import("/nuntwist.js");

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.harness import OK, Lines, no_trace_of_trouble, wait_until
-from tests.integration.namespaces import FarNodes, why_not
-from tests.integration.steady import steadily
+from tests.support.harness import OK, Lines, no_trace_of_trouble, wait_until
+from tests.support.namespaces import FarNodes, why_not
+from tests.support.steady import steadily
 
 REACHED_AGAIN = 2.5
 """Seconds from the end of a partition until all are linked, at most (see

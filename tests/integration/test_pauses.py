@@ -8,9 +8,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.integration.harness import LIMIT, Lines, no_trace_of_trouble, wait_until
-from tests.integration.replica_set import Nodes
-from tests.integration.steady import steadily
+from tests.support.harness import LIMIT, Lines, no_trace_of_trouble, wait_until
+from tests.support.replica_set import Nodes
+from tests.support.steady import steadily
 
 ROUNDS = 3
 UNKNOWN = (b"error outcome unknown", b"error no primary")

@@ -7,8 +7,8 @@ import shutil
 import time
 from pathlib import Path
 
-from tests.integration.harness import OK, ROOT, Process, no_trace_of_trouble, run_to_end, wait_until
-from tests.integration.replica_set import Nodes
+from tests.support.harness import OK, ROOT, Process, no_trace_of_trouble, run_to_end, wait_until
+from tests.support.replica_set import Nodes
 
 
 def install(name: str, package: Path) -> None:

@@ -8,7 +8,7 @@ import os
 import socket
 from pathlib import Path
 
-from tests.integration.harness import LIMIT, Process
+from tests.support.harness import LIMIT, Process
 
 SIZE = 64 << 20
 

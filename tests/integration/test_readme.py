@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from tests.integration.harness import LIMIT, PASSWORD, USER, Process, clean_environment
+from tests.support.harness import LIMIT, PASSWORD, USER, Process, clean_environment
 
 ROOT = Path(__file__).parents[2]
 README = (ROOT / "README.md").read_text()

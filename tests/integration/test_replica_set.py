@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.harness import Lines, no_trace_of_trouble, wait_until
-from tests.integration.replica_set import Nodes
-from tests.integration.steady import steadily
-from tests.integration.test_cli_real import CREDENTIALS, nun_db, url
+from tests.support.command_line import CREDENTIALS, nun_db, url
+from tests.support.harness import Lines, no_trace_of_trouble, wait_until
+from tests.support.replica_set import Nodes
+from tests.support.steady import steadily
 
 SOON = 8.0
 """Seconds until a node is primary, at most; it is about one on a machine that keeps up."""

@@ -21,9 +21,9 @@ from botocore.exceptions import ConnectionClosedError
 
 from nuntwist.errors import StorageUnavailable
 from nuntwist.snapshots.storage.s3 import Prefix, connect
-from tests.cases import CAMPAIGN
-from tests.integration.conftest import Start
-from tests.integration.harness import (
+from tests.support.cases import CAMPAIGN
+from tests.support.fixtures import Start
+from tests.support.harness import (
     LIMIT,
     PASSWORD,
     Process,
@@ -31,7 +31,8 @@ from tests.integration.harness import (
     run_to_end,
     wait_until,
 )
-from tests.integration.s3_server import (
+from tests.support.ports import free_ports
+from tests.support.s3_server import (
     BUCKET,
     KEY_ID,
     SECRET,
@@ -44,7 +45,6 @@ from tests.integration.s3_server import (
     put_many,
     snapshot_settings,
 )
-from tests.ports import free_ports
 
 PREFIXES = (f"node-{number}" for number in count(1))
 CUTS, KILLS = (30, 30) if CAMPAIGN else (10, 1)

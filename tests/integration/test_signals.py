@@ -11,8 +11,8 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.integration.conftest import Start
-from tests.integration.harness import (
+from tests.support.fixtures import Start
+from tests.support.harness import (
     CLOSE,
     LIMIT,
     OK,

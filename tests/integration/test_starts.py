@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cases import CAMPAIGN
-from tests.integration.harness import (
+from tests.support.cases import CAMPAIGN
+from tests.support.harness import (
     ROOT,
     USER,
     Lines,
@@ -21,9 +21,9 @@ from tests.integration.harness import (
     no_trace_of_trouble,
     wait_until,
 )
-from tests.integration.replica_set import Nodes
-from tests.integration.steady import steadily
-from tests.ports import free_ports
+from tests.support.ports import free_ports
+from tests.support.replica_set import Nodes
+from tests.support.steady import steadily
 
 SERVES_WITHIN = 2.0
 """Seconds from the beginning of a first node's process until it takes a write: the default

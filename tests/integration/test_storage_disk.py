@@ -22,9 +22,9 @@ from nuntwist.interfaces import IOplog, IStorage
 from nuntwist.oplog.log import FileOplog
 from nuntwist.oplog.segment import segment_name
 from nuntwist.snapshots.storage.disk import DiskStorage
+from nuntwist.testing.conformance.oplog import EPOCH, OplogConformance, all_of, run
+from nuntwist.testing.conformance.storage import StorageConformance, entries, header, load
 from nuntwist.values import Epoch
-from tests.unit.conformance_oplog import EPOCH, OplogConformance, all_of, run
-from tests.unit.conformance_storage import StorageConformance, entries, header, load
 
 
 class TestFileOplogOnDisk(OplogConformance):
@@ -197,8 +197,8 @@ from nuntwist.errors import LogFailed, StorageUnavailable
 from nuntwist.files import DiskFiles
 from nuntwist.oplog.log import FileOplog
 from nuntwist.snapshots.storage.disk import DiskStorage
-from tests.unit.conformance_oplog import EPOCH, run
-from tests.unit.conformance_storage import entries, header, save
+from nuntwist.testing.conformance.oplog import EPOCH, run
+from nuntwist.testing.conformance.storage import entries, header, save
 signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
 resource.setrlimit(resource.RLIMIT_FSIZE, ({SIZE_LIMIT}, {SIZE_LIMIT}))
 files = DiskFiles(sys.argv[1])
@@ -267,7 +267,7 @@ def test_a_log_of_a_killed_process_holds_what_it_returned_from(tmp_path: Path) -
 import sys
 from nuntwist.files import DiskFiles
 from nuntwist.oplog.log import FileOplog
-from tests.unit.conformance_oplog import EPOCH, run
+from nuntwist.testing.conformance.oplog import EPOCH, run
 log = FileOplog(DiskFiles(sys.argv[1]), 1)
 log.open()
 first = 1

@@ -16,8 +16,8 @@ from nuntwist.database.limits import Limits
 from nuntwist.dialects.classic.replies import LINES
 from nuntwist.sessions.output import Delivery
 from nuntwist.sessions.session import Session
-from tests.integration.conftest import Start
-from tests.integration.harness import (
+from tests.support.fixtures import Start
+from tests.support.harness import (
     CLOSE,
     LIMIT,
     OK,

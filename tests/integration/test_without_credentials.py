@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.harness import LIMIT, Process, wait_until
+from tests.support.harness import LIMIT, Process, wait_until
 
 NOBODY = {"NUN_USER": "", "NUN_PWD": ""}
 UPGRADE = (

@@ -15,8 +15,8 @@ from nuntwist.dialects.classic.commands import BY_WORD, TABLE, Needs
 from nuntwist.dialects.classic.parser import TIMEOUT_MS
 from nuntwist.net.limits import PolicySettings
 from nuntwist.testing import EPOCH_2026, LineConnection, MemoryNode
+from tests.support.documents import ROOT, blocks
 
-ROOT = Path(__file__).parents[2]
 PAGES = sorted(
     [
         *ROOT.glob("*.md"),
@@ -29,11 +29,6 @@ LINK = re.compile(r"\]\((?!https?:)([^)#\s]+)(?:#[^)]*)?\)")
 FILE = re.compile(r"`((?:nuntwist|tests|docs|benchmarks|examples|tac)/[\w./-]*)`")
 VARIABLE = re.compile(r"\bNUN_[A-Z0-9_]*[A-Z0-9]\b")
 pages = pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-
-
-def blocks(page: Path, language: str) -> list[str]:
-    """The code blocks of a page in a language."""
-    return re.findall(rf"^```{language}\n(.*?)^```", page.read_text(), re.MULTILINE | re.DOTALL)
 
 
 @pages

@@ -1,0 +1,366 @@
+"""What every IElection does. An implementation's tests are a class with one of these as its base.
+
+``One`` is for all of them, ``Several`` for those that elect one of several nodes over the links of
+their members. The nodes of a ``Room`` have links that delay, cut and lose.
+"""
+
+from __future__ import annotations
+
+import random
+from typing import Any, ClassVar
+
+import pytest
+from twisted.internet.defer import Deferred
+from zope.interface.verify import verifyObject
+
+from nuntwist.cluster.membership.members import SetOptions
+from nuntwist.interfaces import IElection, IElectionKind
+from nuntwist.testing import HeapClock
+from nuntwist.values import NO_EPOCH, Epoch, Position
+
+
+def at(index: int) -> Position:
+    """The end of a log."""
+    return Position(Epoch(1, 9), index)
+
+
+def address_of(node: int) -> str:
+    """Where a node is."""
+    return f"node-{node}:3014"
+
+
+class Node:
+    """As much of a ``Voter`` and its peers as elections use."""
+
+    def __init__(self, room: Room, me: int) -> None:
+        self.room, self.me = room, me
+        self.clock, self.peers, self.chance = room.clock, self, room.chance
+        self.started = int(1000 * room.clock.seconds()) + me
+        others = tuple(address_of(other) for other in room.ids if other != me)
+        self.options = SetOptions(address_of(me), others, fixed=address_of(room.named))
+        self.members = set(room.ids)
+        self.learners: set[int] = set()
+        self.incomplete: set[int] = set()
+        self.reluctant, self.can_write = False, True
+        self.handlers: dict[type, Any] = {}
+        self.on_update: Any = None
+        self.on_log_received: Any = None
+        self.on_log_acknowledged: Any = None
+        self.address_of = self.names = address_of
+        self.seen = 0
+        self.election = room.kind.make(self)
+
+    @property
+    def epoch(self) -> Epoch:
+        return self.room.kept[self.me]
+
+    @property
+    def last(self) -> Position:
+        return self.room.ends[self.me]
+
+    @property
+    def connected(self) -> set[int]:
+        return self.room.nodes.keys() - {self.me}
+
+    def record(self, line: str, level: object = None) -> None:
+        """As the member does, with the log."""
+
+    def save_epoch(self, epoch: Epoch) -> bool:
+        self.room.kept[self.me] = max(self.room.kept[self.me], epoch)
+        return True
+
+    def send(self, to: int, message: Any) -> None:
+        if (self.me, to) not in self.room.cut:
+            self.clock.callLater(0.001, self.room.arrive, self.me, to, message)
+
+    def updated(self) -> None:
+        number, primary = self.election.number, self.election.primary
+        if primary is None:
+            return
+        assert number >= self.seen, "an earlier epoch is served or followed"
+        self.seen = number
+        assert self.room.won.setdefault(number, primary) == primary, "an epoch has one primary"
+        assert primary != self.me or self.epoch.number >= number, "it is kept before it is used"
+
+
+class Room:
+    """Some nodes, each with an election, on one clock.
+
+    :param kind: makes the elections.
+    :param named: the node that an operator has named.
+    :ivar kept: the highest epoch that each has on its disk.
+    :ivar cut: pairs of nodes between which nothing arrives in that direction.
+    :ivar won: which node won each epoch.
+    """
+
+    def __init__(self, kind: Any, size: int, named: int = 0, seed: int = 1) -> None:
+        self.kind, self.named = kind, named
+        self.clock = HeapClock()
+        self.chance = random.Random(seed)
+        self.ids = list(range(1, size + 1))
+        self.nodes: dict[int, Node] = {}
+        self.kept: dict[int, Epoch] = dict.fromkeys(self.ids, NO_EPOCH)
+        self.ends: dict[int, Position] = dict.fromkeys(self.ids, at(5))
+        self.cut: set[tuple[int, int]] = set()
+        self.won: dict[int, int] = {}
+        for me in self.ids:
+            self.start(me)
+
+    def start(self, me: int) -> None:
+        """Begin a node, with what its disk has."""
+        self.nodes[me] = Node(self, me)
+        self.nodes[me].election.start()
+        self.update()
+
+    def kill(self, me: int) -> None:
+        """End a node."""
+        node = self.nodes.pop(me)
+        node.election.stop()
+        self.update()
+
+    def restart(self, me: int) -> None:
+        """End a node and begin it again."""
+        self.kill(me)
+        self.start(me)
+
+    def update(self) -> None:
+        """All see what has changed."""
+        for node in tuple(self.nodes.values()):
+            node.on_update()
+
+    def arrive(self, sender: int, to: int, message: Any) -> None:
+        """A message comes, unless the way is cut."""
+        node = self.nodes.get(to)
+        if node is not None and (sender, to) not in self.cut:
+            node.handlers[type(message)](sender, message)
+            node.on_update()
+
+    def run(self, seconds: float) -> None:
+        """Let time go by."""
+        self.clock.advance(seconds)
+
+    def isolate(self, me: int) -> None:
+        """Nothing comes to a node, nor from it."""
+        for other in self.ids:
+            self.cut |= {(me, other), (other, me)}
+
+    def elected(self) -> list[int]:
+        """Those that take themselves for the primary."""
+        return [me for me, node in self.nodes.items() if node.election.primary == me]
+
+    @property
+    def primary(self) -> int:
+        """The node that all follow."""
+        (found,) = {node.election.primary for node in self.nodes.values()}
+        assert self.elected() == [found]
+        return found
+
+    def confirm(self, me: int) -> list[object]:
+        """Ask a node whether it is still primary; gives what it is answered, in time."""
+        told: list[object] = []
+        done: Deferred[None] = self.nodes[me].election.confirm()
+        done.addCallbacks(lambda _: told.append(True), lambda _: told.append(False))
+        return told
+
+
+class One:
+    """Of a node that is the only member."""
+
+    named: ClassVar[int] = 1
+
+    def make_kind(self) -> Any:
+        """An IElectionKind."""
+        raise NotImplementedError
+
+    @pytest.fixture
+    def room(self) -> Room:
+        """One node that was just started."""
+        return Room(self.make_kind(), 1, self.named)
+
+    def test_it_provides_what_it_says(self, room: Room) -> None:
+        assert verifyObject(IElection, room.nodes[1].election)
+        assert verifyObject(IElectionKind, self.make_kind())
+
+    def test_the_only_member_wins_and_keeps_the_epoch_first(self, room: Room) -> None:
+        room.run(1.0)
+        assert room.primary == 1
+        assert room.kept[1] == Epoch(room.nodes[1].election.number, 1)
+        assert room.confirm(1) == [True]
+
+    def test_a_start_never_goes_on_in_an_epoch_that_was_kept(self, room: Room) -> None:
+        room.kept[1] = Epoch(41, 7)
+        for number in (42, 43):
+            room.restart(1)
+            room.run(2.0)
+            assert (room.primary, room.nodes[1].election.number) == (1, number)
+
+    def test_after_a_step_down_a_later_epoch_is_won(self, room: Room) -> None:
+        room.run(1.0)
+        before = room.nodes[1].election.number
+        room.nodes[1].election.step_down()
+        room.run(2.0)
+        assert room.primary == 1
+        assert room.nodes[1].election.number > before
+
+
+class Several(One):
+    """Of three nodes. Any of ``leaders`` can be the primary."""
+
+    leaders: ClassVar[frozenset[int]] = frozenset((1, 2, 3))
+
+    @pytest.fixture
+    def three(self) -> Room:
+        """Three nodes, one of which is primary."""
+        room = Room(self.make_kind(), 3, self.named)
+        room.run(5.0)
+        assert room.primary in self.leaders
+        return room
+
+    def test_who_can_be_it_is_known(self, three: Room) -> None:
+        assert {me for me, node in three.nodes.items() if node.election.eligible} == self.leaders
+
+    def test_it_stays(self, three: Room) -> None:
+        before = three.primary, max(three.won)
+        three.run(60.0)
+        assert (three.primary, max(three.won)) == before
+
+    def test_asked_by_any_node_a_later_epoch_is_won(self, three: Room) -> None:
+        for me in three.ids:
+            before = max(three.won)
+            three.nodes[me].election.step_down()
+            three.run(5.0)
+            assert three.primary in self.leaders
+            assert max(three.won) > before
+
+    def test_a_primary_that_is_cut_off_is_confirmed_no_more(self, three: Room) -> None:
+        old = three.primary
+        assert three.confirm(old) == []
+        three.isolate(old)
+        told = three.confirm(old)
+        three.run(10.0)
+        assert told == [False]
+        assert set(three.elected()) <= self.leaders - {old}
+        three.cut.clear()
+        three.run(10.0)
+        assert three.primary in self.leaders
+
+    def test_a_primary_that_was_started_anew_is_in_a_later_epoch(self, three: Room) -> None:
+        old, before = three.primary, max(three.won)
+        three.kill(old)
+        three.run(10.0)
+        assert set(three.elected()) <= self.leaders - {old}
+        three.start(old)
+        three.run(10.0)
+        assert three.primary in self.leaders
+        assert max(three.won) > before
+
+    @pytest.mark.parametrize("reaches_the_other", [False, True])
+    def test_a_secondary_that_was_cut_off_deposes_nobody(
+        self, three: Room, reaches_the_other: bool
+    ) -> None:
+        """The other one hears from the primary, and so does not vote for it."""
+        before = primary, _ = three.primary, max(three.won)
+        one = next(me for me in three.ids if me != primary)
+        three.isolate(one)
+        if reaches_the_other:
+            three.cut = {(one, primary), (primary, one)}
+        three.run(20.0)
+        three.cut.clear()
+        three.run(5.0)
+        assert (three.primary, max(three.won)) == before
+
+    def test_a_log_that_comes_is_as_good_as_a_heartbeat(self, three: Room) -> None:
+        """Behind megabytes of it heartbeats come late."""
+        primary, number = three.primary, max(three.won)
+        three.cut = {(a, b) for a in three.ids for b in three.ids if primary in (a, b)}
+        for _ in range(30):
+            sent = three.clock.seconds()
+            three.run(0.1)
+            for node in set(three.ids) - {primary}:
+                three.nodes[node].on_log_received(primary, number)
+                three.nodes[primary].on_log_acknowledged(node, number, sent)
+            assert three.primary == primary
+        three.run(3.0)
+        assert three.elected() != [primary]
+
+    def test_another_can_be_asked_to_be_it(self, three: Room) -> None:
+        old, before = three.primary, max(three.won)
+        successor = min(self.leaders - {old} or {old})
+        three.nodes[old].election.step_down(successor)
+        three.run(10.0)
+        assert three.primary == successor
+        assert max(three.won) > before
+
+    def test_a_reluctant_node_is_primary_only_if_no_other_can_be(self, three: Room) -> None:
+        old = three.primary
+        three.nodes[old].reluctant = True
+        three.nodes[old].election.step_down()
+        three.run(10.0)
+        assert three.primary in (self.leaders - {old} or {old})
+
+    def test_no_majority_no_primary(self, three: Room) -> None:
+        for me in three.ids:
+            three.isolate(me)
+        three.run(20.0)
+        assert three.elected() == []
+        three.cut.clear()
+        three.run(10.0)
+        assert three.primary in self.leaders
+
+    def test_who_has_less_is_not_elected(self, three: Room) -> None:
+        behind = min(self.leaders)
+        for me in three.ids:
+            three.kill(me)
+        for me in three.ids:
+            three.ends[me] = at(5) if me == behind else at(9)
+            three.start(me)
+        three.run(20.0)
+        assert set(three.elected()) <= self.leaders - {behind}
+
+    def test_members_may_change(self, three: Room) -> None:
+        primary = three.primary
+        gone, other = (me for me in three.ids if me != primary)
+        for node in three.nodes.values():
+            node.members = {primary, other}
+        three.run(5.0)
+        three.isolate(gone)
+        three.run(5.0)
+        assert three.elected() == [primary]
+        three.isolate(other)
+        three.run(5.0)
+        assert three.elected() == []
+
+    def test_a_learner_follows_and_does_not_count(self, three: Room) -> None:
+        primary = three.primary
+        learner, other = (me for me in three.ids if me != primary)
+        three.restart(learner)
+        for node in three.nodes.values():
+            node.members = {primary, other}
+        three.nodes[primary].learners = {learner}
+        three.run(5.0)
+        assert three.primary == primary
+        three.isolate(other)
+        three.run(5.0)
+        assert three.elected() == []
+
+    @pytest.mark.parametrize("seed", range(4))
+    def test_an_epoch_has_one_primary_whatever_happens(self, seed: int) -> None:
+        room = Room(self.make_kind(), 3, self.named, seed)
+        chance = random.Random(seed)
+        for _ in range(60):
+            one, other = chance.sample(room.ids, 2)
+            what = chance.choice(("cut", "heal", "restart", "step down", "isolate", "heal"))
+            if what == "cut":
+                room.cut.add((one, other))
+            elif what == "isolate":
+                room.isolate(one)
+            elif what == "heal":
+                room.cut.clear()
+            elif what == "restart":
+                room.restart(one)
+            else:
+                room.nodes[one].election.step_down()
+            room.run(chance.uniform(0.0, 1.5))
+        room.cut.clear()
+        room.run(20.0)
+        assert room.primary in self.leaders

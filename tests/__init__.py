@@ -1,0 +1,1 @@
+"""The tests of nuntwist; docs/testing.md describes the folders."""

@@ -1,0 +1,122 @@
+"""``python -m tests.simulation``: run many seeds, or repeat one.
+
+Seeds run on all cores, each with the next plan of the mix or with the given one. A failure prints
+the seed and the command that repeats it, step by step.
+"""
+
+from __future__ import annotations
+
+import argparse
+import multiprocessing
+import os
+import shlex
+import sys
+import time
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from pathlib import Path
+
+from tests.simulation.adversary import FAULTS
+from tests.simulation.plan import PLANS, Plan, plan_of
+from tests.simulation.run import Outcome, prepare_campaign, run_in_campaign, simulate
+
+PROGRAM = "python -m tests.simulation"
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Run the program.
+
+    :return: the exit status: 0 if no seed has failed, otherwise 1.
+    """
+    parser = _parser()
+    options = parser.parse_args(arguments)
+    if unknown := set(filter(None, (options.faults or "").split(","))) - set(FAULTS):
+        parser.error(f"these are no faults: {', '.join(sorted(unknown))}")
+    if options.seed is not None:
+        return _replay(options.seed, options)
+    seeds = range(options.start, options.start + options.seeds)
+    ran, failed, operations, began = Counter[str](), Counter[str](), 0, time.monotonic()
+    outcomes = _run([(seed, _plan(seed, options)) for seed in seeds], options.jobs)
+    for seed, outcome in zip(seeds, outcomes, strict=True):
+        name = options.plan or plan_of(seed)
+        ran[name] += 1
+        operations += outcome.operations
+        if outcome.failure is not None:
+            failed[name] += 1
+            _tell(seed, name, outcome.failure, options)
+    for name in sorted(ran):
+        print(f"  {name}: {ran[name]} seeds, {failed[name]} failed")
+    took = time.monotonic() - began
+    print(f"{len(seeds)} seeds, {failed.total()} failed, {operations} operations, {took:.1f} s")
+    return int(bool(failed))
+
+
+def _run(tasks: list[tuple[int, Plan]], jobs: int) -> Iterator[Outcome]:
+    """The outcomes in the order of the seeds, whatever the number of processes."""
+    jobs = min(jobs, len(tasks))
+    if jobs <= 1:
+        yield from map(run_in_campaign, tasks)
+        return
+    # Spawned, because a fork of a process with threads may hang.
+    with multiprocessing.get_context("spawn").Pool(jobs, prepare_campaign) as pool:
+        yield from pool.imap(run_in_campaign, tasks)
+
+
+def _plan(seed: int, options: argparse.Namespace) -> Plan:
+    plan = PLANS[options.plan or plan_of(seed)]
+    if options.faults is not None:
+        plan = replace(plan, faults=tuple(filter(None, options.faults.split(","))))
+    seconds = (options.seconds or plan.seconds) * (options.share or 1.0)
+    return replace(plan, nodes=options.nodes or plan.nodes, seconds=seconds)
+
+
+def _tell(seed: int, name: str, failure: str, options: argparse.Namespace) -> None:
+    words = ["--seed", str(seed), "--plan", name]
+    for option in ("nodes", "seconds", "share", "faults"):
+        if (value := getattr(options, option)) is not None:
+            words += [f"--{option}", str(value)]
+    print(f"seed {seed} of plan {name} FAILED: {failure}")
+    print(f"  again: {PROGRAM} {shlex.join(words)} --trace", flush=True)
+
+
+def _replay(seed: int, options: argparse.Namespace) -> int:
+    name = options.plan or plan_of(seed)
+    outcome = simulate(seed, _plan(seed, options), options.trace)
+    for line in outcome.trace:
+        print(line)
+    if options.history:
+        Path(options.history).write_text(outcome.history.to_lines())
+    if outcome.failure is not None:
+        _tell(seed, name, outcome.failure, options)
+        return 1
+    print(
+        f"seed {seed} of plan {name}: {outcome.operations} operations, {outcome.events} events,"
+        f" {outcome.lost} answered and cut off"
+    )
+    return 0
+
+
+def _parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(PROGRAM, description=__doc__)
+    parser.add_argument("--seeds", type=int, default=100, help="how many (100)")
+    parser.add_argument("--start", type=int, default=1, help="the first of them (1)")
+    parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="processes (cores)")
+    parser.add_argument("--plan", choices=sorted(PLANS), help="of all seeds (each in its turn)")
+    parser.add_argument("--seed", type=int, help="this one alone")
+    parser.add_argument("--trace", action="store_true", help="print what happens in it")
+    parser.add_argument("--history", help="write the history of the clients of it to a file")
+    parser.add_argument("--nodes", type=int, help="of the set, other than the plan has it")
+    parser.add_argument("--seconds", type=float, help="of faults, likewise")
+    parser.add_argument("--share", type=float, help="of what the plan says of that, such as 0.5")
+    parser.add_argument("--faults", help=f"of {', '.join(FAULTS)}; likewise; '' for none")
+    return parser
+
+
+if __name__ == "__main__":
+    if os.environ.get("PYTHONHASHSEED") != "0":
+        # Otherwise the order of sets of strings differs between processes.
+        os.environ["PYTHONHASHSEED"] = "0"
+        os.execv(sys.executable, [sys.executable, "-m", "tests.simulation", *sys.argv[1:]])
+    prepare_campaign()
+    sys.exit(main(sys.argv[1:]))

@@ -1,0 +1,419 @@
+"""Causes faults at random times, from a seed.
+
+Each fault ends after a while, or at the end of all faults. Several may exist at the same time.
+The invariants must hold during all of them; the set needs to be available only after they have
+ended.
+
+An operator makes one change of the members at a time and waits until it is complete, because no set
+survives the loss of a majority. So a member leaves only if three remain, and a member loses its
+disk only in a set of three or more whose last change is committed.
+"""
+
+from __future__ import annotations
+
+import errno
+import random
+from collections.abc import Collection, Iterator
+from contextlib import suppress
+from typing import Final, TypeAlias
+
+from nuntwist.cluster.election.states import State
+from nuntwist.cluster.full_sync import state_file
+from nuntwist.errors import CommandError
+from nuntwist.testing import PASSWORD, USER
+from tests.simulation.clients.client import Request
+from tests.simulation.cluster import Cluster
+from tests.simulation.node import SimulatedNode
+
+Steps: TypeAlias = Iterator[float]
+"""The course of a fault: a generator that yields the seconds to wait before its next step."""
+
+BETWEEN: Final = (0.5, 1.0, 2.0, 4.0)
+"""The average time between two faults, in seconds; a run uses one of these."""
+
+
+class Adversary:
+    """Causes faults in a set.
+
+    :param faults: the names of the faults to choose from; each is a method ``do_...`` of this
+        class. A fault that is named twice happens twice as often.
+    """
+
+    def __init__(self, cluster: Cluster, chance: random.Random, faults: Collection[str]) -> None:
+        self._cluster = cluster
+        self._chance = chance
+        self._network = cluster.network
+        self._faults = sorted(faults)
+        self._over = self._is_changing = False
+
+    def run(self, seconds: float) -> None:
+        """Cause faults for some time; then end them all, and start all nodes."""
+        cluster = self._cluster
+        self._follow(self._cause())
+        cluster.clock.advance(seconds)
+        self._over = True
+        cluster.trace_line("HEAL")
+        cluster.network.heal()
+        for node in cluster.living:
+            node.disk.room = None
+            node.disk.failing.clear()
+            if node.lives and node.process.paused:
+                node.process.resume()
+            cluster.restart(node)
+
+    def _follow(self, steps: Steps | None) -> None:
+        seconds = None if self._over or steps is None else next(steps, None)
+        if seconds is not None:
+            self._cluster.clock.callLater(seconds, self._follow, steps)
+
+    def _cause(self) -> Steps:
+        between, in_turn = self._chance.choice(BETWEEN), self._cluster.plan.in_turn
+        while self._faults:
+            yield 0.5 if in_turn else self._chance.expovariate(1.0 / between)
+            steps = getattr(self, "do_" + self._chance.choice(self._faults).replace("-", "_"))()
+            if in_turn:
+                yield from steps or ()
+            else:
+                self._follow(steps)
+
+    def _up_to(self, seconds: float) -> float:
+        return self._chance.uniform(0.05, seconds)
+
+    def _restart(self, node: SimulatedNode, after: float) -> Steps:
+        yield after
+        self._cluster.restart(node)
+
+    def _trace(self, what: str) -> None:
+        self._cluster.trace_line(f"FAULT {what}")
+
+    def _node(self) -> SimulatedNode:
+        return self._chance.choice(self._cluster.living)
+
+    def _two(self) -> tuple[int, int]:
+        one, other = self._chance.sample(self._cluster.places, 2)
+        return one, other
+
+    def _around(self, me: int) -> set[tuple[int, int]]:
+        others = [place for place in self._cluster.places if place != me]
+        return {way for other in others for way in ((other, me), (me, other))}
+
+    def _cut(self, ways: set[tuple[int, int]], what: str) -> Steps:
+        self._trace(what)
+        self._network.cut |= ways
+        yield self._up_to(8.0)
+        self._network.restore_ways(ways)
+
+    def _rejoin(self, ways: set[tuple[int, int]]) -> None:
+        """End a cut, so that data that is still on its way does not arrive later."""
+        for way in ways:
+            self._network.drop(*way)
+        self._network.restore_ways(ways)
+
+    # -- network -----------------------------------------------------------------------------
+
+    def do_one_way(self) -> Steps:
+        """Data gets from one node to another only in one direction."""
+        way = self._two()
+        return self._cut({way}, f"cut {way[0]}>{way[1]}")
+
+    def do_isolate(self) -> Steps:
+        """A node cannot reach any other, nor be reached."""
+        me = self._node().place
+        return self._cut(self._around(me), f"isolate {me}")
+
+    def do_bridge(self) -> Steps:
+        """Two nodes cannot reach each other, but both reach all others."""
+        one, other = self._two()
+        return self._cut({(one, other), (other, one)}, f"cut {one}<>{other}")
+
+    def do_slow(self) -> Steps:
+        """One direction is slow."""
+        way, network = self._two(), self._network
+        low = self._chance.uniform(0.0, 0.3)
+        self._trace(f"slow {way[0]}>{way[1]} {low:.3f}")
+        network.delays[way] = low, 2 * low
+        yield self._up_to(5.0)
+        network.delays.pop(way, None)
+
+    def do_drop(self) -> None:
+        """The connections between two nodes are lost."""
+        one, other = self._two()
+        self._trace(f"drop {one}-{other}")
+        self._network.drop(one, other)
+        self._network.drop(other, one)
+
+    def do_no_links(self) -> Steps:
+        """New connections between two nodes are refused, or soon lost again."""
+        one, other = self._two()
+        self._trace(f"no links {one}-{other}")
+        network, pair = self._network, frozenset((one, other))
+        network.drop(one, other)
+        network.drop(other, one)
+        network.unreliable.add(pair)
+        yield self._up_to(3.0)
+        network.unreliable.discard(pair)
+
+    # -- processes ---------------------------------------------------------------------------
+
+    def do_pause(self) -> Steps:
+        """A node is paused."""
+        node = self._node()
+        if node.running and not node.process.paused:
+            self._trace(f"pause {node.place}")
+            process = node.process
+            process.pause()
+            yield self._up_to(3.0)
+            process.resume()
+
+    def do_crash(self) -> Steps:
+        """A process is killed; with durability ``disk`` sometimes its machine."""
+        node = self._node()
+        if node.running:
+            power = self._cluster.plan.config.durability == "disk" and self._chance.random() < 0.5
+            self._trace(f"{'power' if power else 'crash'} {node.place}")
+            node.crash(power_lost=power)
+            yield from self._restart(node, self._up_to(6.0))
+
+    def do_stop(self) -> None:
+        """A node is stopped in order, as in a rolling restart."""
+        node = self._node()
+        if node.running and not node.stopping:
+            self._trace(f"stop {node.place}")
+
+            def ended() -> None:
+                self._cluster.trace_line(f"stopped {node.place}")
+                if self._over:
+                    self._cluster.restart(node)
+                else:
+                    self._follow(self._restart(node, self._up_to(4.0)))
+
+            node.process.run(node.terminate, ended)
+
+    def do_clock(self) -> None:
+        """The wall clock of a node is set."""
+        node = self._node()
+        node.wall_offset = self._chance.uniform(-60.0, 60.0)
+        self._trace(f"clock {node.place} {node.wall_offset:.1f}")
+
+    # -- failovers ---------------------------------------------------------------------------
+
+    def _until_replaced(self, primary: SimulatedNode) -> Steps:
+        others = [node for node in self._cluster.living if node is not primary]
+        while not any(_has_won(node) for node in others):
+            yield 0.0005
+
+    def do_depose(self) -> Steps:
+        """The primary is cut off, and returns soon after it has been replaced."""
+        if primary := self._cluster.primary():
+            self._trace(f"isolate {primary.place}")
+            self._network.cut |= (ways := self._around(primary.place))
+            yield from self._until_replaced(primary)
+            yield self._up_to(0.5)
+            self._network.restore_ways(ways)
+
+    def do_crash_ahead(self) -> Steps:
+        """The primary is killed when one secondary, or each, has missed its last writes."""
+        if primary := self._cluster.primary():
+            behind = self._chance.choice((primary, self._node(), self._node()))
+            self._network.cut |= (ways := self._around(behind.place))
+            yield self._up_to(0.5)
+            self._trace(f"crash {primary.place} after a cut of {sorted(ways)}")
+            primary.crash()
+            self._rejoin(ways)
+            yield from self._restart(primary, self._up_to(3.0))
+
+    def do_crash_in_election(self) -> Steps:
+        """All nodes are killed at the moment when one has won an election; it returns last."""
+        if primary := self._cluster.primary():
+            self._trace(f"crash {primary.place}, and all after the election")
+            primary.crash()
+            yield from self._until_replaced(primary)
+            for node in self._cluster.living:
+                has_won = _has_won(node)
+                node.crash()
+                self._follow(self._restart(node, self._up_to(0.3) + 2.5 * has_won))
+
+    # -- disks -------------------------------------------------------------------------------
+
+    def do_disk_full(self) -> Steps:
+        """The disk of a node is full."""
+        node = self._node()
+        if node.disk.room is None:
+            node.disk.room = self._chance.randrange(200)
+            self._trace(f"full {node.place}")
+            yield self._up_to(4.0)
+            node.disk.room = None
+
+    def do_disk_fails(self) -> Steps:
+        """The disk of a node fails to write or flush, which ends its process."""
+        node = self._node()
+        if not node.disk.failing:
+            operation = self._chance.choice(("sync", "write"))
+            self._trace(f"disk of {node.place} fails to {operation}")
+            node.disk.failing[operation] = errno.EIO
+            yield self._up_to(3.0)
+            node.disk.failing.clear()
+
+    def do_restore(self) -> Steps:
+        """A member is restored from an old copy of its files, at the worst time: another member has
+        missed everything after the copy, and the rest is down for a while.
+
+        The restored member has lost writes that it had acknowledged. So that happens to one member
+        at a time: the next restore waits until every member has everything again.
+        """
+        nodes = self._cluster.living
+        if not all(map(_has_all, nodes)) or self._cluster.primary() is None:
+            return
+        node, behind = self._chance.sample(nodes, 2)
+        self._trace(f"copy {node.place}, cut off {behind.place}")
+        node.copy_files()
+        self._network.cut |= self._around(behind.place)
+        yield self._chance.uniform(0.2, 2.0)
+        self._restore(node, behind, (0.1, 0.5))
+
+    def do_restore_voter(self) -> Steps:
+        """A member votes for a new primary, and is restored before the old one has stepped down."""
+        nodes, old = self._cluster.living, self._cluster.primary()
+        if not all(map(_has_all, nodes)) or old is None:
+            return
+        self._trace(f"copy all, cut off {old.place}")
+        self._network.cut |= self._around(old.place)
+        for node in nodes:
+            node.copy_files()
+            self._network.drop(node.place, old.place)
+        yield from self._until_replaced(old)
+        others = [node for node in nodes if node is not old]
+        self._restore(min(others, key=_has_won), old, (0.0, 0.05))
+
+    def _restore(
+        self, node: SimulatedNode, behind: SimulatedNode, down: tuple[float, float]
+    ) -> None:
+        nodes = self._cluster.living
+        self._rejoin(self._around(behind.place))
+        if not all(map(_has_all, nodes)):
+            return
+        self._trace(f"restore {node.place}")
+        for one in nodes:
+            if one is not behind:
+                one.crash()
+                # The others stay down long enough for an election between these two.
+                seconds = self._chance.uniform(*(down if one is node else (3.0, 5.0)))
+                self._follow(self._restart(one, seconds))
+        node.restore_files()
+
+    def do_snapshot(self) -> None:
+        """An operator takes snapshots, and removes the part of the log that they cover."""
+        node = self._node()
+        if node.running and not node.stopping:
+            self._trace(f"snapshot {node.place}")
+            node.process.run(node.snapshot)
+
+    def do_crash_in_sync(self) -> Steps:
+        """An operator requests a full sync of a secondary, whose process is killed while the new
+        state is put in place."""
+        node = self._node()
+        if node.running and not node.stopping:
+            self._trace(f"full sync {node.place}")
+
+            def order() -> None:
+                # It may follow no primary.
+                with suppress(CommandError):
+                    node.node.replica_set.full_sync()
+
+            node.process.run(order)
+            # Soon, or while the first snapshots are written.
+            life, rate = node.lives, self._chance.choice((0.3, 0.005))
+            for _ in range(400):
+                if not node.running or node.lives != life:
+                    return
+                has_file = any(name.startswith(state_file.NAME) for name in node.disk.contents)
+                if has_file and self._chance.random() < rate:
+                    self._trace(f"crash {node.place}")
+                    node.crash()
+                    self._follow(self._restart(node, self._up_to(1.0)))
+                yield 0.001
+
+    # -- members -----------------------------------------------------------------------------
+
+    def do_join(self) -> Steps:
+        """A new node is started with the addresses of the others."""
+        cluster = self._cluster
+        if len(cluster.nodes) < cluster.plan.nodes + cluster.plan.spare and not self._is_changing:
+            node = cluster.add([node.address for node in cluster.living])
+            self._trace(f"join {node.place}")
+            yield from self._add(node, 0.0)
+
+    def do_replace(self) -> Steps:
+        """A member is lost with its disk, and a new node is started at its address."""
+        if not self._is_settled() or any(map(_may_lack_data, self._cluster.living)):
+            return
+        old = self._chance.choice(self._cluster.members())
+        self._trace(f"replace {old.place}")
+        if old.running:
+            old.crash()
+        if not old.stopping:
+            yield from self._add(self._cluster.replace(old), self._chance.uniform(0.0, 3.0))
+
+    def _add(self, node: SimulatedNode, after: float) -> Steps:
+        self._is_changing = True
+        yield from self._restart(node, after)
+        # One that reaches no other node is primary of a set of its own for a while.
+        set_id = self._cluster.invariants.promises.set_id
+        while node not in self._cluster.members() or node.set_id != set_id:
+            yield 0.5
+        self._is_changing = False
+
+    def do_leave(self) -> Steps:
+        """A member is removed, and stopped after the answer."""
+        primary, members = self._cluster.primary(), self._cluster.members()
+        if primary is None or not self._is_settled() or len(members) < 4:
+            return
+        node = self._chance.choice([one for one in members if one is not primary])
+        self._trace(f"leave {node.place}")
+        node.asked_to_leave = self._is_changing = True
+        commands = f"auth {USER} {PASSWORD}", f"leave {node.address}"
+        request = Request(self._network, primary.address, commands)
+        yield from request.wait()
+        self._is_changing = False
+        # Without an answer it may still be a member.
+        if request.answers[2:] == ["ok \n"]:
+            self._cluster.trace_line(f"left {node.place}")
+            yield 0.5
+            if node.running and not node.stopping:
+                node.crash()
+            node.gone = True
+
+    def _is_settled(self) -> bool:
+        """Whether a primary has all running nodes as members, and a majority has committed that."""
+        primary = self._cluster.primary()
+        if primary is None or self._is_changing:
+            return False
+        changes = primary.member.primary.changes
+        members = self._cluster.members()
+        return (
+            changes is not None
+            and changes.changed_at <= primary.member.primary.committed
+            and len(members) == len(changes.membership.members) >= 3
+        )
+
+
+def _has_won(node: SimulatedNode) -> bool:
+    return node.running and node.machine.state is State.PRIMARY
+
+
+def _may_lack_data(node: SimulatedNode) -> bool:
+    return node.member.voter.identity.hard_state.incomplete
+
+
+def _has_all(node: SimulatedNode) -> bool:
+    """Whether a node is a member that has everything that it has acknowledged."""
+    if not node.running or node.stopping:
+        return False
+    standing = node.member.voter.identity.hard_state
+    return standing.formed != 0 and not standing.incomplete
+
+
+FAULTS: Final = tuple(
+    sorted(name[3:].replace("_", "-") for name in vars(Adversary) if name.startswith("do_"))
+)
+"""The names of all faults."""

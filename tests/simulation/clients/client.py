@@ -1,0 +1,219 @@
+"""A client of a simulated set: one connection, and one command at a time.
+
+If an answer takes too long, or the connection is lost, the outcome is unknown, and the client
+connects to another node after a while::
+
+    start ──connected──▶ greeting, first commands ──all ok──▶ ready ──say──▶ waits for the answer
+      ▲                                                         ▲                │
+      │                                                         └────answered────┤
+      └──after a while── give up ◀──timeout, an error at first, connection lost ─┘
+
+Subclasses decide which commands to send, and check the answers.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Final
+
+from twisted.internet.protocol import Protocol, connectionDone
+from twisted.python.failure import Failure
+
+from nuntwist.testing.clock import Process
+from tests.simulation.acknowledged_writes import Violation
+from tests.simulation.cluster import Cluster
+from tests.simulation.network import Network
+from tests.simulation.node import address_of
+
+PATIENCE: Final = 4.0
+"""The timeout for an answer, in seconds."""
+DATABASE: Final = "d"
+TOKEN: Final = "t"
+OPERATOR: Final = 100
+"""The place of the operator in the network; those of clients are above it."""
+
+_ANSWER: Final = re.compile(r"(.*\n)*?(ok |error .*)\n")
+
+
+class Request(Protocol):
+    """Sends the commands of an operator, each after the answer to the one before.
+
+    :ivar answers: the greeting, and the answers so far.
+    """
+
+    transport: Any
+
+    def __init__(self, network: Network, address: str, commands: Sequence[str]) -> None:
+        self.answers: list[str] = []
+        self._commands = list(commands)
+        self._rest = ""
+        self._is_over = False
+        connected = network.connect(OPERATOR, network.clock, address, lambda: self)
+        connected.addErrback(self.connectionLost)
+
+    def dataReceived(self, data: bytes) -> None:
+        self._rest += data.decode()
+        while answer := _ANSWER.match(self._rest):
+            self._rest = self._rest[answer.end() :]
+            self.answers.append(answer[0])
+            if self._commands:
+                self.transport.write(self._commands.pop(0).encode() + b"\n")
+            else:
+                self.transport.loseConnection()
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        self._is_over = True
+
+    def wait(self) -> Iterator[float]:
+        """Yield seconds to wait until no more answers will come; give up after ten seconds."""
+        for _ in range(2_000):
+            if self._is_over:
+                return
+            yield 0.005
+        self.transport.loseConnection()
+
+
+def ask(network: Network, address: str, commands: Sequence[str]) -> list[str]:
+    """Send commands, and advance the clock until all are answered.
+
+    :raise Violation: an answer is missing.
+    """
+    request = Request(network, address, commands)
+    for seconds in request.wait():
+        network.clock.advance(seconds)
+    answers = request.answers[1:]
+    if len(answers) < len(commands):
+        raise Violation(f"no answer to {commands[len(answers) :]}")
+    network.clock.advance(0.1)
+    return answers
+
+
+class Connection(Protocol):
+    """One connection of a client. One that the client has given up is not heard any more."""
+
+    transport: Any
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._rest = b""
+
+    def connectionMade(self) -> None:
+        self._client.connection = self
+        self._client.wait(PATIENCE, self._client.give_up)
+        self._client.connected()
+        if self._client.stopped:
+            self._client.give_up()
+
+    def dataReceived(self, data: bytes) -> None:
+        if self._client.connection is self:
+            messages, self._rest = self._client.split(self._rest + data)
+            for message in messages:
+                if self._client.connection is self:
+                    self._client.received(message)
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        if self._client.connection is self:
+            self._client.give_up()
+
+
+class Client:
+    """The common part of all clients. Each has a process and a random generator of its own.
+
+    :param number: its place in the network.
+    :ivar database: the name of the database that it uses.
+    """
+
+    database = DATABASE
+    address = staticmethod(address_of)
+
+    def __init__(self, cluster: Cluster, number: int) -> None:
+        self.cluster = cluster
+        self.plan = cluster.plan
+        self.promises = cluster.invariants.promises
+        self.number = number
+        self.process = Process(cluster.clock)
+        self.chance = cluster.chance(f"client {number}")
+        self.connection: Connection | None = None
+        self.stopped = False
+        self._timer = self.process.callLater(0.0, self._connect)
+
+    def _connect(self) -> None:
+        if not self.stopped:
+            self.place = self.chance.choice(self.cluster.places)
+            connected = self.cluster.network.connect(
+                self.number, self.process, self.address(self.place), lambda: Connection(self)
+            )
+            connected.addErrback(lambda _: self.give_up())
+
+    def wait(self, seconds: float, call: Callable[[], object]) -> None:
+        """Call a function later, in place of the one that was to be called."""
+        if self._timer.active():
+            self._timer.cancel()
+        self._timer = self.process.callLater(seconds, call)
+
+    def connected(self) -> None:
+        """A connection was made."""
+        self._answer = ""
+        # The first line is the greeting, which answers no command.
+        self._next = ["", f"use-db {self.database} {TOKEN}", *self.first()]
+
+    def split(self, data: bytes) -> tuple[list[Any], bytes]:
+        """The complete messages in the input, and the rest."""
+        *lines, rest = data.split(b"\n")
+        return [line.decode() for line in lines], rest
+
+    def received(self, message: Any) -> None:
+        """Handle a message: here, a line."""
+        self._answer += message + "\n"
+        if message != "ok " and not message.startswith("error "):
+            return
+        answer, self._answer = self._answer, ""
+        if not self._next:
+            self.answered(answer)
+            return
+        self._next.pop(0)
+        if not answer.startswith("ok "):
+            self.give_up()
+        elif self._next:
+            self.say(self._next[0])
+        else:
+            self.ready()
+
+    def write(self, data: bytes) -> None:
+        """Send bytes, if there is a connection."""
+        if self.connection is not None:
+            self.connection.transport.write(data)
+
+    def say(self, command: str) -> None:
+        """Send a command, and give up if it is not answered in time."""
+        self.wait(PATIENCE, self.give_up)
+        self.write(command.encode() + b"\n")
+
+    def give_up(self) -> None:
+        """Close the connection, and connect to another node later."""
+        connection, self.connection = self.connection, None
+        if connection is not None:
+            connection.transport.loseConnection()
+        self.unanswered()
+        self.wait(self.chance.uniform(0.05, 0.5), self._connect)
+
+    def stop(self) -> None:
+        """Close the connection for good."""
+        self.stopped = True
+        self.give_up()
+
+    # -- for subclasses ----------------------------------------------------------------------
+
+    def first(self) -> list[str]:
+        """The first commands on each new connection."""
+        return []
+
+    def ready(self) -> None:
+        """The connection is ready for commands."""
+
+    def answered(self, answer: str) -> None:
+        """A command was answered."""
+
+    def unanswered(self) -> None:
+        """There will be no answer to the last command."""

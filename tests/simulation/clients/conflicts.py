@@ -1,0 +1,133 @@
+"""Clients that cause conflicts, and arbiters that decide them.
+
+They use a database with the strategy ``arbiter``. A *conflict writer* mostly writes with versions
+that are too low, and records the conflicts it was answered: like an answered write, none may be
+lost. An *arbiter* decides conflicts in any order, sometimes twice, is silent for a while, or
+connects to another node. It answers with values that no other client writes, so each value in the
+log shows which answer it comes from.
+
+At the end all conflicts are decided, and the log is checked
+(:mod:`tests.simulation.conflict_checks`).
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from tests.simulation.clients.client import Client
+from tests.simulation.cluster import Cluster
+from tests.simulation.linearizability.history import REMOVE, SET, SET_SAFE
+
+CONFLICT_DATABASE: Final = "c"
+"""The name of the database."""
+_UNRESOLVED: Final = "error $$conflitct unresolved "
+_EXPECTED: Final = (
+    "error An conflitct happend and there is no arbiter client not connected ",
+    "error key is in conflict resolution ",
+)
+# Messages to arbiters do not end with a line break, so all values here end with a mark.
+_MESSAGE: Final = re.compile(rb"resolve (\d+) \w+ (-?\d+) (\w+) (\S*) (\S+)!")
+
+
+class ConflictWriter(Client):
+    """Writes keys, mostly with conflicts."""
+
+    database = CONFLICT_DATABASE
+    _asked = 0
+
+    def first(self) -> list[str]:
+        """Let writes wait for a majority."""
+        return ["write-concern majority"]
+
+    def ready(self) -> None:
+        """Send the next command after a short time."""
+        self.wait(self.chance.expovariate(6.0), self._ask)
+
+    def _ask(self) -> None:
+        kind = self.chance.choice((SET, SET_SAFE, SET_SAFE, SET_SAFE, REMOVE))
+        key = f"k{self.chance.randrange(self.plan.keys)}"
+        self._asked += 1
+        value = f"{self.number}.{self._asked}!"
+        self._value = None if kind == REMOVE else value.encode()
+        version = self.chance.choice((-5, -5, 0, 3, 100))
+        text = {SET: f"set {key} {value}", REMOVE: f"remove {key}"}
+        self.say(text.get(kind, f"set-safe {key} {version} {value}"))
+
+    def answered(self, answer: str) -> None:
+        """Record the answered write or conflict."""
+        line = answer.removesuffix("\n")
+        if line == "ok ":
+            if self._value is not None:
+                self.promises.answered_write(self._value, True)
+        elif line.startswith(_UNRESOLVED):
+            self.promises.answered_write(line.removeprefix(_UNRESOLVED).strip().encode(), True)
+        elif line not in _EXPECTED:
+            self.give_up()
+            return
+        self.ready()
+
+
+class Arbiter(Client):
+    """Decides conflicts.
+
+    :ivar given: for each value that it has answered, the number of the conflict.
+    :ivar always_answers: whether it is never silent and never leaves.
+    """
+
+    database = CONFLICT_DATABASE
+
+    def __init__(self, cluster: Cluster, number: int) -> None:
+        super().__init__(cluster, number)
+        self.given: dict[bytes, bytes] = {}
+        self.always_answers = False
+
+    def first(self) -> list[str]:
+        """Become an arbiter."""
+        self._open: dict[bytes, tuple[str, str]] = {}
+        return ["arbiter", "write-concern majority"]
+
+    def split(self, data: bytes) -> tuple[list[str], bytes]:
+        """Take the messages to arbiters out of the input."""
+        for number, version, key, *_ in _MESSAGE.findall(data):
+            self._open[number] = version.decode(), key.decode()
+        return super().split(_MESSAGE.sub(b"", data))
+
+    def ready(self) -> None:
+        """Decide a conflict, soon or after a while."""
+        chance = self.chance
+        if self.always_answers or chance.random() > 0.05:
+            self.wait(chance.uniform(0.02, 0.3), self._decide)
+        else:
+            # Be silent for a while, or leave.
+            end = chance.choice((self._decide, self.give_up))
+            self.wait(chance.uniform(1.0, 6.0), end)
+
+    def _decide(self) -> None:
+        if not self._open:
+            self.ready()
+            return
+        chance = self.chance
+        number = next(iter(self._open))
+        if chance.random() < 0.2:
+            number = chance.choice(list(self._open))
+        version, key = self._open[number]
+        if chance.random() < 0.3:
+            version = chance.choice(("-1", "0", "50"))
+        value = f"{self.number}.{len(self.given) + 1}!"
+        self.given[value.encode()] = number
+        self._answering = number, value.encode()
+        self.say(f"resolve {number.decode()} {CONFLICT_DATABASE} {key} {version} {value}")
+
+    def answered(self, answer: str) -> None:
+        """Record the decision."""
+        number, value = self._answering
+        if answer == "ok \n":
+            self.promises.answered_write(value, True)
+        elif not answer.startswith("error no such conflict"):
+            self.give_up()
+            return
+        if self.chance.random() < 0.9:
+            # Otherwise the conflict is answered again.
+            self._open.pop(number, None)
+        self.ready()

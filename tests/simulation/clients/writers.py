@@ -1,0 +1,100 @@
+"""Clients that write, read and watch. They record every answer for the checks."""
+
+from __future__ import annotations
+
+from tests.simulation.clients.client import Client
+from tests.simulation.cluster import Cluster
+from tests.simulation.invariants import WatchOrder
+from tests.simulation.linearizability.history import (
+    DONE,
+    INCREMENT,
+    READS,
+    REMOVE,
+    SET,
+    SET_SAFE,
+    Fate,
+    History,
+    Operation,
+)
+
+
+class Writer(Client):
+    """Writes random keys. If no answered write may be lost it reads them too, with linearizable
+    reads. (Other reads may give old values on a node that has lost its set and does not know yet.)
+    """
+
+    def __init__(self, cluster: Cluster, number: int, history: History) -> None:
+        super().__init__(cluster, number)
+        self._history = history
+        self._reads = self.plan.keeps_all
+        # If writes do not wait for a majority by default, half of the writers ask for that.
+        self._majority = self.plan.keeps_all or number % 2 == 0
+        self._kinds = (SET, SET, SET_SAFE, INCREMENT, REMOVE) + READS * 2 * self._reads
+        self._operation: Operation | None = None
+
+    def first(self) -> list[str]:
+        """Set the read and write concern."""
+        words = ["read-concern linearizable"] * self._reads
+        return words + ["write-concern majority"] * self._majority
+
+    def ready(self) -> None:
+        """Send the next command after a short time."""
+        self.wait(self.chance.expovariate(20.0), self._ask)
+
+    def _ask(self) -> None:
+        chance = self.chance
+        kind = chance.choice(self._kinds)
+        number = chance.randrange(self.plan.keys)
+        # Watched keys are never removed, because the next version of a removed key is 0.
+        key = {INCREMENT: "n", REMOVE: "r"}.get(kind, chance.choice("kkrn"))
+        value = f"{self.number}.{len(self._history.operations)}"
+        if key == "n" and kind in (SET, SET_SAFE):
+            key = "k"
+        amount = chance.randrange(1, 9) if kind == INCREMENT else chance.randrange(0, 30)
+        operation = self._history.call(
+            self.number, kind, f"{key}{number}".encode(), value.encode(), amount
+        )
+        self._operation = operation
+        self.say(operation.command())
+
+    def answered(self, answer: str) -> None:
+        """Record the answer, and continue."""
+        operation, self._operation = self._operation, None
+        assert operation is not None
+        self._history.close(operation, answer)
+        if operation.answer == DONE and operation.kind in (SET, SET_SAFE):
+            self.promises.answered_write(operation.value, self._majority)
+        if operation.fate is Fate.ANSWERED:
+            self.ready()
+        else:
+            self.give_up()
+
+    def unanswered(self) -> None:
+        """Record that the outcome is unknown."""
+        operation, self._operation = self._operation, None
+        if operation is not None:
+            unknown = Fate.REFUSED if operation.kind in READS else Fate.UNKNOWN
+            self._history.close_without(operation, unknown)
+
+
+class Watcher(Client):
+    """Watches keys on one node after the other, and checks the order of the events."""
+
+    def _cuts(self) -> int:
+        counters = self.cluster.nodes[self.place - 1].node.counters
+        return 0 if self.plan.keeps_all else counters.tails_cut + counters.full_syncs
+
+    def first(self) -> list[str]:
+        """Watch all keys that are never removed."""
+        self._order = WatchOrder(f"watcher {self.number} at node {self.place}", self._cuts)
+        return [f"watch {letter}{number}" for letter in "kn" for number in range(self.plan.keys)]
+
+    def ready(self) -> None:
+        """Wait for events, and leave after a while."""
+        self.wait(self.chance.uniform(1.0, 20.0), self.give_up)
+
+    def received(self, message: str) -> None:
+        if message.startswith(("changed", "removed ")):
+            self._order.take(message)
+        else:
+            super().received(message)

@@ -1,0 +1,160 @@
+"""The nodes of a run.
+
+All nodes use one clock, and all random numbers come from the seed. A node has a *place*: its number
+in the network, which also gives its address. A node that is replaced gets a successor at the same
+place, with a new id and empty files. A node that is *gone* is never started again.
+"""
+
+from __future__ import annotations
+
+import random
+from dataclasses import replace
+from typing import Final
+
+from nuntwist.errors import LogFailed, StartError
+from nuntwist.testing import HeapClock
+from nuntwist.testing.clock import Process
+from tests.simulation.acknowledged_writes import Violation
+from tests.simulation.invariants import Invariants
+from tests.simulation.network import Network
+from tests.simulation.node import SimulatedNode, address_of
+from tests.simulation.plan import Plan
+
+BUSY: Final = 1_000
+"""More events a second than this, on average, are taken for an endless loop."""
+AGAIN_SECONDS: Final = 0.5
+"""The delay before a node that could not start is started again."""
+
+
+class Cluster:
+    """The nodes of one run.
+
+    :param traced: whether to write a trace.
+    :ivar nodes: the latest node at each place, from 1 on.
+    :ivar former: nodes that were replaced.
+    """
+
+    def __init__(self, seed: int, plan: Plan, traced: bool = False) -> None:
+        self.seed = seed
+        self.plan = plan
+        self.clock = HeapClock()
+        self.trace: list[str] = []
+        self.events = 0
+        self._most_events = (
+            BUSY * (1 + plan.crowd // 10) * (plan.start_seconds + plan.seconds + plan.rest)
+        )
+        self._traced = traced
+        self.network = Network(
+            self.clock, self.chance("network"), self.trace_line if traced else None
+        )
+        self.nodes: list[SimulatedNode] = []
+        self.invariants = Invariants(self.nodes)
+        self.former: list[SimulatedNode] = []
+        told = [address_of(place) for place in range(1, plan.nodes + 1)]
+        for _ in range(plan.nodes):
+            self.add(told)
+
+    def chance(self, name: str) -> random.Random:
+        """A random generator for one part, so that a change of one part does not change all
+        others.
+        """
+        return random.Random(f"{self.seed} {name}")
+
+    # -- nodes -------------------------------------------------------------------------------
+
+    @property
+    def places(self) -> list[int]:
+        """The places of nodes that are not gone."""
+        return [node.place for node in self.nodes if not node.gone]
+
+    @property
+    def living(self) -> list[SimulatedNode]:
+        """The nodes that are not gone."""
+        return [node for node in self.nodes if not node.gone]
+
+    def add(self, told: list[str]) -> SimulatedNode:
+        """Add a node, which is not started yet.
+
+        :param told: the addresses of the set in its configuration.
+        """
+        node = self._make(len(self.nodes) + 1, told)
+        self.nodes.append(node)
+        return node
+
+    def replace(self, old: SimulatedNode) -> SimulatedNode:
+        """Replace a node that does not run with a new one that has empty files."""
+        old.gone = True
+        self.former.append(old)
+        told = [address_of(place) for place in self.places if place != old.place]
+        new = self._make(old.place, told, old.generation + 1)
+        self.nodes[old.place - 1] = new
+        return new
+
+    def _make(self, place: int, told: list[str], generation: int = 0) -> SimulatedNode:
+        def process() -> Process:
+            return Process(self.clock, lambda: self._step(node))
+
+        config = replace(
+            self.plan.config,
+            replicate_addresses=tuple(told),
+            external_address=address_of(place),
+        )
+        chance = self.chance(f"node {place}.{generation}")
+        node = SimulatedNode(place, config, self.network, chance, process)
+        node.generation = generation
+        node.on_written = lambda first, data: self.invariants.written(node, first, data)
+        node.on_log_failed = lambda: self._failed(node, f"log of {place} failed")
+        return node
+
+    def _failed(self, node: SimulatedNode, why: str) -> None:
+        self.trace_line(why)
+        node.crash()
+        # As a service manager would.
+        self.clock.callLater(AGAIN_SECONDS, self.restart, node)
+
+    def restart(self, node: SimulatedNode) -> None:
+        """Start a node that does not run."""
+        if not node.running and not node.gone and not node.stopping:
+            self.trace_line(f"start {node.place}")
+            self.invariants.restarted(node)
+            try:
+                node.start()
+            except (StartError, LogFailed) as error:
+                self._failed(node, f"node {node.place} does not start: {error}")
+
+    def primary(self) -> SimulatedNode | None:
+        """The node that serves as primary, if there is exactly one."""
+        now = self.clock.seconds()
+        serving = [n for n in self.nodes if n.running and n.machine.serves(now)]
+        return serving[0] if len(serving) == 1 else None
+
+    def members(self) -> list[SimulatedNode]:
+        """The members of the set, according to the primary."""
+        primary = self.primary()
+        if primary is None:
+            return []
+        members = primary.member.peers.members
+        return [node for node in self.living if node.node_id in members]
+
+    # -- trace -------------------------------------------------------------------------------
+
+    def trace_line(self, what: str) -> None:
+        """Write a line to the trace."""
+        if self._traced:
+            self.trace.append(f"{self.clock.seconds():.6f} {what}")
+
+    def _step(self, node: SimulatedNode) -> None:
+        self.events += 1
+        if self.events > self._most_events:
+            raise Violation(f"{self.events} events: this is an endless loop")
+        if not node.running:
+            return
+        self.invariants.check(node)
+        if self._traced:
+            election = node.machine
+            said = (
+                f"node {node.place} {election.state.name} {election.number} of {election.primary}"
+            )
+            if said != node.said:
+                node.said = said
+                self.trace_line(said)

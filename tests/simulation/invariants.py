@@ -1,0 +1,261 @@
+"""The invariants that are checked after every step, and at the end.
+
+- An epoch of a set has one primary, and at most one node serves as primary at a time.
+- Logs that have the same epoch at the same index are equal up to there. So each record has one hash
+  of everything up to it, on all nodes.
+- The indexes of a journal are in the order that :mod:`nuntwist.engine.journal` gives.
+- A node that was not primary since its start has applied committed operations only, beside those of
+  a full sync.
+- A write that was answered after a majority had it is in the log of every later primary
+  (:mod:`tests.simulation.acknowledged_writes`).
+- A watcher does not get an older version of a key after a newer one, unless its node has removed
+  operations from its log.
+- Nodes that compare their states find no difference, unless a test has caused one.
+- After the faults there is one primary, and all states and logs are equal.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections import Counter
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from hashlib import blake2b
+from operator import itemgetter
+from typing import Final
+
+from nuntwist.cluster.election.states import State
+from nuntwist.database.view import checksum
+from nuntwist.oplog.record import split
+from nuntwist.values import INDEX, NO_EPOCH, START, Epoch, Op, Position
+from tests.simulation.acknowledged_writes import AcknowledgedWrites, Violation
+from tests.simulation.node import SimulatedNode
+from tests.simulation.states import States
+
+_INDEX: Final = itemgetter(0)
+_PIECE: Final = 1 << 20
+
+
+@dataclass(slots=True)
+class _Seen:
+    """What is known of a node since its start.
+
+    :ivar log: the last index of each record, with the hash of everything up to there.
+    :ivar role: its state in the election, and the number of the epoch.
+    """
+
+    log: list[tuple[int, bytes]] = field(default_factory=list)
+    last: Position = START
+    role: tuple[State, int] | None = None
+    leads: bool = False
+    applied: int = -1
+
+
+class Invariants:
+    """Checks nodes after each event.
+
+    :param nodes: all nodes.
+    :ivar promises: the answered writes.
+    :ivar states: the contents of the database that clients use.
+    """
+
+    def __init__(self, nodes: Sequence[SimulatedNode]) -> None:
+        self._nodes = nodes
+        self.promises = AcknowledgedWrites()
+        self.states = States()
+        self._primaries: dict[tuple[int, int], int] = {}
+        self._hashes: dict[tuple[Epoch, int], bytes] = {}
+        self._seen: dict[int, _Seen] = {}
+        # By its hash, the operations of each record, and the hash of the record before it.
+        self._records: dict[bytes, tuple[Sequence[Op], bytes]] = {}
+        self._committed: set[bytes] = set()
+        # Each node writes the same bytes, so what they add to a log is worked out once.
+        self._additions: dict[tuple[bytes, bytes], list[tuple[int, bytes]]] = {}
+
+    def check(self, node: SimulatedNode) -> None:
+        """Check a node after an event.
+
+        :raise Violation: an invariant is broken.
+        """
+        seen, last = self._seen[node.place], node.oplog.last
+        if last != seen.last:
+            seen.last, known = last, seen.log
+            if not known or known[-1][0] != last.index or not self._is_there(node, *known[-1]):
+                self._read_log(node, known)
+        election = node.machine
+        if seen.role != (election.state, election.number):
+            seen.role = election.state, election.number
+            if election.state is State.PRIMARY:
+                self._check_new_primary(node)
+        self._check_journal(node, seen)
+        if node.node.counters.states_differed:
+            raise Violation(f"node {node.place} has found states that differ: a false alarm")
+
+    def _check_journal(self, node: SimulatedNode, seen: _Seen) -> None:
+        journal, primary = node.node.pipeline.journal, node.member.primary
+        last, known = seen.last.index, seen.log
+        # 0 after a change to another set: nothing of the old one is committed there.
+        committed = journal.committed if journal.majority and journal.committed else last
+        if journal.visible > min(journal.index, committed) or journal.committed > last:
+            raise Violation(
+                f"on node {node.place}, {journal.visible} is visible, {journal.index} applied,"
+                f" {journal.committed} committed, and {last} the end of the log"
+            )
+        # A primary may commit and step down in one event.
+        led, seen.leads = seen.leads, primary.leads
+        if led or primary.leads:
+            at = bisect_right(known, primary.committed, key=_INDEX)
+            while at and known[at - 1][1] not in self._committed:
+                at -= 1
+                self._committed.add(known[at][1])
+        elif journal.epoch == NO_EPOCH and journal.index != seen.applied:
+            at = bisect_left(known, journal.index, key=_INDEX)
+            if at == len(known):
+                # Its log will have that when a flush has ended.
+                return
+            seen.applied = journal.index
+            if journal.index > node.oplog.base and known[at][1] not in self._committed:
+                raise Violation(
+                    f"node {node.place} has applied {journal.index}, which is not committed"
+                )
+
+    def _check_new_primary(self, node: SimulatedNode) -> None:
+        number = node.machine.number
+        set_id = node.member.peers.set_id
+        first = self._primaries.setdefault((set_id, number), node.node_id)
+        if first != node.node_id:
+            raise Violation(f"epoch {number} has two primaries: {first} and {node.node_id}")
+        for other in self._nodes:
+            if other is not node and other.running and _serve_both(node, other):
+                raise Violation(f"node {other.place} serves, and node {node.place} is primary")
+        self.promises.check_primary(node.place, set_id, number, self.end_of(node))
+
+    def end_of(self, node: SimulatedNode) -> bytes:
+        """The hash of the whole log of a node."""
+        known = self._seen[node.place].log
+        return known[-1][1] if known else b""
+
+    def operations_of(self, node: SimulatedNode) -> list[Op]:
+        """All operations up to the end of a node's log, with those that it no longer holds."""
+        records, hashed = [], self.end_of(node)
+        while hashed:
+            ops, hashed = self._records[hashed]
+            records.append(ops)
+        return [op for ops in reversed(records) for op in ops]
+
+    def written(self, node: SimulatedNode, first: int, data: bytes) -> None:
+        """Records were written to the log of a node."""
+        known = self._seen[node.place].log
+        while known and known[-1][0] >= first:
+            known.pop()
+        if known and not self._is_there(node, *known[-1]):
+            # The node got a full sync.
+            return
+        at, hashed = known[-1] if known else (0, b"")
+        if at == first - 1:
+            self._add(node, known, hashed, data)
+
+    def _add(
+        self, node: SimulatedNode, known: list[tuple[int, bytes]], hashed: bytes, data: bytes
+    ) -> None:
+        added = self._additions.setdefault((hashed, data), [])
+        for record in () if added else split(data, "a log"):
+            before, index = hashed, record.ops[-1][INDEX]
+            hashed = blake2b(hashed + record.data, digest_size=16).digest()
+            if self._hashes.setdefault((record.epoch, index), hashed) != hashed:
+                raise Violation(
+                    f"the log of node {node.place} agrees with another one on epoch"
+                    f" {record.epoch.number} and index {index}, and not on what is before"
+                )
+            self._records[hashed] = record.ops, before
+            added.append((index, hashed))
+            self.promises.logged(record, hashed, before)
+            self.states.logged(record, hashed, before)
+        known += added
+
+    def _read_log(self, node: SimulatedNode, known: list[tuple[int, bytes]]) -> None:
+        oplog = node.oplog
+        while known and not self._is_there(node, *known[-1]):
+            known.pop()
+        at, hashed = known[-1] if known else (oplog.first - 1, b"")
+        if at < oplog.first - 1 or not known:
+            # The node got a full sync, or has removed the beginning of its log.
+            known.clear()
+            at = oplog.first - 1
+            epoch = oplog.epoch_at(at)
+            hashed = b"" if epoch is None else self._hashes.get((epoch, at), b"")
+            if at and not hashed:
+                raise Violation(f"the log of node {node.place} begins where no other log was")
+            known.append((at, hashed))
+        while data := oplog.records(at, _PIECE):
+            self._add(node, known, hashed, data)
+            at, hashed = known[-1]
+
+    def _is_there(self, node: SimulatedNode, index: int, hashed: bytes) -> bool:
+        """Whether the log of a node still has the same record at an index."""
+        oplog = node.oplog
+        if not oplog.first - 1 <= index <= oplog.last.index:
+            return False
+        epoch = oplog.epoch_at(index)
+        return epoch is not None and self._hashes.get((epoch, index)) == hashed
+
+    def restarted(self, node: SimulatedNode) -> None:
+        """A node was restarted, and has read its log again."""
+        self._seen[node.place] = _Seen()
+
+    # -- end of a run ------------------------------------------------------------------------
+
+    def unlike(self, nodes: Sequence[SimulatedNode], now: float) -> str | None:
+        """The difference between nodes that should be equal by now; None if there is none."""
+        serving = [node.place for node in nodes if node.machine.serves(now)]
+        if len(serving) != 1:
+            return f"primaries: {serving}"
+        ends = {node.place: node.oplog.last for node in nodes}
+        if len(set(ends.values())) != 1:
+            told = {place: (end.epoch.number, end.index) for place, end in ends.items()}
+            return f"logs end at {told}"
+        sums = {
+            one.place: checksum(one.node.catalogue, one.node.pipeline.journal.index)
+            for one in nodes
+        }
+        return None if len(set(sums.values())) == 1 else f"states differ: {sums}"
+
+
+def _serve_both(node: SimulatedNode, other: SimulatedNode) -> bool:
+    now = node.process.seconds()
+    return node.set_id == other.set_id and node.machine.serves(now) and other.machine.serves(now)
+
+
+class WatchOrder:
+    """Checks the events of one watcher.
+
+    :param name: of the watcher, for errors.
+    :param cuts: gives how often its node has removed operations that clients may have seen. After
+        each time the watcher gets the current value of each key once, which may be older.
+    """
+
+    def __init__(self, name: str, cuts: Callable[[], int] = lambda: 0) -> None:
+        self._name = name
+        self._cuts = cuts
+        self._cuts_before = cuts()
+        self._older: Counter[str] = Counter()
+        self._versions: dict[str, tuple[int, str]] = {}
+        self.seen = 0
+
+    def take(self, line: str) -> None:
+        """Check a line.
+
+        :raise Violation: it has an older version than the line before.
+        """
+        if not line.startswith("changed-version "):
+            return
+        _, key, version, value = line.split(" ", 3)
+        self.seen += 1
+        now = int(version), value
+        before = self._versions.get(key)
+        if before is not None and (now[0] < before[0] or (now[0] == before[0] and now != before)):
+            # Events that were on their way when operations were removed arrive after that.
+            self._older[key] += 1
+            if self._older[key] > self._cuts() - self._cuts_before:
+                raise Violation(f"{self._name} was sent {key} {now} after {before}")
+        self._versions[key] = now

@@ -1,0 +1,304 @@
+"""A simulated node: a real one, whose disk, network and threads are in memory.
+
+:mod:`nuntwist.server.replicas` builds its part in the set, as in a real process. The log and the
+snapshots are in memory files that survive the end of its process.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from typing import Any
+
+from twisted.internet.defer import Deferred, execute
+
+from nuntwist.access.secrets import ScryptSecrets
+from nuntwist.cluster.election.bully import Bully
+from nuntwist.cluster.election.hard_state import Identity
+from nuntwist.cluster.election.kinds import BullyElection
+from nuntwist.cluster.full_sync import state_file
+from nuntwist.config import NodeConfig
+from nuntwist.counters import NodeInfo
+from nuntwist.database.limits import Limits
+from nuntwist.errors import CommandError
+from nuntwist.files import MemoryFiles
+from nuntwist.interfaces import IOplog
+from nuntwist.net.limits import ConnectionPolicy
+from nuntwist.net.tcp import TcpFactory
+from nuntwist.net.websocket import WebSocketFactory
+from nuntwist.oplog.log import FileOplog
+from nuntwist.server.node import Node
+from nuntwist.server.replicas import Replicas, World
+from nuntwist.snapshots.storage.disk import DiskStorage
+from nuntwist.testing import EPOCH_2026, PASSWORD, USER
+from nuntwist.testing.clock import Process
+from tests.simulation.network import Network, SimulatedEndpoint
+
+CHECK_SECONDS = 2.0
+"""Time between two comparisons of the state; so short that each run has some."""
+FLUSH = 0.0002, 0.004
+"""The minimum and maximum time that a function in a thread takes, in seconds."""
+CLOSING = 0.3
+"""The time until a stopping node has closed its connections, in seconds."""
+
+TICK_SECONDS = 0.2
+"""Time between two calls of the log's ``tick``."""
+
+GENERATION = 1_000
+"""The difference between the ids of a node and of its successor at the same place."""
+
+_KEY = b"k" * 32
+
+
+class SimulatedNode:
+    """A node, and everything that survives the end of its process.
+
+    :param place: its number in the network.
+    :param config: its configuration; files, ports and credentials are not used.
+    :param make_process: makes a new process.
+    :ivar process: the current process, or the last one.
+    :ivar running: whether it runs.
+    :ivar lives: how often it was started.
+    :ivar stopping: whether an orderly stop is in progress.
+    :ivar gone: whether it is never started again.
+    :ivar asked_to_leave: whether an operator has removed it from the set.
+    :ivar generation: the number of its predecessors at this place.
+    :ivar disk: its data directory, with log and snapshots.
+    :ivar identity_files: hold its id and its epoch; they are small, so they fit on a full disk.
+    :ivar wall_offset: the error of its wall clock, in seconds.
+    :ivar on_written: called with the records that are written to its log, and the index of the
+        first operation.
+    :ivar on_log_failed: called when its log cannot be written, which ends the process.
+    :ivar said: its last line in the trace.
+    """
+
+    def __init__(
+        self,
+        place: int,
+        config: NodeConfig,
+        network: Network,
+        chance: random.Random,
+        make_process: Callable[[], Process],
+    ) -> None:
+        self.place = place
+        self.address = address_of(place)
+        self.identity_files = MemoryFiles()
+        self.disk = MemoryFiles()
+        self.identity_files.made = 1
+        self._older = self.identity_files, self.disk
+        self.wall_offset = 0.0
+        self.running = False
+        self.lives = 0
+        self.stopping = self.gone = self.asked_to_leave = False
+        self.generation = 0
+        self.said = ""
+        self.on_written: Callable[[int, bytes], None] = lambda first, data: None
+        self.on_log_failed: Callable[[], None] = self.crash
+        self._config = config
+        self._boots = 1
+        self._starts = False
+        self._network = network
+        self._chance = chance
+        self._make_process = make_process
+
+    @property
+    def node_id(self) -> int:
+        """Its id: readable, while that of a real node is random."""
+        return self.place + self.generation * GENERATION
+
+    @property
+    def set_id(self) -> int:
+        """The id of its set."""
+        return self.member.peers.set_id
+
+    @property
+    def machine(self) -> Bully:
+        """The state machine of its election."""
+        election = self.member.voter.election
+        assert isinstance(election, BullyElection)
+        return election.machine
+
+    def wall(self) -> float:
+        """The time of its wall clock."""
+        return EPOCH_2026 + self._network.clock.seconds() + self.wall_offset
+
+    def _in_thread(self, function: Callable[..., Any], *arguments: Any) -> Deferred[Any]:
+        if self._starts:
+            # During the start nothing else happens, so there is no delay.
+            return execute(function, *arguments)
+        done: Deferred[Any] = Deferred()
+
+        def work() -> None:
+            execute(function, *arguments).chainDeferred(done)
+
+        self.process.callLater(self._chance.uniform(*FLUSH), work)
+        return done
+
+    # -- life cycle --------------------------------------------------------------------------
+
+    def start(self) -> None:
+        """Start a process with the existing files."""
+        self.process = self._make_process()
+        self.lives += 1
+        identity = Identity(self.identity_files, self._chance)
+        if self.lives == 1:
+            identity.node_id = self.node_id
+            identity.write()
+        self._starts = True
+        self._make_node()
+        self._starts = False
+        self._make_replicas(identity)
+        self.running = True
+        self.replicas.start()
+        self._tell_written()
+        process = self.process
+        policy = ConnectionPolicy(self.node.counters, process.callLater, process.seconds)
+        self._policy = policy
+        lines = TcpFactory(self.node.pipeline, policy, self.replicas.accept_peer)
+        self._lines = lines
+        self._network.listen(
+            self.address, self.place, self.process, lambda: lines.buildProtocol(None)
+        )
+        pages = self._pages = WebSocketFactory(self.node.pipeline, policy, process)
+        self._network.listen(
+            pages_address_of(self.place), self.place, process, lambda: pages.buildProtocol(None)
+        )
+        self.replicas.connect()
+        process.callLater(TICK_SECONDS, self._tick)
+
+    def _tick(self) -> None:
+        if self.running:
+            self.oplog.tick()
+            self.node.snapshots.take_if_due().addErrback(lambda reason: reason.trap(CommandError))
+            self.process.callLater(TICK_SECONDS, self._tick)
+
+    def _make_node(self) -> None:
+        process = self.process
+        state_file.clean_up(self.disk)
+        oplog: IOplog = FileOplog(
+            self.disk,
+            self.node_id,
+            self._in_thread,
+            self._config.max_oplog_bytes,
+            self._config.durability,
+            lambda reason: self.on_log_failed(),
+        )
+        names = random.Random(self.place * 1_000_000 + self.lives)
+        storage = DiskStorage(self.disk, self._in_thread, chance=names)
+        oplog.open()
+        storage.open()
+        started = int(self.wall() * 1000.0)
+        self.oplog = oplog
+        self.node = Node(
+            info=NodeInfo(self.address, USER.encode(), PASSWORD.encode(), started),
+            oplog=oplog,
+            storage=storage,
+            secrets=ScryptSecrets(execute, random.Random(self.place).randbytes, log_n=1),
+            wall=self.wall,
+            call_later=process.callLater,
+            seconds=process.seconds,
+            limits=Limits(arbiter_window=2),
+        )
+        self.node.recover(self.disk)
+
+    def _make_replicas(self, identity: Identity) -> None:
+        process = self.process
+        self.replicas = Replicas(
+            self._config,
+            self.node,
+            identity,
+            self.disk,
+            process,
+            World(
+                self._chance,
+                lambda address: SimulatedEndpoint(self._network, self.place, process, address),
+                f"boot {self._boots}",
+                lambda: _KEY,
+                self._in_thread,
+                CHECK_SECONDS,
+            ),
+        )
+        self.member = self.replicas.member
+
+    def _tell_written(self) -> None:
+        sent = self.oplog.written
+
+        def written(first: int, last: int, data: bytes) -> None:
+            self.on_written(first, data)
+            if sent is not None:
+                sent(first, last, data)
+
+        self.oplog.written = written
+
+    def crash(self, power_lost: bool = False) -> None:
+        """Kill the process; or the machine, which loses data that was not flushed."""
+        self.running = self.stopping = False
+        self._boots += power_lost
+        self.process.end()
+        self._network.close_connections(self.place)
+        for files in (self.identity_files, self.disk):
+            files.restart(power_lost=power_lost)
+
+    def copy_files(self) -> None:
+        """Copy its data directory."""
+        self._older = self.identity_files.copy(), self.disk.copy()
+
+    def restore_files(self) -> None:
+        """Restore its data directory from that copy, while it does not run."""
+        made = self.identity_files.made
+        self.identity_files, self.disk = self._older
+        # A copied file has another creation time.
+        self.identity_files.made = made + 1
+
+    def terminate(self, ended: Callable[[], None]) -> None:
+        """Stop in order, as after SIGTERM: another node becomes primary first.
+
+        :param ended: called when the process has ended.
+        """
+        process, self.stopping = self.process, True
+
+        def close() -> None:
+            self.close()
+            process.end()
+            for files in (self.identity_files, self.disk):
+                files.restart()
+            self.stopping = False
+            ended()
+
+        def handed_over(_: object) -> None:
+            self.stop()
+            process.callLater(CLOSING, close)
+
+        self.replicas.hand_over().addCallback(handed_over)
+
+    def stop(self) -> None:
+        """Begin an orderly stop; :meth:`close` completes it."""
+        self._lines.finish_all()
+        self._pages.finish_all()
+        self.replicas.stop()
+        self.node.stop()
+        self.running = False
+
+    def close(self) -> None:
+        """Complete an orderly stop."""
+        self._policy.stop()
+        self._network.close_connections(self.place)
+        self.oplog.close()
+        self.replicas.record_stopped()
+
+    def snapshot(self) -> None:
+        """Take snapshots, and remove the part of the log that they cover, as an operator may do."""
+        node = self.node
+        taken = node.snapshots.take_changed()
+        taken.addCallback(lambda _: node.pipeline.journal.log.covered(node.snapshots.covered(), 0))
+        taken.addErrback(lambda reason: reason.trap(CommandError))
+
+
+def address_of(place: int) -> str:
+    """The address of a place."""
+    return f"node-{place}:3014"
+
+
+def pages_address_of(place: int) -> str:
+    """The address of a place for pages."""
+    return f"node-{place}:3012"

@@ -1,0 +1,134 @@
+"""The plans of runs.
+
+A plan says how many nodes and clients there are, how they are configured, how they start, and which
+faults may happen. ``python -m tests.simulation`` uses the named plans in turn; a seed
+and the name of its plan repeat a run.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+from nuntwist.config import NodeConfig
+
+NETWORK_FAULTS: Final = ("one-way", "isolate", "bridge", "slow", "drop", "no-links")
+USUAL_FAULTS: Final = (*NETWORK_FAULTS, "pause", "crash", "stop", "clock", "disk-full")
+"""Faults that may happen to nodes at any time."""
+PAGE_FAULTS: Final = (*USUAL_FAULTS, "isolate", "snapshot", "crash-in-sync")
+CROWD_FAULTS: Final = ("isolate", "crash")
+CHANGES: Final = ("join", "leave", "replace")
+"""Changes of the members."""
+START_FAULTS: Final = (*NETWORK_FAULTS, "pause", "crash")
+
+
+@dataclass(frozen=True)
+class Plan:
+    """The plan of a run.
+
+    :ivar nodes: the number of nodes at the start.
+    :ivar spare: how many more may join.
+    :ivar keys: of each kind (see :class:`tests.simulation.clients.writers.Writer`).
+    :ivar apart: the minimum and maximum time between the starts of two nodes, in seconds.
+    :ivar start_faults: faults that may happen while the set forms, for ``start_seconds``. With
+        any, the nodes start in random order.
+    :ivar seconds: how long faults happen while clients are connected.
+    :ivar in_turn: whether each fault soon follows the end of the one before; otherwise they come at
+        random times, and may overlap.
+    :ivar rest: after that, how long it may take until all nodes are equal, in seconds.
+    :ivar config: of all nodes, without their addresses.
+    :ivar conflict_writers: clients that cause conflicts in a database of their own, which
+        ``arbiters`` decide.
+    :ivar pages: clients of the JSON dialect.
+    :ivar crowd: further pages, in rooms.
+    """
+
+    nodes: int = 3
+    spare: int = 0
+    writers: int = 4
+    watchers: int = 2
+    pages: int = 0
+    crowd: int = 0
+    conflict_writers: int = 0
+    arbiters: int = 0
+    keys: int = 4
+    apart: tuple[float, float] = (0.01, 0.01)
+    start_faults: tuple[str, ...] = ()
+    start_seconds: float = 5.0
+    seconds: float = 10.0
+    in_turn: bool = False
+    rest: float = 30.0
+    config: NodeConfig = field(default_factory=lambda: NodeConfig(write_concern="majority"))
+    faults: tuple[str, ...] = USUAL_FAULTS
+
+    @property
+    def keeps_all(self) -> bool:
+        """Whether no answered write may be lost."""
+        return self.config.write_concern == "majority"
+
+
+_DISK: Final = Plan(
+    config=NodeConfig(write_concern="majority", durability="disk"),
+    faults=(*USUAL_FAULTS, "disk-fails"),
+)
+_STARTS: Final = Plan(apart=(0.0, 1.5), start_faults=START_FAULTS, seconds=3.0)
+_PAGES: Final = Plan(writers=2, watchers=0, pages=4, faults=PAGE_FAULTS)
+_CROWD: Final = Plan(writers=1, watchers=0, pages=1, crowd=1_000, seconds=6.0, faults=CROWD_FAULTS)
+
+
+def _lazy(plan: Plan) -> Plan:
+    """With the default write concern: an answered write may be cut off, but is in a file then."""
+    return replace(plan, config=replace(plan.config, write_concern="primary"))
+
+
+PLANS: Final[Mapping[str, Plan]] = {
+    "usual": Plan(),
+    "primary": _lazy(Plan()),
+    # Power may fail, which loses data that was not flushed.
+    "disk": _DISK,
+    "primary-disk": _lazy(_DISK),
+    "five": Plan(nodes=5, seconds=8.0),
+    # The primary is lost again and again, at the worst times.
+    "failovers": Plan(faults=("depose", "crash-ahead", "crash-in-election"), in_turn=True),
+    # Mostly full disks.
+    "full": Plan(faults=("disk-full", "disk-fails", "drop", "isolate", "stop")),
+    # The first start in random order, while connections fail.
+    "starts": _STARTS,
+    # The same with more nodes. They must not form two sets, so a majority is required.
+    "starts-five": replace(
+        _STARTS,
+        nodes=5,
+        apart=(0.0, 1.0),
+        config=NodeConfig(write_concern="majority", election_quorum="majority"),
+    ),
+    "members": Plan(spare=2, faults=(*USUAL_FAULTS, *CHANGES, *CHANGES)),
+    # Members are restored from old copies of their files.
+    "restored": Plan(faults=("restore", "restore", "restore-voter", "crash", "drop", "slow")),
+    # Clients of the JSON dialect; logs drop their beginning, or are cut.
+    "pages": _PAGES,
+    "pages-primary": _lazy(_PAGES),
+    # A thousand pages with 3,000 writes a second; a seed takes about a minute.
+    "crowd": _CROWD,
+    "crowd-primary": _lazy(_CROWD),
+    # Arbiters on any node, some of which do not answer, and clients that cause conflicts.
+    "arbiters": Plan(writers=1, watchers=0, conflict_writers=3, arbiters=3, seconds=8.0),
+    # Logs drop their beginning, so that nodes need a full sync.
+    "copies": Plan(
+        spare=1, faults=(*USUAL_FAULTS, *CHANGES, "snapshot", "snapshot", "crash-in-sync")
+    ),
+}
+"""The named plans."""
+
+MIX: Final[Sequence[str]] = (
+    *("usual", "disk", "members", "primary", "starts"),
+    *("full", "usual", "copies", "disk", "primary-disk"),
+    *("members", "starts", "usual", "five", "starts-five", "arbiters", "restored"),
+    *("pages", "pages-primary", "failovers"),
+)
+"""The plans that seeds use in turn."""
+
+
+def plan_of(seed: int) -> str:
+    """The name of the plan for a seed."""
+    return MIX[seed % len(MIX)]

@@ -1,0 +1,297 @@
+"""One run: a set with its clients under an adversary, from a seed.
+
+A seed and a plan always give the same run, with the same trace::
+
+    start the nodes, perhaps with faults ──▶ wait until all are members ──▶ create a database
+        ──▶ clients and faults ──▶ end the faults, restart all nodes
+        ──▶ wait until all nodes are equal ──▶ look for lost writes, read every key
+        ──▶ stop everything; nothing may be left
+
+After each step the :class:`~tests.simulation.invariants.Invariants` are checked. At the
+end the history of the clients must be linearizable, if their writes waited for a majority.
+"""
+
+from __future__ import annotations
+
+import gc
+import traceback
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field, replace
+from itertools import count
+from typing import Any
+
+from twisted.logger import globalLogBeginner, globalLogPublisher
+
+from nuntwist.testing import PASSWORD, USER
+from nuntwist.values import tune_heap
+from tests.simulation.acknowledged_writes import Violation, values_in_tails
+from tests.simulation.adversary import FAULTS, Adversary
+from tests.simulation.clients.client import DATABASE, OPERATOR, TOKEN, Client, ask
+from tests.simulation.clients.conflicts import CONFLICT_DATABASE, Arbiter, ConflictWriter
+from tests.simulation.clients.pages import GUEST, Page, RoomPage
+from tests.simulation.clients.writers import Watcher, Writer
+from tests.simulation.cluster import Cluster
+from tests.simulation.conflict_checks import check_decided
+from tests.simulation.linearizability.history import GET_SAFE, History
+from tests.simulation.linearizability.search import Verdict, check
+from tests.simulation.node import SimulatedNode
+from tests.simulation.plan import Plan
+
+
+@dataclass
+class Outcome:
+    """The result of a run.
+
+    :ivar failure: the error; None if there was none.
+    :ivar operations: the number of answered operations.
+    :ivar events: the number of steps.
+    :ivar compared: the index up to which the primary has compared the state of all members.
+    :ivar lost: answered writes that were removed from the log, and are in files.
+    """
+
+    failure: str | None = None
+    operations: int = 0
+    events: int = 0
+    lost: int = 0
+    compared: int = 0
+    trace: list[str] = field(default_factory=list)
+    history: History = field(default_factory=History)
+
+
+class Run:
+    """One run.
+
+    :param traced: whether to write a trace.
+    :raise ValueError: the plan names an unknown fault.
+    """
+
+    def __init__(self, seed: int, plan: Plan, traced: bool = False) -> None:
+        unknown = {*plan.faults, *plan.start_faults} - set(FAULTS)
+        if unknown:
+            raise ValueError(f"these are no faults: {', '.join(sorted(unknown))}")
+        self.plan = plan
+        self.cluster = Cluster(seed, plan, traced)
+        self.clock = self.cluster.clock
+        self.outcome = Outcome(trace=self.cluster.trace)
+        self.history = self.outcome.history
+        self._unhandled: list[str] = []
+
+    def run(self) -> Outcome:
+        """Execute all steps."""
+        outcome = self.outcome
+        observer: Any = self._logged
+        globalLogPublisher.addObserver(observer)
+        try:
+            self._all()
+        except Violation as violation:
+            outcome.failure = f"at {self.clock.seconds():.3f} s: {violation}"
+        except Exception as error:
+            where = traceback.extract_tb(error.__traceback__)[-1]
+            outcome.failure = (
+                f"at {self.clock.seconds():.3f} s: {type(error).__name__}: {error}, raised in"
+                f" {where.name}, {where.filename}:{where.lineno}"
+            )
+        finally:
+            globalLogPublisher.removeObserver(observer)
+        outcome.operations = sum(o.answer is not None for o in self.history.operations)
+        outcome.events = self.cluster.events
+        return outcome
+
+    def _logged(self, event: Mapping[str, Any]) -> None:
+        if event.get("log_failure") is not None:
+            self._unhandled.append(event["log_failure"].getTraceback())
+
+    def _all(self) -> None:
+        plan, cluster = self.plan, self.cluster
+        self._start_nodes()
+        self._create_databases()
+        self._start_clients()
+        Adversary(cluster, cluster.chance("adversary"), plan.faults).run(plan.seconds)
+        self.clock.advance(2.0)
+        self._stop_clients()
+        self._until(self._are_alike, "not alike")
+        self._record_compared()
+        self._check_lost_writes()
+        if self.arbiters:
+            given = {value: to for one in self.arbiters for value, to in one.given.items()}
+            node = cluster.members()[0]
+            check_decided(node, cluster.invariants.operations_of(node), CONFLICT_DATABASE, given)
+        self._read_all()
+        self._stop()
+        if self._unhandled:
+            raise Violation(f"an unhandled error: {self._unhandled[0]}")
+        if plan.keeps_all and (report := check(self.history)).verdict is not Verdict.LINEARIZABLE:
+            raise Violation(str(report))
+
+    # -- start -------------------------------------------------------------------------------
+
+    def _start_nodes(self) -> None:
+        cluster, plan = self.cluster, self.plan
+        chance = cluster.chance("start")
+        nodes = list(cluster.nodes)
+        if plan.start_faults:
+            chance.shuffle(nodes)
+        due = 0.0
+        for node in nodes:
+            self.clock.callLater(due, cluster.restart, node)
+            due += chance.uniform(*plan.apart)
+        self.clock.advance(due)
+        if plan.start_faults:
+            adversary = Adversary(cluster, cluster.chance("start adversary"), plan.start_faults)
+            adversary.run(plan.start_seconds)
+        self._until(self._is_formed, "not formed")
+
+    def _create_databases(self) -> None:
+        admin = f"auth {USER} {PASSWORD}"
+        self._ask_primary(admin, f"create-db {DATABASE} {TOKEN}")
+        if self.plan.arbiters:
+            self._ask_primary(admin, f"create-db {CONFLICT_DATABASE} {TOKEN} arbiter")
+        if self.plan.pages:
+            self._ask_primary(admin, f"use-db {DATABASE} {TOKEN}", "write-concern majority", *GUEST)
+        self._until(self._has_databases, "the database is not everywhere")
+
+    def _start_clients(self) -> None:
+        plan, cluster, numbers = self.plan, self.cluster, count(OPERATOR + 1)
+        node, invariants = cluster.nodes[0], cluster.invariants
+        invariants.promises.set_id = node.set_id
+        if plan.pages:
+            invariants.states.database = node.node.catalogue.by_name[DATABASE.encode()].number
+        self.classic: list[Client] = [
+            *(Writer(cluster, next(numbers), self.history) for _ in range(plan.writers)),
+            *(Watcher(cluster, next(numbers)) for _ in range(plan.watchers)),
+            *(ConflictWriter(cluster, next(numbers)) for _ in range(plan.conflict_writers)),
+        ]
+        self.arbiters = [Arbiter(cluster, next(numbers)) for _ in range(plan.arbiters)]
+        self.pages = [Page(cluster, next(numbers)) for _ in range(plan.pages)]
+        self.pages += [RoomPage(cluster, next(numbers)) for _ in range(plan.crowd)]
+
+    # -- conditions --------------------------------------------------------------------------
+
+    def _until(self, obstacle: Callable[[SimulatedNode], str | None], otherwise: str) -> None:
+        """Advance the clock until there is a primary, and ``obstacle(primary)`` names none."""
+        end = self.clock.seconds() + self.plan.rest
+        while True:
+            primary = self.cluster.primary()
+            why = "no primary" if primary is None else obstacle(primary)
+            if why is None:
+                return
+            if self.clock.seconds() >= end:
+                raise Violation(f"{otherwise}: {why}")
+            self.clock.advance(0.1)
+
+    def _is_formed(self, primary: SimulatedNode) -> str | None:
+        living, members = self.cluster.living, self.cluster.members()
+        lacking = [n.place for n in living if n not in members and not n.asked_to_leave]
+        return f"{lacking} are no members" if lacking else None
+
+    def _has_databases(self, primary: SimulatedNode) -> str | None:
+        name = (CONFLICT_DATABASE if self.plan.arbiters else DATABASE).encode()
+        lacking = [n.place for n in self.cluster.nodes if name not in n.node.catalogue.by_name]
+        return f"not on {lacking}" if lacking else None
+
+    def _are_pages_at_rest(self, primary: SimulatedNode) -> str | None:
+        last = primary.oplog.last
+        content = self.cluster.invariants.states.at(f"{last.epoch.number}-{last.index}")
+        if content is None:
+            return "the log is not written"
+        for page in self.pages:
+            why = page.unfinished(content)
+            if why is not None:
+                return why
+        for page in self.pages:
+            page.check_counts(content)
+        return None
+
+    def _are_alike(self, primary: SimulatedNode) -> str | None:
+        members, now = self.cluster.members(), self.clock.seconds()
+        return self._is_formed(primary) or self.cluster.invariants.unlike(members, now)
+
+    def _are_decided(self, primary: SimulatedNode) -> str | None:
+        conflicts = primary.node.catalogue.by_name[CONFLICT_DATABASE.encode()].conflicts
+        return f"{conflicts}" if conflicts else None
+
+    # -- end ---------------------------------------------------------------------------------
+
+    def _stop_clients(self) -> None:
+        """Arbiters stay until all conflicts are decided, pages until they see the last state."""
+        for client in self.classic:
+            client.stop()
+        for page in self.pages:
+            page.is_writing = False
+        for arbiter in self.arbiters:
+            arbiter.always_answers = True
+        if self.arbiters:
+            self._until(self._are_decided, "not decided")
+        if self.pages:
+            self._until(self._are_pages_at_rest, "pages are not at rest")
+        for client in (*self.arbiters, *self.pages):
+            client.stop()
+
+    def _check_lost_writes(self) -> None:
+        """Check that each answered write that is missing is in a file of removed operations."""
+        cluster = self.cluster
+        promises = cluster.invariants.promises
+        lost = promises.lost(cluster.invariants.end_of(cluster.members()[0]))
+        if not lost:
+            return
+        kept = values_in_tails(node.disk for node in [*cluster.nodes, *cluster.former])
+        for value in lost:
+            if value in promises.kept or value not in kept:
+                raise Violation(f"the write of {value!r} was answered, and is lost")
+        self.outcome.lost = len(lost)
+
+    def _ask_primary(self, *commands: str) -> list[str]:
+        primary = self.cluster.primary()
+        if primary is None:
+            raise Violation("there is no primary to ask")
+        return ask(self.cluster.network, primary.address, commands)
+
+    def _record_compared(self) -> None:
+        primary = self.cluster.primary()
+        replica_set = None if primary is None else primary.node.replica_set
+        if replica_set is not None:
+            others = [one for one in replica_set.view().replicas if one.member and not one.is_self]
+            self.outcome.compared = min((one.agreed or 0 for one in others), default=0)
+
+    def _read_all(self) -> None:
+        keys = sorted({operation.key for operation in self.history.operations})
+        for key in keys:
+            read = self.history.call(0, GET_SAFE, key)
+            *_, answer = self._ask_primary(f"use-db {DATABASE} {TOKEN}", read.command())
+            self.history.close(read, answer)
+
+    def _stop(self) -> None:
+        nodes = [node for node in self.cluster.nodes if node.running]
+        for node in nodes:
+            node.stop()
+        self.clock.advance(1.0)
+        for node in nodes:
+            node.close()
+        self.clock.advance(3.0)
+        left = [timer.function for node in nodes for timer in node.process.timers]
+        if left:
+            raise Violation(f"{len(left)} delayed calls are left: {left[:3]}")
+        if ends := [(end.place, end.other.place) for end in self.cluster.network.ends]:
+            raise Violation(f"connections are left: {ends}")
+
+
+def simulate(seed: int, plan: Plan, traced: bool = False) -> Outcome:
+    """Run one seed."""
+    return Run(seed, plan, traced).run()
+
+
+def prepare_campaign() -> None:
+    """Prepare a process for many runs, whose logs are full of errors caused on purpose."""
+    globalLogBeginner.beginLoggingTo([], discardBuffer=True, redirectStandardIO=False)
+    tune_heap()
+
+
+def run_in_campaign(task: tuple[int, Plan]) -> Outcome:
+    """Run one of many seeds with its plan. The outcome has no history."""
+    seed, plan = task
+    outcome = replace(simulate(seed, plan), history=History())
+    if plan.crowd or seed % 10 == 0:
+        # Each new database freezes the heap, and with it the nodes of its run: some megabytes.
+        gc.unfreeze()
+        gc.collect()
+    return outcome

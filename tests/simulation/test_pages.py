@@ -1,0 +1,15 @@
+"""One run with all kinds of clients. Unlike other seeds it is measured for coverage."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from tests.simulation.plan import PLANS
+from tests.simulation.run import Run
+
+
+def test_pages_resume_and_their_pictures_are_compared() -> None:
+    run = Run(1, replace(PLANS["pages"], seconds=4.0, watchers=1, conflict_writers=1, arbiters=1))
+    assert run.run().failure is None
+    assert all(page.checked > 10 for page in run.pages)
+    assert any(page.resumed for page in run.pages)

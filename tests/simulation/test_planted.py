@@ -1,0 +1,484 @@
+"""Faults that are put into the code on purpose: the simulation finds each within a few seeds.
+
+A fault that is found by nothing would say that the simulation looks away there. The seed that finds
+one is run without it, too, and passes: so these seeds are those that tell most.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from functools import cache
+from typing import Any, Final
+
+import pytest
+from msgspec import structs
+from twisted.internet.defer import succeed
+
+from nuntwist.cluster.election.bully import Bully
+from nuntwist.cluster.election.hard_state import Identity
+from nuntwist.cluster.election.messages import Heartbeat, StaleEpoch, Victory
+from nuntwist.cluster.election.quorum import Lease
+from nuntwist.cluster.election.states import State
+from nuntwist.cluster.forwarding.executor import Answer, Executor
+from nuntwist.cluster.forwarding.requests import Forward
+from nuntwist.cluster.replication.messages import Append, AppendReply, LogSummary, Truncate
+from nuntwist.cluster.replication.read_index import ReadIndex
+from nuntwist.cluster.replication.receiver import LogReceiver
+from nuntwist.cluster.replication.replica import Replica
+from nuntwist.cluster.replication.sender import last_index
+from nuntwist.dialects.classic.replies import OK
+from nuntwist.engine.arbitration import Arbitration
+from nuntwist.engine.changes import Changes
+from nuntwist.engine.history import History
+from nuntwist.engine.journal import Journal
+from nuntwist.engine.pipeline import Pipeline
+from nuntwist.engine.recovery import Recovery
+from nuntwist.engine.retries import Kept
+from nuntwist.errors import CommandError
+from nuntwist.files import Files, MemoryFiles
+from nuntwist.interfaces import IOplog, Received
+from nuntwist.net.tcp import TcpProtocol
+from nuntwist.operations.conflicts import Conflicts
+from nuntwist.oplog.segment import Segment
+from nuntwist.sessions.session import Audience
+from nuntwist.values import NO_EPOCH, SET, Epoch, Position
+from tests.simulation.clients.pages import Page
+from tests.simulation.plan import PLANS, Plan
+from tests.simulation.run import Run, simulate
+
+pytestmark = pytest.mark.many_cases
+
+Patch = pytest.MonkeyPatch
+Write = Callable[[bytes], None]
+
+
+SEEDS = range(1, 41)
+"""Each plan provokes its fault, so as a rule the first or the second seed finds it."""
+
+
+# -- elections -------------------------------------------------------------------------------------
+
+
+def rank_without_the_log(patch: Patch) -> None:
+    """The senior one wins, whatever it lacks."""
+
+    def appended(self: Bully, position: Position) -> None:
+        self._position = Position(NO_EPOCH, 0)
+
+    patch.setattr(Bully, "appended", appended)
+
+
+def handlers() -> dict[type, Any]:
+    """How an election takes what comes."""
+    from nuntwist.cluster.election import bully
+
+    return dict(bully.HANDLERS)
+
+
+def epoch_not_kept(patch: Patch) -> None:
+    """A promise is forgotten with the process, so an epoch is promised twice."""
+
+    def forgetful(self: Identity, epoch: Epoch, reached: int = 0) -> None:
+        self.epoch = max(self.epoch, epoch)
+
+    patch.setattr(Identity, "raise_epoch", forgetful)
+
+
+def never_step_down(patch: Patch) -> None:
+    """A primary does not heed that there is a later one."""
+
+    def heard(self: Bully, sender: int, message: Any, now: float) -> None:
+        if self.state is not State.PRIMARY:
+            usual(self, sender, message, now)
+
+    usual = Bully._on_heartbeat
+    deaf = {Victory: heard, Heartbeat: heard, StaleEpoch: lambda self, sender, stale, now: None}
+    patch.setattr("nuntwist.cluster.election.bully.HANDLERS", {**handlers(), **deaf})
+    patch.setattr(Bully, "_is_cut_off", lambda self, now: False)
+
+
+def serve_after_the_lease(patch: Patch) -> None:
+    """A primary that hears of nobody goes on."""
+    patch.setattr(Bully, "lease", lambda self: float("inf"))
+    patch.setattr(Bully, "confirmed", lambda self: float("inf"))
+
+
+def elect_by_half(patch: Patch) -> None:
+    """Half of the members are enough."""
+    patch.setattr(Bully, "majority", property(lambda self: max(1, len(self.members) // 2)))
+
+
+def serve_too_long(patch: Patch) -> None:
+    """The lease is longer than the others vote for nobody else."""
+    usual = Lease.until
+
+    def until(self: Lease, others: Any, needed: int) -> float:
+        return usual(self, others, needed) + 0.8
+
+    patch.setattr(Lease, "until", until)
+
+
+# -- the log ---------------------------------------------------------------------------------------
+
+
+def acknowledge_before_append(patch: Patch) -> None:
+    """A secondary says that it has what it appends only with what comes next."""
+    held: dict[LogReceiver, Append] = {}
+
+    def records(self: LogReceiver, message: Append) -> None:
+        if self in held and not message.data:
+            return
+        before = held.pop(self, None)
+        if before is not None:
+            usual(self, before)
+        if self.in_sync and re.search(rb"10\d\.\d", message.data):
+            held[self] = message
+            last = last_index(message.data)
+            self._send(AppendReply(self._number, last, last))
+        else:
+            usual(self, message)
+
+    usual = LogReceiver.records
+    patch.setattr(LogReceiver, "records", records)
+
+
+def commit_alone(patch: Patch) -> None:
+    """The primary counts itself for a majority."""
+
+    def commit_index(durable: Sequence[int], begins: int) -> int:
+        return max(durable) if max(durable) >= begins else 0
+
+    patch.setattr("nuntwist.cluster.replication.primary.commit_index", commit_index)
+
+
+def blind_common_point(patch: Patch) -> None:
+    """Logs that have parted are taken for one."""
+
+    def blind(log: IOplog, have: LogSummary) -> int | None:
+        return min(log.last.index, have.position.index)
+
+    patch.setattr("nuntwist.cluster.replication.sender.common_index", blind)
+
+
+def cut_below(patch: Patch) -> None:
+    """More is cut off than has parted."""
+
+    def cut(self: LogReceiver, message: Truncate) -> None:
+        usual(self, structs.replace(message, index=max(0, message.index - 3)))
+
+    usual = LogReceiver.cut
+    patch.setattr(LogReceiver, "cut", cut)
+
+
+def forget_the_tail(patch: Patch) -> None:
+    """What is cut off is kept nowhere."""
+
+    def copy_nothing(files: Files, segments: Sequence[Segment], index: int, name: str) -> int:
+        return next(one for one in segments if one.last > index).span(index)[0]
+
+    patch.setattr("nuntwist.oplog.log.copy_tail", copy_nothing)
+
+
+def apply_before_commit(patch: Patch) -> None:
+    """A secondary applies records when they come."""
+
+    def follow(self: Replica, records: Sequence[Received]) -> None:
+        usual(self, records)
+        self._apply(self.last.index)
+
+    usual = Replica.follow
+    patch.setattr(Replica, "follow", follow)
+
+
+def apply_all_at_the_start(patch: Patch) -> None:
+    """A member that starts applies its whole log, as a node alone."""
+
+    def init(self: Recovery, *arguments: Any) -> None:
+        usual(self, *arguments)
+        self._held_to = self._oplog.last.index
+
+    usual = Recovery.__init__
+    patch.setattr(Recovery, "__init__", init)
+
+
+def trust_half_a_full_sync(patch: Patch) -> None:
+    """A start does not see that a full sync was being put in place."""
+    patch.setattr("nuntwist.cluster.full_sync.state_file.load", lambda files, catalogue: None)
+
+
+# -- clients ---------------------------------------------------------------------------------------
+
+
+def forward_twice(patch: Patch) -> None:
+    """A forwarded write is done as often as it is sent."""
+
+    def run(self: Executor, sender: str, message: Forward, answer: Answer) -> None:
+        usual(self, sender, message, answer)
+        if message.session:
+            usual(self, sender, message, answer)
+
+    usual = Executor.run
+    patch.setattr(Executor, "run", run)
+    patch.setattr(Kept, "add", lambda self, *args: None)
+
+
+def reveal_before_commit(patch: Patch) -> None:
+    """Clients are told of what no majority has."""
+    never = property(lambda self: False, lambda self, on: None)
+    patch.setattr(Journal, "majority", never, raising=False)
+
+
+def read_without_asking(patch: Patch) -> None:
+    """A linearizable read does not ask the primary."""
+
+    def read_index(self: ReadIndex) -> Any:
+        return succeed(0)
+
+    patch.setattr(ReadIndex, "read_index", read_index)
+
+
+def rewired(patch: Patch, wrap: Callable[[TcpProtocol, Write], Write]) -> None:
+    """Let something be between each client and its connection."""
+
+    def begin(self: TcpProtocol) -> None:
+        usual(self)
+        self.client.write = wrap(self, self.client.write)
+
+    usual = TcpProtocol._begin
+    patch.setattr(TcpProtocol, "_begin", begin)
+
+
+def events_out_of_order(patch: Patch) -> None:
+    """An event waits for the next one, and leaves behind it."""
+
+    def wrap(protocol: TcpProtocol, write: Write) -> Write:
+        held: list[bytes] = []
+
+        def swapped(data: bytes) -> None:
+            if data.startswith(b"changed") and not held:
+                held.append(data)
+            else:
+                write(data)
+                while held:
+                    write(held.pop())
+
+        return swapped
+
+    rewired(patch, wrap)
+
+
+def reply_to_another(patch: Patch) -> None:
+    """Two clients of a node that read get each other's answers."""
+    held: dict[int, tuple[Write, bytes]] = {}
+
+    def wrap(protocol: TcpProtocol, write: Write) -> Write:
+        place = id(protocol.factory)
+
+        def swapped(data: bytes) -> None:
+            if not data.startswith(b"value "):
+                write(data)
+            elif place not in held:
+                held[place] = write, data
+            else:
+                other, answer = held.pop(place)
+                other(data)
+                write(answer)
+
+        return swapped
+
+    rewired(patch, wrap)
+
+
+# -- arbiters --------------------------------------------------------------------------------------
+
+
+def forget_what_waits_for_room(patch: Patch) -> None:
+    """An arbiter that has room again is sent nothing of what waits."""
+    patch.setattr(Arbitration, "_send_later", lambda self, client: None)
+
+
+def count_what_is_decided(patch: Patch) -> None:
+    """A decided conflict stays in the windows of arbiters."""
+    usual = Arbitration._conflict_changed
+
+    def changed(self: Arbitration, database: Any, key: bytes, conflict: bytes) -> None:
+        if conflict not in database.resolved:
+            usual(self, database, key, conflict)
+
+    patch.setattr(Arbitration, "_conflict_changed", changed)
+
+
+def decide_what_is_decided(patch: Patch) -> None:
+    """An answer that comes too late counts, too."""
+    usual = Conflicts.resolve
+
+    def resolve(self: Any, client: Any, *arguments: Any) -> Any:
+        try:
+            return usual(self, client, *arguments)
+        except CommandError:
+            _, _, key, version, value = arguments
+            self.pipeline.change(client.database, SET, key, value, version + 1)
+            return OK
+
+    patch.setattr(Conflicts, "resolve", resolve)
+
+
+def forget_the_version_before(patch: Patch) -> None:
+    """What a key had before its conflicts is not kept with them."""
+    usual = Pipeline.change
+
+    def change(self: Pipeline, database: Any, kind: int, key: bytes, *rest: Any) -> Any:
+        if rest and rest[0].startswith(b"resolve "):
+            rest = rest[0], 0
+        return usual(self, database, kind, key, *rest)
+
+    patch.setattr(Pipeline, "change", change)
+
+
+def trust_restored_files(patch: Patch) -> None:
+    """A member that was restored from an old copy counts as before."""
+    patch.setattr(MemoryFiles, "born", lambda self, name: 0)
+
+
+def revive_the_lease(patch: Patch) -> None:
+    """A member that has forgotten its vote keeps a deposed primary in its place."""
+    patch.setattr(
+        Bully, "set_incomplete", lambda self, nodes, _: setattr(self, "incomplete", set(nodes))
+    )
+
+
+def ignore_the_position(patch: Patch) -> None:
+    """A page that returns is taken to be current."""
+    patch.setattr(History, "find", lambda self, _, since: self._journal.index if since else None)
+
+
+def compare_no_epochs(patch: Patch) -> None:
+    """A position counts although it is from a part of the log that was cut."""
+    patch.setattr(
+        History, "find", lambda self, _, since: int(since.split("-")[1]) if since else None
+    )
+
+
+def run_writes_in_any_order(patch: Patch) -> None:
+    """A numbered write runs although an earlier one may still come."""
+    patch.setattr(Kept, "follows", lambda *_: True)
+
+
+def send_a_page_twice(patch: Patch) -> None:
+    """A message with changes is sent again after the next one."""
+    usual, last = Changes._write, dict[Any, bytes]()
+
+    def write(self: Changes, clients: Any, text: bytes) -> None:
+        for client in clients:
+            usual(self, (client,), text + last.get(client, b""))
+            last[client] = text
+
+    patch.setattr(Changes, "_write", write)
+
+
+def show_all_keys(patch: Patch) -> None:
+    """The rights of a page are not checked."""
+    patch.setattr(Audience, "sees", lambda self, key, is_named: True)
+
+
+def split_a_transaction(patch: Patch) -> None:
+    """Each operation of a transaction is a write of its own."""
+
+    def write(self: Page, method: str, **params: Any) -> None:
+        parts = [{"operations": [one]} for one in params.get("operations", ())]
+        for part in parts or [params]:
+            usual(self, method, **part)
+
+    usual = Page._write
+    patch.setattr(Page, "_write", write)
+
+
+def leave_a_timer(patch: Patch) -> None:
+    """Something is scheduled, and never taken back."""
+    usual = Run._read_all
+
+    def read_all(self: Run) -> None:
+        usual(self)
+        for node in self.cluster.nodes:
+            node.process.callLater(1e6, lambda: None)
+
+    patch.setattr(Run, "_read_all", read_all)
+
+
+def plan(*faults: str, base: str = "usual", seconds: float = 3.0, **more: Any) -> Plan:
+    """A short plan with few kinds of faults, the first of which comes at once."""
+    return replace(PLANS[base], faults=faults, in_turn=True, seconds=seconds, rest=15.0, **more)
+
+
+QUIET = plan(seconds=0.5)
+PAGES = plan(base="pages", seconds=1.0)
+DEPOSE = plan("depose", seconds=2.5)
+PAGES_DEPOSED = plan("depose", base="pages", seconds=6.0)
+AHEAD = plan("crash-ahead", seconds=6.0)
+RESTORE = plan("restore", seconds=5.0)
+DISPUTES = plan("depose", base="arbiters", seconds=2.5)
+BOTH_SERVE = "node . serves, and node . is primary"
+LACKS = "primary of epoch .* lacks the write"
+WRONG_PICTURE = "page .* (sees other values|was sent .* after)"
+PARTED = "not alike: logs end at"
+
+CASES: Final[list[tuple[Callable[[Patch], None], str, Plan]]] = [
+    (rank_without_the_log, LACKS, AHEAD),
+    (epoch_not_kept, "has two primaries", plan("crash-in-election", seconds=4.0)),
+    (never_step_down, PARTED, DEPOSE),
+    (serve_after_the_lease, BOTH_SERVE, DEPOSE),
+    (elect_by_half, f"{LACKS}|is primary", DEPOSE),
+    (serve_too_long, BOTH_SERVE, DEPOSE),
+    (acknowledge_before_append, f"{LACKS}|{PARTED}", DEPOSE),
+    (commit_alone, f"{LACKS}|not linearizable", DEPOSE),
+    (
+        blind_common_point,
+        "endless loop|not on what is before",
+        replace(DEPOSE, rest=3.0, start_seconds=0.0),
+    ),
+    (cut_below, PARTED, DEPOSE),
+    (forget_the_tail, "was answered, and is lost", plan("depose", base="primary")),
+    (apply_before_commit, "which is not committed", QUIET),
+    (apply_all_at_the_start, "which is not committed", AHEAD),
+    (trust_half_a_full_sync, "states (that )?differ", plan("crash-in-sync")),
+    (forward_twice, "not linearizable", QUIET),
+    (reveal_before_commit, "was sent .* after", plan("depose", writers=8, watchers=8, keys=12)),
+    (read_without_asking, "not linearizable", plan("isolate", writers=12, keys=1, seconds=1.0)),
+    (events_out_of_order, "was sent .* after", QUIET),
+    (reply_to_another, "not linearizable", QUIET),
+    (forget_what_waits_for_room, "not decided", DISPUTES),
+    (count_what_is_decided, "not decided", DISPUTES),
+    (decide_what_is_decided, "not decided|is what it was|place of a later one", DISPUTES),
+    (forget_the_version_before, "takes the place of a later one", DISPUTES),
+    (trust_restored_files, f"{LACKS}|has two primaries", RESTORE),
+    (revive_the_lease, LACKS, plan("restore-voter")),
+    (ignore_the_position, "sees other values", PAGES),
+    (compare_no_epochs, WRONG_PICTURE, plan("depose", base="pages-primary")),
+    (run_writes_in_any_order, "out of order", replace(PAGES_DEPOSED, pages=10, writers=0)),
+    (send_a_page_twice, WRONG_PICTURE, PAGES),
+    (show_all_keys, "sees other values", PAGES),
+    (split_a_transaction, "a part of a transaction", PAGES),
+    (leave_a_timer, "delayed calls are left", QUIET),
+]
+"""The fault, what the simulation says, and a plan that provokes it."""
+
+without_the_fault = cache(simulate)
+
+
+@pytest.mark.parametrize(
+    ("fault", "failure", "made"), CASES, ids=[one[0].__name__ for one in CASES]
+)
+def test_a_fault_in_the_code_is_found(
+    fault: Callable[[Patch], None], failure: str, made: Plan
+) -> None:
+    said = []
+    for seed in SEEDS:
+        with Patch.context() as patch:
+            fault(patch)
+            said.append(simulate(seed, made).failure or "")
+        if re.search(failure, said[-1]):
+            assert without_the_fault(seed, made).failure is None
+            return
+    pytest.fail(f"no seed has found it: {set(said)}")

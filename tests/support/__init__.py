@@ -1,0 +1,1 @@
+"""Helpers that tests share. No module here contains a test or imports one."""

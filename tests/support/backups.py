@@ -1,0 +1,64 @@
+"""Helpers that back up and restore a node in memory."""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Sequence
+
+from nuntwist.archives.format import DatabaseHead, Head, Writer
+from nuntwist.testing import LineConnection, MemoryNode
+from nuntwist.values import SET, Op
+
+
+def begin(admin: LineConnection, names: str = "") -> str:
+    """Begin a backup; gives its number."""
+    word, number, entries = admin.ask(f"backup-begin {names}").removesuffix("\nok \n").split(" ")
+    assert (word, int(entries) >= 0) == ("backup", True)
+    return number
+
+
+def read_on(admin: LineConnection, number: str) -> bytes:
+    """The next piece; nothing at the end."""
+    answer = admin.ask(f"backup-read {number}").removesuffix("\nok \n")
+    if answer == "backup-end":
+        return b""
+    return base64.b64decode(answer.removeprefix("backup-data "), validate=True)
+
+
+def rest_of(admin: LineConnection, number: str) -> bytes:
+    """All that is left of a backup."""
+    return b"".join(iter(lambda: read_on(admin, number), b""))
+
+
+def backup(node: MemoryNode, names: str = "") -> bytes:
+    """A whole backup."""
+    admin = node.admin()
+    return rest_of(admin, begin(admin, names))
+
+
+def restore(
+    admin: LineConnection, archive: bytes, mode: str = "new", size: int = 1_000
+) -> list[str]:
+    """Restore an archive in pieces; gives what was answered from the first error on, or at the
+    end."""
+    number = admin.ask(f"restore-begin {mode}").split()[1]
+    for start in range(0, len(archive), size):
+        text = base64.b64encode(archive[start : start + size]).decode()
+        answer = admin.ask(f"restore-write {number} {text}")
+        if answer != "ok \n":
+            return answer.splitlines()
+    return admin.ask(f"restore-commit {number}").splitlines()
+
+
+def raw(text: str) -> bytes:
+    return text.encode("utf-8", "surrogateescape")
+
+
+def archive_of(name: str, entries: Sequence[tuple[str, str, int]], strategy: str = "none") -> bytes:
+    """An archive of one database; what is no UTF-8 is written as Python's surrogates."""
+    member, writer = DatabaseHead(name.encode(), strategy.encode()), Writer()
+    ops: list[Op] = [
+        (raw(value), version, 0, 0, SET, 0, raw(key)) for key, value, version in entries
+    ]
+    head = Head("2026-01-01T00:00:00+00:00", 0, "test", (member,))
+    return writer.begin(head) + writer.database(member) + writer.entries(ops) + writer.end()

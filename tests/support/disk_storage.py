@@ -1,0 +1,31 @@
+"""Helpers that open the disk storage on files in memory and inspect it."""
+
+from __future__ import annotations
+
+from twisted.internet.defer import maybeDeferred
+
+from nuntwist.files import MemoryFiles
+from nuntwist.snapshots.storage.disk import DiskStorage
+from nuntwist.snapshots.storage.manifest import manifest_name
+from nuntwist.testing.conformance.storage import (
+    done,
+)
+
+MANIFEST = manifest_name(7)
+
+
+def opened(files: MemoryFiles) -> DiskStorage:
+    """What a start that goes well finds."""
+    storage = DiskStorage(files, maybeDeferred)
+    storage.open()
+    done(storage.tidy())
+    return storage
+
+
+def partitions(files: MemoryFiles) -> list[str]:
+    """The names of all partition files."""
+    return [name for name in files.names() if name.endswith(".part")]
+
+
+def held(files: MemoryFiles) -> dict[str, bytes]:
+    return {name: bytes(content) for name, content in files.contents.items()}

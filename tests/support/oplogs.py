@@ -1,0 +1,21 @@
+"""Logs in files for tests of truncation and durability."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+from twisted.internet.defer import Deferred, execute
+
+from nuntwist.files import MemoryFiles
+from nuntwist.oplog.log import FileOplog
+
+LIMIT = 3_000
+ENDS = pytest.mark.parametrize("power_lost", [False, True], ids=["killed", "power lost"])
+
+
+def opened(files: MemoryFiles, in_thread: Callable[..., Deferred[Any]] = execute) -> FileOplog:
+    log = FileOplog(files, 1, in_thread, LIMIT)
+    log.open()
+    return log

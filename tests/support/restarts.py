@@ -1,0 +1,84 @@
+"""Helpers that kill a node in memory, start it again and compare its state."""
+
+from __future__ import annotations
+
+import random
+
+from twisted.internet.defer import maybeDeferred
+from twisted.python.failure import Failure
+
+from nuntwist.access.secrets import ScryptSecrets
+from nuntwist.counters import NodeInfo
+from nuntwist.database.limits import Limits
+from nuntwist.files import MemoryFiles
+from nuntwist.oplog.log import FileOplog
+from nuntwist.oplog.segment import segment_name
+from nuntwist.server.node import Node
+from nuntwist.snapshots.storage.disk import DiskStorage
+from nuntwist.testing import LineConnection, MemoryNode
+from nuntwist.values import VALUE, VERSION
+
+LOG = segment_name(1)
+State = dict[bytes, dict[bytes, tuple[bytes | None, int]]]
+
+
+def start(files: MemoryFiles, log_limit: int = 1 << 30, limits: Limits | None = None) -> MemoryNode:
+    """A node on what the files hold."""
+    oplog = FileOplog(files, 1, limit=log_limit)
+    return MemoryNode(oplog, DiskStorage(files, maybeDeferred), limits=limits)
+
+
+def killed(files: MemoryFiles, log_bytes: int | None = None) -> MemoryFiles:
+    """What a kill leaves, perhaps with a shorter log."""
+    left = MemoryFiles()
+    left.contents = {name: bytearray(data) for name, data in files.contents.items()}
+    if log_bytes is not None:
+        del left.contents[LOG][log_bytes:]
+    return left
+
+
+def recover(files: MemoryFiles) -> list[int | Failure]:
+    """Recover and nothing else; how many operations were replayed, or what went wrong."""
+    oplog, storage = FileOplog(files, 1), DiskStorage(files, maybeDeferred)
+    oplog.open()
+    storage.open()
+    chance = random.Random(1)
+    node = Node(
+        info=NodeInfo("127.0.0.1:3014", b"nun", b"nun-pwd", 0),
+        oplog=oplog,
+        storage=storage,
+        secrets=ScryptSecrets(maybeDeferred, chance.randbytes, log_n=1),
+        wall=lambda: 1.8e9,
+        call_later=lambda *_: None,
+        seconds=lambda: 0.0,
+    )
+    outcome: list[int | Failure] = []
+    maybeDeferred(node.recover, files).addBoth(outcome.append)
+    return outcome
+
+
+def state(node: MemoryNode) -> State:
+    """All keys of all databases, with value and version; ``$connections`` left out."""
+    return {
+        database.name: {
+            op[6]: (op[VALUE], op[VERSION])
+            for shard in database.shards
+            for op in shard.values()
+            if op[VALUE] is not None and op[6] != b"$connections"
+        }
+        for database in node.node.catalogue.by_id.values()
+    }
+
+
+def snapshot(node: MemoryNode) -> None:
+    """What the timer does."""
+    outcome: list[object] = []
+    node.node.snapshots.take_changed().addBoth(outcome.append)
+    node.settle()
+    assert outcome == [None]
+
+
+def using(node: MemoryNode, name: str = "d") -> LineConnection:
+    client = node.tcp()
+    assert client.ask(f"use-db {name} t") == "ok \n"
+    return client

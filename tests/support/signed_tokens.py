@@ -1,0 +1,35 @@
+"""Signed tokens, and nodes in memory that accept them."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import jwt
+
+from nuntwist.testing import (
+    EPOCH_2026,
+    MemoryNode,
+)
+
+SECRET = "0123456789abcdef0123456789abcdef"
+
+NOW = EPOCH_2026
+
+
+def claims(**more: Any) -> dict[str, Any]:
+    """Of a right token; None takes one away."""
+    usual = {"db": "d", "sub": "ana", "exp": NOW + 300, "permissions": "r a*|w b"}
+    return {name: value for name, value in (usual | more).items() if value is not None}
+
+
+def signed(key: Any = SECRET, algorithm: str = "HS256", kid: str | None = None, **more: Any) -> str:
+    headers = None if kid is None else {"kid": kid}
+    return jwt.encode(claims(**more), key, algorithm, headers=headers)
+
+
+def node_with(keys: str = SECRET, **arguments: Any) -> MemoryNode:
+    node = MemoryNode(**arguments)
+    node.admin(
+        "create-db d t", "use-db d t", "set a1 x", "set b y", f"set-signing-keys keep {keys}"
+    ).close()
+    return node

@@ -1,0 +1,441 @@
+"""``nun-db``: its options, commands for a node and their answers, sentences and exit statuses."""
+
+from __future__ import annotations
+
+import io
+import json
+import os
+import socket
+import ssl
+import sys
+from http.client import BadStatusLine, IncompleteRead, RemoteDisconnected
+from pathlib import Path
+from typing import Any
+
+import jwt
+import pytest
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+
+from nuntwist import __version__
+from nuntwist.cli import main
+from nuntwist.cli.exec import parts_of, quoted
+from nuntwist.testing import EPOCH_2026, MemoryNode
+from tests.support.fake_node import Network, Run, behind, is_refused, run
+
+__all__ = ["run"]
+
+HOST = "http://127.0.0.1:3013"
+VALID = "valid auth\n"
+
+
+@pytest.fixture
+def node() -> MemoryNode:
+    node = MemoryNode(user="nun", password="nun-pwd")
+    node.admin("create-db d t").close()
+    return node
+
+
+@pytest.fixture
+def net(node: MemoryNode) -> Network:
+    return Network(**{"127.0.0.1": behind(node)})
+
+
+# -- what is sent, and what is printed ---------------------------------------------------------
+
+
+def test_exec_prints_the_answer_as_scripts_know_it(run: Run) -> None:
+    done = run("exec", "use-db d t; set k ä€; get k; nope")
+    answer = r'Response "valid auth\n;empty;empty;value ä€\n;unknown command: nope"'
+    assert done == (0, f"{answer}\n", "")
+
+
+@pytest.mark.parametrize(
+    ("answer", "strict", "status"),
+    [
+        ("unknown command: nope", False, 0),
+        ("unknown command: nope", True, 1),
+        ("error no-db-selected\n", True, 1),
+        ("permission denied\n", True, 1),
+        ("invalid auth\n", True, 1),
+        ("invalid auth\n", False, 0),
+        ("empty;value v\n;pong\n;keys \n;create-db success\n", True, 0),
+        ("value a;b\n;empty", True, 0),
+        ("value a;b\n;Invalid token", True, 1),
+    ],
+)
+def test_the_status(run: Run, net: Network, answer: str, strict: bool, status: int) -> None:
+    net.faults = lambda body: f"{VALID};{answer}"
+    assert run(*["--strict"] * strict, "exec", "…").status == status
+
+
+def test_wrong_credentials_are_said_and_the_answer_is_printed(run: Run) -> None:
+    refused = run("-p", "no", "create-db", "-d", "d", "-t", "t")
+    assert refused.status == 1
+    assert refused.out == 'Response "invalid auth\\n;Not auth"\n'
+    assert refused.err == f"{HOST} does not accept this user and password.\n"
+
+
+def test_where_user_and_password_come_from(run: Run, net: Network) -> None:
+    def sent(*words: str, **environment: str) -> str:
+        run(*words, "exec", "ping", **environment)
+        return net.bodies[-1][1]
+
+    assert sent() == "auth nun nun-pwd; ping"
+    assert sent(NUN_USER="eu", NUN_PWD="ep") == "auth eu ep; ping"
+    assert sent("--user", "a", "--pwd", "b c", NUN_USER="eu") == "auth a b c; ping"
+    assert sent(NUN_USER="", NUN_PWD="ep") == "auth nun ep; ping"
+
+
+def test_create_db(run: Run, net: Network) -> None:
+    run("create-db", "-d", "e", "-t", "t")
+    run("create-db", "--db-name", "f", "--db-token", "t", "--strategy", "newer")
+    assert [body.partition("; ")[2] for _, body in net.bodies] == [
+        "create-db e t",
+        "create-db f t newer",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("commands", "sessions"),
+    [
+        ("use-db d t; create-user ana x", ["use-db d t; create-user ana x"]),
+        ("use-db d ana x; set k v", ["", "use-db d ana x; set k v"]),
+        ("create-db d t; use d ana x;get k;", ["create-db d t", "use d ana x;get k"]),
+        ("use-db d ana x; use-db d jwt y; ping", ["", "use-db d ana x", "use-db d jwt y; ping"]),
+        ("use-db d\n ana x;;get ä", ["", "use-db d ana x;get ä"]),
+        # No users: a token, the admin's password, and what is no selection.
+        ("use-db d t ; use-db d p w; use-db $admin p w", None),
+        ("set use-db d ana x; use-db; use-db d; nope a b c; ", None),
+    ],
+)
+def test_exec_begins_a_session_for_each_user(
+    run: Run, net: Network, commands: str, sessions: list[str] | None
+) -> None:
+    net.faults = lambda body: VALID
+    done = run("-u", "u", "-p", "p w", "exec", commands)
+    as_admin, *as_users = sessions or [commands]
+    assert [body for _, body in net.bodies] == [f"auth u p w; {as_admin}", *as_users]
+    assert done.out.count("valid auth") == len(net.bodies)
+
+
+def test_exec_as_a_user_has_the_rights_of_that_user(run: Run) -> None:
+    run("exec", "use-db d t; create-user ana a; set-permissions ana r *; set k 1")
+    done = run("exec", "ping; use-db d ana a; get k; set k 2; create-db other tok")
+    answer = r"valid auth\n;pong\n;empty;value 1\n;permission denied\n;Not auth"
+    assert done.out == f'Response "{answer}"\n'
+
+
+# -- options -----------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("words", "part"),
+    [
+        ("", "Missing command"),
+        ("nope", "No such command 'nope'"),
+        ("--hots x exec ping", "Did you mean '--host'?"),
+        ("exec", "Missing argument 'COMMANDS'; see nun-db exec --help."),
+        ("exec use-db d", "unexpected extra argument"),
+        ("create-db -t t", "--db-name"),
+        ("create-db -d d", "--db-token"),
+        ("create-db -d", "-d"),
+        ("create-db -d d -t t -s x", "'x' is not one of 'none', 'newer', 'arbiter'"),
+        ("create-db -d d -t t more", "(more)"),
+        ("create-db -d a;b -t t", "'--db-name' / '-d': it must be one word"),
+        ("create-db -d d -t t;drop-db", "'--db-token' / '-t': it must be one word"),
+        ("-u a;b exec ping", "Invalid value for --user: it must be one word"),
+        ("-p a;b exec ping", "password holds a semicolon"),
+        ("exec get\udcff", "not valid UTF-8"),
+        ("signing-keys file", "--db-name"),
+        ("signing-keys -d d", "one FILE, or --remove"),
+        ("signing-keys -d d --remove a", "one FILE, or --remove"),
+        ("start more", "(more)"),
+        ("start --pwd x", "--pwd"),
+        ("--timeout 0 exec ping", "0.0 is not in the range"),
+        ("--timeout inf exec ping", "inf is not in the range"),
+        ("--timeout soon exec ping", "'soon' is not a valid float"),
+        ("help nope", "No such command 'nope'"),
+        ("backup", "Missing argument 'FILE'"),
+        ("backup x y", "(y)"),
+        ("backup --db a|b x", "holds no |"),
+        ("backup --db a;b x", "must be one word"),
+        ("restore --force --merge x", "exclude each other"),
+        ("export x", "export needs one --db"),
+        ("export --db a --db b x", "export needs one --db"),
+        ("import --db a", "import needs one of a file, --host and --nundb-dir"),
+        ("import --db a --host http://x f", "import needs one of"),
+        ("import f", "import needs one --db"),
+        ("import --db a --host http://x", "needs --token or --source-token"),
+        ("import --db a --token x;y f", "must be one word"),
+        ("import --db a --source-user u f", "--source-user and --source-pwd go with --host"),
+        ("import --nundb-dir x --token t", "--token is for one --db"),
+        ("oplog", "Missing command; see nun-db oplog --help."),
+        ("oplog dump --from 0", "0 is not in the range x>=1"),
+        ("oplog dump --db shop", "'shop' is not a valid integer"),
+    ],
+)
+def test_wrong_usage_is_one_sentence(run: Run, net: Network, words: str, part: str) -> None:
+    is_refused(run(*words.split()), part)
+    assert net.bodies == []
+
+
+@pytest.mark.parametrize("word", ["-V", "--version"])
+def test_version(run: Run, word: str) -> None:
+    assert run(word) == (0, f"nun-db {__version__}\n", "")
+
+
+SUBCOMMANDS = (
+    *("start", "create-db", "exec", "signing-keys", "backup", "restore", "export", "import"),
+    *("oplog", "help"),
+)
+
+
+@pytest.mark.parametrize("topic", [*SUBCOMMANDS, "oplog dump", "oplog repair"])
+def test_help_and_its_subcommand_say_the_same(run: Run, topic: str) -> None:
+    explained = run("help", *topic.split())
+    assert (explained.status, explained.err) == (0, "")
+    assert explained.out.startswith(f"Usage: nun-db {topic} ")
+    assert run(*topic.split(), "--help") == explained
+
+
+def test_help_lists_all(run: Run) -> None:
+    out = run("help").out
+    assert run("--help").out == out
+    for word in ("-u, --user", "-p, --pwd", "-h, --host", "--strict", "--ca-file", "-V, "):
+        assert word in out
+    for name in SUBCOMMANDS:
+        assert f"\n  {name} " in out
+
+
+@pytest.mark.parametrize("host", ["http://h", "https://h:1/path", "http://[::1]:3", "http://bü.de"])
+def test_hosts(run: Run, host: str) -> None:
+    is_refused(run("-h", host, "exec", "ping"), f"Cannot reach {host}: Connection refused.")
+
+
+@pytest.mark.parametrize(
+    "host",
+    [
+        *("", "h", "h:1", "ftp://h", "http://", "http://h:x", "http://h:70000", "http://h:0"),
+        *("http://a b", "http://h/\n", "http://[::1", "http://h\udcff", "http://u:p@h"),
+        *("http://[::1]/ä", "http://[x]", "http:///path"),
+    ],
+)
+def test_what_is_no_host(run: Run, host: str) -> None:
+    is_refused(run("-h", host, "exec", "ping"), "URL of a node")
+
+
+def test_the_output_may_be_full_closed_or_in_another_encoding(
+    run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for words in (("--help",), ("exec", "ping")):
+        with open("/dev/full", "w") as full:
+            monkeypatch.setattr(sys, "stdout", full)
+            is_refused(run(*words), "Cannot write the answer: No space left on device.")
+    monkeypatch.setattr(sys, "stdout", None)
+    is_refused(run("exec", "ping"), "Cannot write the answer: standard output is closed.")
+    raw = io.BytesIO()
+    monkeypatch.setattr(sys, "stdout", io.TextIOWrapper(raw, encoding="ascii"))
+    assert run("exec", "use-db d t; set k ä; get k").status == 0
+    assert "value ä" in raw.getvalue().decode()
+
+
+def test_start_becomes_twistd(monkeypatch: pytest.MonkeyPatch) -> None:
+    seen: list[list[str]] = []
+    monkeypatch.setattr(sys, "argv", ["/bin/nun-db", "-p", "secret", "start"])
+    monkeypatch.setattr("twisted.scripts.twistd.run", lambda: seen.append(sys.argv))
+    monkeypatch.setenv("NUN_USER", "old")
+    monkeypatch.setenv("NUN_PWD", "old")
+    words = ("-u", "u", "-p", "secret", "start", "-t", "127.0.0.1:1", "-w", "off", "-h", "")
+    more = ("-r", "a:1,b:2", "-e", "me:3", "--dbs-dir", "x y", "--log-level=debug")
+    assert main((*words, *more, "--log-format", "json")) == 0
+    (argv,) = seen
+    assert argv[:4] == ["/bin/nun-db", "--nodaemon", "--pidfile=", "nundb"]
+    assert sorted(argv[4:]) == [
+        "--dbs-dir=x y",
+        "--external-address=me:3",
+        "--http-address=",
+        "--log-format=json",
+        "--log-level=debug",
+        "--replicate-address=a:1,b:2",
+        "--tcp-address=127.0.0.1:1",
+        "--ws-address=off",
+    ]
+    assert (os.environ["NUN_USER"], os.environ["NUN_PWD"]) == ("u", "secret")
+
+
+# -- no answer ---------------------------------------------------------------------------------
+
+
+def certificate_error(code: int) -> ssl.SSLError:
+    error = ssl.SSLCertVerificationError(1, "certificate verify failed")
+    error.verify_code = code
+    return error
+
+
+@pytest.mark.parametrize(
+    ("error", "sentence"),
+    [
+        (OSError(113, "No route to host"), f"Cannot reach {HOST}: No route to host."),
+        (socket.gaierror(-2, "x"), f"Cannot reach {HOST}: its name is not known."),
+        (RemoteDisconnected("x"), f"{HOST} closed the connection before its answer was complete."),
+        (IncompleteRead(b"x"), f"{HOST} closed the connection before"),
+        (BadStatusLine("x"), f"{HOST} did not answer in HTTP."),
+        (certificate_error(18), f"The certificate of {HOST} is not trusted; --ca-file"),
+        (certificate_error(62), f"The certificate of {HOST} is for another name."),
+        (ssl.SSLError(), f"Cannot speak TLS with {HOST}."),
+    ],
+)
+def test_what_is_in_the_way_is_one_sentence(
+    run: Run, net: Network, error: Exception, sentence: str
+) -> None:
+    net.broken = error
+    is_refused(run("exec", "ping"), sentence)
+
+
+@pytest.mark.parametrize(
+    ("code", "body", "sentence"),
+    [
+        (413, "a body may have at most 5 bytes\n", "413: a body may have at most 5 bytes."),
+        (302, "", "302."),
+        (500, "\x1b[2Jhm.\nmore", "500: [2Jhm."),
+    ],
+)
+def test_another_status_than_200(
+    run: Run, net: Network, code: int, body: str, sentence: str
+) -> None:
+    net.faults = lambda _: (code, body)
+    is_refused(run("exec", "ping"), f"{HOST} answered with status {sentence}")
+    assert len(net.bodies) == 1
+
+
+def test_a_time_out_and_an_interrupted_request(run: Run, net: Network) -> None:
+    net.stuck = "ping"
+    is_refused(run("--timeout", "2.5", "exec", "ping"), f"No answer from {HOST} within 2.5 s.")
+    net.interrupt = True
+    is_refused(run("exec", "ping"), "Interrupted before there was an answer.")
+
+
+# -- the answer --------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("answer", "parts"),
+    [
+        ("valid auth\n;empty;value 1\n;nope", [VALID, "empty", "value 1\n", "nope"]),
+        ("value a;b\n;x y;value \n", ["value a;b\n", "x y", "value \n"]),
+        ("keys ,a;b,c\n;pong\n", ["keys ,a;b,c\n", "pong\n"]),
+        ("dbs-list \na;b : none\n\n;empty", ["dbs-list \na;b : none\n\n", "empty"]),
+        ("value-version 1 a;b\n", ["value-version 1 a;b\n"]),
+        ("value a;b;value c\n;value d;e", ["value a;b;value c\n", "value d", "e"]),
+        ("value a;b\n;\n", ["value a;b\n", "\n"]),
+        ("value a\nb;c\n", ["value a\nb;c\n"]),
+    ],
+)
+def test_parts(answer: str, parts: list[str]) -> None:
+    assert list(parts_of(answer)) == parts
+
+
+@pytest.mark.parametrize(
+    ("text", "written"),
+    [
+        ("valid auth\n;empty", r'"valid auth\n;empty"'),
+        ("a\"b\\c'd", r""""a\"b\\c'd\"""".removesuffix(r"\"") + '"'),
+        ("\t\r\0\x01\x1b\x7f", r'"\t\r\0\u{1}\u{1b}\u{7f}"'),
+        ("ä€ 中😀", '"ä€ 中😀"'),
+        # What joins the letter before it, spaces other than the plain one, what is not seen.
+        (
+            "e\u0301 \u00a0\u200b\u200d\ufe0f\u2028\ufeff",
+            r'"e\u{301} \u{a0}\u{200b}\u{200d}\u{fe0f}\u{2028}\u{feff}"',
+        ),
+        ("\ue000\U000e0001", r'"\u{e000}\u{e0001}"'),
+    ],
+)
+def test_quoting(text: str, written: str) -> None:
+    assert quoted(text) == written
+
+
+# -- signing-keys ------------------------------------------------------------------------------
+
+SECRET = "0123456789abcdef0123456789abcdef"
+RSA_KEY = rsa.generate_private_key(65537, 2048)
+EC_KEY = ec.generate_private_key(ec.SECP256R1())
+PEM = serialization.Encoding.PEM
+
+
+def public(key: Any) -> bytes:
+    kind = serialization.PublicFormat.SubjectPublicKeyInfo
+    data: bytes = key.public_key().public_bytes(PEM, kind)
+    return data
+
+
+def private(key: Any) -> bytes:
+    none = serialization.NoEncryption()
+    data: bytes = key.private_bytes(PEM, serialization.PrivateFormat.PKCS8, none)
+    return data
+
+
+def jwk(key: Any, **more: str) -> dict[str, Any]:
+    return dict(jwt.algorithms.ECAlgorithm.to_jwk(key.public_key(), as_dict=True)) | more
+
+
+@pytest.mark.parametrize(
+    ("content", "listed", "key", "algorithm"),
+    [
+        (f"{SECRET}\n".encode(), ",HS256", SECRET, "HS256"),
+        (public(RSA_KEY), ",RS256", RSA_KEY, "RS256"),
+        (public(EC_KEY) + b"\n" + public(RSA_KEY), ",ES256,RS256", EC_KEY, "ES256"),
+        (json.dumps(jwk(EC_KEY, kid="a"), indent=2).encode(), ",ES256 a", EC_KEY, "ES256"),
+        (json.dumps({"keys": [jwk(EC_KEY, x5u="a;b")]}).encode(), ",ES256", EC_KEY, "ES256"),
+    ],
+)
+def test_a_file_becomes_keys(
+    run: Run, node: MemoryNode, content: bytes, listed: str, key: Any, algorithm: str
+) -> None:
+    Path("keys").write_bytes(content)
+    done = run("signing-keys", "-d", "d", "keys")
+    assert done.out == f'Response "valid auth\\n;empty;empty;signing-keys {listed}\\n"\n'
+    token = jwt.encode({"db": "d", "sub": "a", "exp": EPOCH_2026 + 60}, key, algorithm)
+    client = node.tcp()
+    assert client.ask(f"use-db d jwt {token}") == "ok \n"
+    done = run("signing-keys", "-d", "d", "--remove", "--close")
+    assert done.out == 'Response "valid auth\\n;empty;empty;signing-keys \\n"\n'
+    node.settle()
+    assert client.closed
+
+
+ODD_CURVE = public(EC_KEY).replace(
+    b"MFkwEwYHKoZIzj0CAQYIKoZIzj0DAQcD", b"MFkwEwYHKoZIzj0CAQYI/oZIzj0DAQcD"
+)
+"""It names a curve that nobody knows."""
+
+
+@pytest.mark.parametrize(
+    ("content", "said"),
+    [
+        (private(RSA_KEY), "holds a private key"),
+        (public(EC_KEY) + private(EC_KEY), "holds a private key"),
+        (public(ed25519.Ed25519PrivateKey.generate()), "no RSA and no EC key"),
+        (public(ec.generate_private_key(ec.SECP521R1())), "P-256"),
+        (public(ec.generate_private_key(ec.BrainpoolP256R1())), "no RSA and no EC key"),
+        (ODD_CURVE, "no RSA and no EC key"),
+        (b"-----BEGIN", "one to 16 signing keys"),
+        # With a search to the end for each it would take an hour.
+        (b"-----BEGIN PUBLIC KEY-----\n" * 30_000, "no RSA and no EC key"),
+        (b"short", "has to have 32 to 4096 bytes"),
+        (b"", "has to have 32 to 4096 bytes"),
+        (b"{", "a JWK set in JSON"),
+        (b"\xff" * 40, "is not text"),
+        ((SECRET + ";" + SECRET).encode(), "semicolon"),
+        ((SECRET + "\n" + SECRET).encode(), "line break"),
+        (b"x" * (1 << 21), "bytes"),
+        (None, "keys cannot be read: No such file"),
+    ],
+)
+def test_what_cannot_be_used_is_not_sent(
+    run: Run, net: Network, content: bytes | None, said: str
+) -> None:
+    if content is not None:
+        Path("keys").write_bytes(content)
+    is_refused(run("signing-keys", "-d", "d", "keys"), said)
+    assert net.bodies == []

@@ -1,0 +1,239 @@
+"""``nun-db oplog repair`` where log and snapshots do not meet: the node starts again, and what is
+printed is true."""
+
+from __future__ import annotations
+
+import os
+import random
+from pathlib import Path
+
+import pytest
+
+from nuntwist.cli import main
+from nuntwist.cluster.election.hard_state import FILE_NAME, Identity
+from nuntwist.errors import StartError
+from nuntwist.files import MemoryFiles, Stopped
+from nuntwist.oplog.repair import Held, carry_out, plan
+from nuntwist.oplog.segment import BASE, segment_name
+from tests.support.memory_set import MemorySet
+from tests.support.restarts import LOG, killed, recover, snapshot, start, state, using
+
+
+def written(directory: Path, files: MemoryFiles) -> None:
+    """Put files on the disk."""
+    for name, data in files.contents.items():
+        (directory / name).write_bytes(data)
+
+
+def read(directory: Path) -> MemoryFiles:
+    files = MemoryFiles()
+    for path in directory.iterdir():
+        if path.name != "lock":
+            files.contents[path.name] = bytearray(path.read_bytes())
+    return files
+
+
+def repair(directory: Path, *words: str) -> int:
+    return main(("oplog", "--dbs-dir", str(directory), "repair", *words))
+
+
+def refused(files: MemoryFiles) -> str:
+    """Why a start refuses these files."""
+    (outcome,) = recover(killed(files))
+    assert isinstance(getattr(outcome, "value", None), StartError)
+    return str(outcome.value)  # type: ignore[union-attr]  # checked just now
+
+
+@pytest.fixture
+def files() -> MemoryFiles:
+    """A node with a snapshot of all, one write after it, and then a kill."""
+    files = MemoryFiles()
+    node = start(files)
+    node.admin("create-db d t", "create-db e t")
+    using(node).ask("set k 1")
+    using(node, "e").ask("set k 2")
+    snapshot(node)
+    return files
+
+
+def test_a_node_goes_on_from_its_snapshots_alone(
+    files: MemoryFiles, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    before = state(start(killed(files)))
+    using(start(files)).ask("set late 3")
+    del files.contents[LOG]
+    why = refused(files)
+    assert "nun-db oplog repair" in why
+    assert "move all" not in why
+    written(tmp_path, files)
+    assert repair(tmp_path) == 1
+    told = capfd.readouterr()
+    assert "A new log begins after operation " in told.out
+    assert "copy the data directory, then add --yes" in told.err
+    assert read(tmp_path).contents == files.contents
+    assert repair(tmp_path, "--yes") == 0
+    assert "are lost, unless" in capfd.readouterr().out
+    node = start(read(tmp_path))
+    assert state(node) == before
+    # It is written and read again as ever.
+    left = read(tmp_path)
+    using(start(left)).ask("set k 4")
+    assert state(start(killed(left)))[b"d"][b"k"][0] == b"4"
+    assert repair(tmp_path) == 0
+    assert "The log is not damaged" in capfd.readouterr().out
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can read the files of others")
+def test_root_is_told_to_work_as_the_owner(
+    files: MemoryFiles, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    written(tmp_path, files)
+    os.chown(tmp_path, 3012, 3013)
+    assert repair(tmp_path, "--yes") == 1
+    assert "sudo -u '#3012'" in capfd.readouterr().err
+
+
+def test_other_subcommands_tell_that_the_log_is_missing(
+    files: MemoryFiles, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    del files.contents[LOG]
+    written(tmp_path, files)
+    assert main(("oplog", "--dbs-dir", str(tmp_path), "verify")) == 1
+    assert "is missing: nun-db oplog repair" in capfd.readouterr().err
+
+
+def test_a_log_from_the_first_operation_is_better_than_older_snapshots(tmp_path: Path) -> None:
+    """The snapshot of one database is later than where the log ends; that of all is earlier."""
+    files = MemoryFiles()
+    node = start(files)
+    node.admin("create-db d t", "create-db e t")
+    snapshot(node)
+    using(node, "e").ask("set k 1")
+    before, size = state(node), node.oplog.size
+    using(node).ask("set k 2")
+    node.admin("snapshot false d")
+    node.settle()
+    left = killed(files, size)
+    refused(left)
+    written(tmp_path, left)
+    assert repair(tmp_path, "--yes") == 0
+    assert state(start(read(tmp_path))) == before
+
+
+def test_a_log_that_begins_too_late_is_given_up_by_hand(tmp_path: Path) -> None:
+    """The repair leaves it alone: the snapshots here may be old ones, and the right ones in S3."""
+    files = MemoryFiles()
+    node = start(files, log_limit=1_000)
+    node.admin("create-db d t")
+    using(node).ask("set k 1")
+    snapshot(node)
+    before = state(node)
+    for number in range(20):
+        using(node).ask(f"set k{number} v")
+    left = killed(files)
+    logs = [name for name in left.names() if name.startswith("oplog-")]
+    assert len(logs) > 3
+    for name in logs[:-1]:
+        del left.contents[name]
+    assert "move the oplog-*.seg files to another place and run `nun-db oplog repair`" in refused(
+        left
+    )
+    written(tmp_path, left)
+    assert repair(tmp_path, "--yes") == 0
+    assert read(tmp_path).contents == left.contents
+    for name in logs[-1:]:
+        (tmp_path / name).unlink()
+    assert repair(tmp_path, "--yes") == 0
+    assert state(start(read(tmp_path))) == before
+
+
+def test_damage_that_snapshots_cover_costs_nothing(files: MemoryFiles, tmp_path: Path) -> None:
+    node = start(files, log_limit=1_000)
+    for number in range(12):
+        using(node).ask(f"set k{number} v")
+    snapshot(node)
+    using(node).ask("set late v")
+    before = state(node)
+    logs = [name for name in files.names() if name.startswith("oplog-")]
+    assert len(logs) > 2
+    left = killed(files)
+    left.contents[logs[0]][-1] ^= 1
+    written(tmp_path, left)
+    assert repair(tmp_path, "--yes") == 0
+    assert state(start(read(tmp_path))) == before
+
+
+@pytest.mark.parametrize("has_log", [True, False])
+def test_a_damaged_snapshot_is_read_from_a_whole_log_only(
+    files: MemoryFiles, tmp_path: Path, has_log: bool, capfd: pytest.CaptureFixture[str]
+) -> None:
+    before = state(start(killed(files)))
+    part = next(name for name in files.names() if name.endswith(".part"))
+    files.contents[part][-1] ^= 1
+    if not has_log:
+        del files.contents[LOG]
+    written(tmp_path, files)
+    assert repair(tmp_path, "--yes") == (0 if has_log else 1)
+    if has_log:
+        assert state(start(read(tmp_path))) == before
+    else:
+        assert "restore the data directory from a backup" in capfd.readouterr().err
+        assert read(tmp_path).contents == files.contents
+
+
+def test_a_repair_that_is_interrupted_anywhere_is_completed(files: MemoryFiles) -> None:
+    before = state(start(killed(files)))
+    last = start(killed(files)).oplog.last.index
+    held = Held(last, last, tuple(n for n in files.names() if n.startswith("database-")))
+    # An empty log, as a start leaves one.
+    files.contents[LOG] = bytearray()
+    steps = 0
+    while True:
+        left = killed(files)
+        left.stop_at = steps
+        try:
+            list(carry_out(left, plan(left, held)))
+        except Stopped:
+            left.restart()
+            list(carry_out(left, plan(left, held)))
+        else:
+            break
+        finally:
+            left.restart()
+        assert plan(left, held).is_empty
+        assert state(start(left)) == before
+        steps += 1
+    assert steps > 4
+    assert segment_name(last + 1) in left.contents
+
+
+def test_a_member_of_a_set_gets_everything_again(tmp_path: Path) -> None:
+    """It must not vote with what it lacks, nor take the log of its primary for the continuation
+    of snapshots that are of different moments."""
+    three = MemorySet()
+    three.run(3.0)
+    three.nodes[1].admin("create-db d t", "create-db e t", "use-db e t", "set k 1")
+    three.run(1.0)
+    snapshot(three.nodes[3])
+    three.nodes[1].admin("use-db e t", "set k 2")
+    three.nodes[1].admin("use-db d t", "set k 3")
+    three.run(1.0)
+    three.nodes[3].admin("snapshot false d")
+    three.run(1.0)
+    three.kill(3)
+    disk = three.disks[3]
+    for name in disk.names():
+        if name.startswith("oplog-"):
+            del disk.contents[name]
+    disk.contents[FILE_NAME] = three.files[3].contents[FILE_NAME]
+    written(tmp_path, disk)
+    assert repair(tmp_path, "--yes") == 0
+    three.disks[3] = three.files[3] = read(tmp_path)
+    assert Identity(three.files[3], random.Random(1)).hard_state.incomplete
+    assert BASE in three.disks[3].contents
+    three.restart(3)
+    assert three.members[3].voter.identity.hard_state.incomplete
+    assert three.nodes[3].node.catalogue.by_name[b"e"].value(b"k") == b"1"
+    three.run(10.0)
+    assert not three.members[3].voter.identity.hard_state.incomplete
+    assert state(three.nodes[3]) == state(three.nodes[1])

@@ -1,0 +1,264 @@
+"""The primary's side of forwarded writes: each request runs once, whatever is repeated."""
+
+from __future__ import annotations
+
+import binascii
+
+import pytest
+
+from nuntwist.archives.format import Reader
+from nuntwist.cluster.election.kinds import FIXED
+from nuntwist.cluster.forwarding.executor import Executor
+from nuntwist.cluster.forwarding.forwarder import NOT_KEPT
+from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward, Outcome, RequestCipher
+from nuntwist.dialects.classic.replies import OK, Reply, failure
+from nuntwist.engine import retries
+from nuntwist.files import MemoryFiles
+from nuntwist.testing import MemoryNode
+from nuntwist.values import KEY
+from tests.support.forwarding_set import answers, at, formed, forwarder
+from tests.support.held_threads import Threads
+from tests.support.memory_set import MemorySet, Pipe
+from tests.support.restarts import killed, snapshot, start, state
+
+CREATED = Reply((b"create-db success\n",))
+
+
+@pytest.fixture
+def three() -> MemorySet:
+    """A set whose primary is the first, with the database ``d``."""
+    return formed()
+
+
+class Primary:
+    """A primary, and what it answers to the requests of one session.
+
+    :param on: where its log and snapshots are, or itself.
+    """
+
+    def __init__(self, on: MemoryFiles | MemoryNode, session: int = 0) -> None:
+        self.node = on if isinstance(on, MemoryNode) else start(on)
+        self.executor = Executor(self.node.node.pipeline, self.node.node.catalogue)
+        self.session = session or self.open()
+
+    def open(self) -> int:
+        """Open a session."""
+        opened: list[int] = []
+        self.executor.run("x", Forward(0, 0, 0, 0, ()), lambda session, *_: opened.append(session))
+        return opened[0]
+
+    def run(self, request: int, *texts: bytes, lowest: int = 1) -> tuple[Reply, ...] | None:
+        """Run a request; gives the replies, or None if there are none yet."""
+        database = self.node.node.catalogue.by_name.get(b"d")
+        identity = ClientIdentity(None if database is None else database.number, None, True)
+        items = tuple((identity, text) for text in texts)
+        answered: list[tuple[int, tuple[Reply, ...]]] = []
+        self.executor.run(
+            "x",
+            Forward(0, self.session, request, lowest, items),
+            lambda session, index, replies: answered.append((session, replies)),
+        )
+        self.node.settle()
+        if not answered:
+            return None
+        assert answered[0][0] in (0, self.session)
+        return answered[0][1] if answered[0][0] else ()
+
+
+@pytest.mark.parametrize("with_snapshot", [False, True])
+def test_a_request_runs_once_even_after_a_restart(with_snapshot: bool) -> None:
+    files = MemoryFiles()
+    first = Primary(files)
+    assert first.run(1, b"create-db d t") == (CREATED,)
+    texts = (b"increment n", b"increment n x", b"set-safe n 9 1", b"set-safe n 1 1")
+    replies = (OK, failure(b"invalid number: x"), OK, failure(b"Invalid version!"))
+    assert first.run(2, *texts) == replies
+    if with_snapshot:
+        snapshot(first.node)
+    again = Primary(killed(files), first.session)
+    last = again.node.oplog.last.index
+    assert again.run(1, b"create-db d t") == (CREATED,)
+    assert again.run(2, *texts) == replies
+    assert again.node.oplog.last.index == last
+    assert again.run(3, b"increment n") == (OK,)
+    assert state(again.node)[b"d"][b"n"][0] == b"2"
+
+
+def test_answers_are_dropped_when_their_sender_has_them() -> None:
+    primary = Primary(MemoryFiles())
+    primary.run(1, b"create-db d t")
+    for number in range(2, 9):
+        assert primary.run(number, b"increment n", lowest=number - 1) == (OK,)
+    kept = primary.executor._retries.find(primary.session)
+    assert kept is not None
+    assert (kept.lowest, kept.answers.keys()) == (7, {7, 8})
+    # It has been answered, so it comes late.
+    assert primary.run(3, b"increment n") is None
+    assert state(primary.node)[b"d"][b"n"][0] == b"7"
+
+
+def test_what_changed_nothing_is_not_kept() -> None:
+    primary = Primary(MemoryFiles())
+    primary.node.settle()
+    last = primary.node.oplog.last.index
+    assert primary.run(1, b"set") == (failure(b"set must contain a key"),)
+    wrong = failure(b"this is no command to forward")
+    assert primary.run(2, b"get k", b"create-user ann t", b"use-db d t", b"auth a b") == (
+        *[wrong] * 4,
+    )
+    assert primary.node.oplog.last.index == last
+
+
+def test_the_sessions_that_were_used_last_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(retries, "MOST", 3)
+    primary = Primary(MemoryFiles())
+    primary.run(1, b"create-db d t")
+    others = [primary.open() for _ in range(2)]
+    assert primary.run(2, b"set k 1") == (OK,)
+    primary.open()
+    find = primary.executor._retries.find
+    assert [find(one) is None for one in (primary.session, *others)] == [False, True, False]
+    primary.session = others[0]
+    assert primary.run(1, b"set k 2") == ()
+
+
+def test_a_node_whose_session_is_gone_opens_another(three: MemorySet) -> None:
+    client = at(three, 2)
+    assert answers(three, client, "set k 1") == "ok \n"
+    forwarder(three, 2)._session = 1
+    assert answers(three, client, "set k 2") == f"error {NOT_KEPT.decode()} \n"
+    assert answers(three, client, "set k 3\nget k") == "ok \nvalue 3\nok \n"
+
+
+def test_a_command_that_hashes_runs_once_though_it_comes_again() -> None:
+    primary, threads = Primary(MemoryFiles()), Threads()
+    primary.node.node.secrets._in_thread = threads
+    threads.hold = True
+    for _ in range(2):
+        assert primary.run(1, b"create-db e t") is None
+    assert len(threads._kept) == 1
+    threads.run_one()
+    primary.node.settle()
+    assert primary.run(1, b"create-db e t") == (CREATED,)
+
+
+def test_a_command_that_hashes_is_not_decided_by_a_later_primary() -> None:
+    primary, threads = Primary(MemoryFiles()), Threads()
+    primary.node.node.secrets._in_thread = threads
+    threads.hold = True
+    assert primary.run(1, b"create-db e t") is None
+    primary.executor.stop()
+    # It is elected again at once, and is sent the request again.
+    assert primary.run(1, b"create-db e t") is None
+    threads.run_one()
+    assert b"e" not in state(primary.node)
+    threads.run_one()
+    assert b"e" in state(primary.node)
+    assert primary.run(1, b"create-db e t") == (CREATED,)
+
+
+def test_sessions_belong_to_the_server(three: MemorySet) -> None:
+    answers(three, at(three, 2), "set k 1")
+    admin = three.nodes[2].admin("use-db $admin nun-pwd")
+    (key, *_) = [key for key in state(three.nodes[3])[b"$admin"] if b"session" in key]
+    assert "session" not in admin.ask("keys")
+    kept = "error the server alone writes keys that begin with $$session_ \n"
+    name = key.decode()
+    for command in (f"set {name} 1", f"remove {name}", f"increment {name}"):
+        assert answers(three, admin, command) == kept
+    assert answers(three, admin, f"rp 1 replicate $admin {name} -1 x") == kept
+    assert answers(three, three.nodes[2].admin("use-db d t"), f"set {name} 1") == kept
+
+
+def test_a_backup_has_no_sessions_and_a_restore_leaves_them() -> None:
+    primary = Primary(MemoryFiles())
+    primary.run(1, b"create-db d t")
+    admin = primary.node.admin("use-db $admin nun-pwd", "set note x")
+    data = b""
+    number = admin.ask("backup-begin $admin|d").split()[1]
+    while (piece := admin.ask(f"backup-read {number}")).startswith("backup-data"):
+        data += binascii.a2b_base64(piece.split()[1])
+    assert b"$$session" not in b"".join(
+        op[KEY] for block in Reader("backup").feed(data) if isinstance(block, list) for op in block
+    )
+    number = admin.ask("restore-begin force $admin|d").split()[1]
+    admin.send(f"restore-write {number} {binascii.b2a_base64(data, newline=False).decode()}")
+    admin.send(f"restore-commit {number}")
+    assert "ok" in admin.received()
+    assert primary.run(1, b"create-db d t") == (CREATED,)
+
+
+def test_an_answer_of_another_epoch_or_of_another_node_does_not_count(three: MemorySet) -> None:
+    client = at(three, 2)
+    client.send("increment n")
+    number, session = three.members[2].voter.election.number, forwarder(three, 2)._session
+    ((request, _),) = forwarder(three, 2)._requests.items()
+    handle = three.members[2].peers.handlers[Outcome]
+    handle(1, Outcome(number - 1, session, request, 0, (OK,)))
+    handle(3, Outcome(number, session, request, 0, (OK,)))
+    handle(1, Outcome(number, session, request + 1, 0, (OK,)))
+    three.run(0.0)
+    assert client.received() == ""
+    assert answers(three, client, "get n") == "ok \nvalue 1\nok \n"
+
+
+def test_the_sessions_used_last_stay_after_a_restart(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(retries, "MOST", 20)
+    files = MemoryFiles()
+    first = Primary(files)
+    opened = [first.open() for _ in range(20)]
+    snapshot(first.node)
+    files.restart()
+    second = Primary(files, opened[-1])
+    for _ in range(10):
+        second.open()
+    table = retries.Retries(second.node.node.pipeline, second.node.node.catalogue.admin)
+    assert [one for one in opened if table.find(one)] == opened[10:]
+
+
+def test_a_session_that_cannot_be_opened_is_opened_with_the_next_write() -> None:
+    nodes = MemorySet(kind=FIXED, fixed=1)
+    nodes.run(2.0)
+    nodes.nodes[1].admin("create-db d t")
+    nodes.run(0.1)
+    nodes.disks[1].room = 0
+    nodes.nodes[1].admin("use-db d t", "set last 1")
+    client = at(nodes, 2)
+    assert "No space left on device" in answers(nodes, client, "set k 1")
+    nodes.disks[1].room = None
+    nodes.run(2.0)
+    assert answers(nodes, client, "set k 1") == "ok \n"
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "create-db e {}",
+        "create-user ann {}",
+        "set-token keep {}",
+        "set $$user_ann {}",
+        "rp 1 create-db e {}",
+        "set-signing-keys keep {}",
+    ],
+)
+def test_no_secret_is_forwarded_in_clear_text(
+    three: MemorySet, command: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def write(self: Pipe, data: bytes) -> None:
+        sent.append(data)
+        usual(self, data)
+
+    sent: list[bytes] = []
+    usual, secret = Pipe.write, "a-long-secret-" * 3
+    monkeypatch.setattr(Pipe, "write", write)
+    client = three.nodes[2].admin("use-db d t")
+    heard = answers(three, client, f"set a 1\n{command.format(secret)}\nset b 2")
+    assert heard.count("ok \n") == 3, heard
+    assert secret.encode() not in b"".join(sent)
+
+
+def test_a_request_is_decrypted_with_its_key_only() -> None:
+    request = Forward(1, 2, 3, 3, ((ClientIdentity(None, None, True), b"create-db d t"),))
+    encrypted = RequestCipher(b"one").encrypt(request)
+    assert RequestCipher(b"one").decrypt(encrypted) == request
+    assert RequestCipher(b"other").decrypt(encrypted) is None

@@ -1,0 +1,390 @@
+"""Writes at a secondary: run by the primary, once, and answered when they are seen here."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from nuntwist.access.login_throttle import LoginThrottle
+from nuntwist.database.limits import Limits
+from nuntwist.testing import Connection, MemoryNode, client_frame
+from tests.support.cases import seeds
+from tests.support.forwarding_set import NO_DATABASE, answers, at, formed, forwarder, rest
+from tests.support.held_threads import Threads
+from tests.support.memory_set import MemorySet
+from tests.support.restarts import state
+
+
+@pytest.fixture
+def three() -> MemorySet:
+    """A set whose primary is the first, with the database ``d``."""
+    return formed()
+
+
+# -- what a client sees ----------------------------------------------------------------------------
+
+
+def test_any_node_takes_writes_and_its_clients_read_them_there(three: MemorySet) -> None:
+    for me in three.ids:
+        client = at(three, me)
+        client.received()
+        client.send(f"set k {me}\nget k\nincrement n {me}\nget n\nremove k\nget-safe k")
+        sums = sum(range(1, me + 1))
+        three.run(0.1)
+        assert client.received() == (
+            f"ok \nvalue {me}\nok \nok \nvalue {sums}\nok \nok \nvalue-version 1 <Empty>\nok \n"
+        )
+    assert state(three.nodes[2]) == state(three.nodes[3]) == state(three.nodes[1])
+
+
+def test_it_is_answered_no_sooner_than_it_is_seen_here(three: MemorySet) -> None:
+    client, reader = at(three, 2), at(three, 2)
+    client.send("set k 1")
+    seen = []
+    for _ in range(40):
+        three.run(three.delay / 4)
+        seen.append((reader.ask("get k"), client.received()))
+    first = next(place for place, (_, answer) in enumerate(seen) if answer)
+    assert seen[first] == ("value 1\nok \n", "ok \n")
+    # To the primary; from there to the others, back, and the news that it is committed.
+    assert first < 18
+
+
+def test_a_read_behind_a_write_waits_for_it_and_others_do_not(three: MemorySet) -> None:
+    client, other = at(three, 2), at(three, 2)
+    client.send("get a\nset k 1\nget k\nset k 2\nget k")
+    assert client.received() == "value <Empty>\nok \n"
+    assert other.ask("get k") == "value <Empty>\nok \n"
+    three.run(4.5 * three.delay)
+    assert client.received() == "ok \nvalue 1\nok \n"
+    three.run(4.5 * three.delay)
+    assert client.received() == "ok \nvalue 2\nok \n"
+
+
+def test_writes_in_a_row_go_together(three: MemorySet) -> None:
+    client = at(three, 2)
+    client.send("\n".join(f"set k{number} {number}" for number in range(256)))
+    assert forwarder(three, 2).pending == 256
+    three.run(4.5 * three.delay)
+    assert client.received() == "ok \n" * 256
+    assert forwarder(three, 2).pending == 0
+    # One record: the writes, and the answers to them.
+    log = three.nodes[1].oplog
+    assert max(len(ops) for ops in log.read(0)) == 257
+
+
+WORDS = [
+    *["set k{n} {n}", "set k{n} {n}", "get k{n}", "increment k{n} 2", "increment c", "remove k{n}"],
+    *["set-safe k{n} {n} x", "get-safe k{n}", "keys k*", "nonsense", "set", "watch k{n}"],
+    *["unwatch k{n}", "create-user u{n} t", "set-permissions u{n} rw k*", "use-db d t", "get c"],
+    *["use-db d wrong", "set $$s{n} v", "get $$s{n}", "remove $$s{n}", "ping", "increment $$s{n}"],
+    *[
+        "create-db e{n} t",
+        # Without a watch of its own there: that would end the conversation.
+        "use-db e{n} t\nunwatch-all\ndrop-db e{n}",
+        "use-db e{n} t",
+        "set $connections 1",
+        "auth nun nun-pwd",
+    ],
+    *["rp 1 set k{n} r", "replicate d k{n} -1 v", "replicate-increment d c 3", "rp 1 get k{n}"],
+    *["rp 1 create-db e{n} t", "replicate-remove d k{n}", "use-db d u{n} t", "set k{n} a;b;"],
+]
+
+
+def parted(text: str) -> tuple[list[str], list[str]]:
+    """The lines of events, and of answers."""
+    lines = text.split("\n")
+    events = [line for line in lines if line.startswith(("changed", "removed "))]
+    return events, [line for line in lines if line not in events]
+
+
+@pytest.mark.parametrize("seed", seeds(8))
+def test_a_conversation_reads_as_on_a_node_alone(seed: int) -> None:
+    chance = random.Random(seed)
+    nodes, alone = formed(), MemoryNode()
+    alone.admin("create-db d t")
+    for node in (alone, *nodes.nodes.values()):
+        # Their clocks do not go alike.
+        vars(node.node.login_throttle).update(vars(LoginThrottle(0, node.clock.seconds)))
+    here, there = at(nodes, 2), alone.tcp()
+    there.ask("use-db d t")
+    heard, expected = "", ""
+    for _ in range(25):
+        words = chance.choices(WORDS, k=chance.randrange(1, 12))
+        text = "\n".join(word.format(n=chance.randrange(4)) for word in words)
+        here.send(text)
+        there.send(text)
+        nodes.run(chance.choice([0.0, 0.001, 0.005, 0.2]))
+        heard += here.received()
+        expected += there.received()
+    heard += rest(nodes, here)
+    # An event comes with the operation, so before the answers to all writes of one request.
+    assert parted(heard) == parted(expected)
+    assert state(nodes.nodes[2]) == state(nodes.nodes[3]) == state(nodes.nodes[1])
+    mine = {name: keys for name, keys in state(nodes.nodes[2]).items() if name != b"$admin"}
+    other = {name: keys for name, keys in state(alone).items() if name != b"$admin"}
+    secrets = {name: dict.fromkeys(keys) for name, keys in mine.items()}
+    assert secrets == {name: dict.fromkeys(keys) for name, keys in other.items()}
+
+
+# -- what is refused -------------------------------------------------------------------------------
+
+
+def test_rights_are_looked_at_here_and_there(three: MemorySet) -> None:
+    admin = three.nodes[1].admin("use-db d t", "create-user ann pwd")
+    admin.send("set-permissions ann rw a*")
+    three.run(0.1)
+    ann = at(three, 2, "use-db d ann pwd")
+    assert answers(three, ann, "set a1 x") == "ok \n"
+    denied = "permission denied\nerror permission denied\n \n"
+    ann.received()
+    # Known here: the primary is not asked.
+    assert ann.ask("set b1 x") == denied
+    # Not known here yet.
+    admin.send("set-permissions ann r a*")
+    assert answers(three, ann, "set a2 x\nincrement a1") == denied * 2
+    three.run(0.1)
+    assert ann.ask("set a2 x") == denied
+
+
+def test_a_database_that_is_gone_is_none(three: MemorySet) -> None:
+    client, nobody = at(three, 2), three.nodes[2].tcp()
+    three.nodes[1].admin("drop-db d", "create-db d other")
+    assert answers(three, client, "set k 1") == NO_DATABASE
+    three.run(0.1)
+    assert client.ask("set k 1") == NO_DATABASE
+    assert nobody.ask("set k 1") == NO_DATABASE
+    assert b"k" not in state(three.nodes[1])[b"d"]
+
+
+def test_what_a_write_is_refused_with_at_the_primary_is_said(three: MemorySet) -> None:
+    client = at(three, 2)
+    assert answers(three, client, "set k x\nincrement k\nset-safe k 0 y\nset-safe k 0 z") == (
+        "ok \nerror Key is not numeric \nok \nerror Invalid version! \n"
+    )
+    index = three.nodes[1].oplog.last.index
+    # It has changed nothing, so it leaves nothing.
+    assert answers(three, client, "increment k") == "error Key is not numeric \n"
+    assert three.nodes[1].oplog.last.index == index
+
+
+def test_a_primary_whose_disk_is_full_says_so(
+    three: MemorySet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # Else another node would lead, and take them.
+    monkeypatch.setattr(three.members[1].hand_over, "check_log", lambda: None)
+    client = three.nodes[2].admin("use-db d t")
+    three.disks[1].room = 0
+    # It is written to the space that the log has reserved.
+    assert answers(three, client, "set k 0") == "ok \n"
+    before = state(three.nodes[2])
+    full = "error storage unavailable: No space left on device \n"
+    assert answers(three, client, "set k 1\nincrement k x\nremove k\nincrement n\nget n") == (
+        f"{full}error invalid number: x \n{full}{full}value <Empty>\nok \n"
+    )
+    for command in ("create-user ann t", "create-db e t", "rp 1 set k 1"):
+        assert answers(three, client, command) == full
+    assert state(three.nodes[2]) == state(three.nodes[1]) == before
+    three.disks[1].room = None
+    three.run(1.0)
+    assert answers(three, client, "increment n\ncreate-user ann t\nget n") == (
+        "ok \nok \nvalue 1\nok \n"
+    )
+    assert state(three.nodes[2]) == state(three.nodes[1])
+
+
+def test_a_restore_is_for_the_primary_itself(three: MemorySet) -> None:
+    client = three.nodes[2].admin("use-db d t")
+    where = (
+        "error restore on the primary, whose TCP address is node-1:3014: run nun-db --host with the"
+        " HTTP address of that node \n"
+    )
+    assert client.ask("restore-begin new") == where
+    assert client.ask("rp 1 restore-write 1 AAAA") == where
+    assert client.ask("rp 1 rp 1 set k 1") == "error rp cannot carry rp \n"
+    assert client.ask("rp 1 get k") == "value <Empty>\nok \n"
+    # Whom rp made somebody else would be that at the primary.
+    assert client.ask("rp 1 use-db d t") == "ok \n"
+    three.isolate(2)
+    three.run(2.0)
+    assert client.ask("restore-begin new") == "error no primary \n"
+
+
+def test_conflicts_go_to_the_arbiter_at_the_primary(three: MemorySet) -> None:
+    three.nodes[1].admin("create-db c t arbiter")
+    three.run(0.1)
+    client = at(three, 2, "use-db c t")
+    arbiter = at(three, 1, "use-db c t")
+    arbiter.ask("arbiter")
+    answer = answers(three, client, "set k 1\nset-safe k 0 2\nset-safe k 0 3")
+    assert answer.startswith("ok \nok \nerror $$conflitct unresolved $conflicts_k_")
+    resolve = arbiter.received().split("\n")[0].split(" ")
+    assert resolve[0] == "resolve"
+    words = [resolve[1], "c", "k", resolve[3], "settled"]
+    assert answers(three, client, f"resolve {' '.join(words)}\nget k") == (
+        "ok \nvalue settled\nok \n"
+    )
+
+
+# -- many at once ----------------------------------------------------------------------------------
+
+
+def test_commands_of_many_go_together_and_each_gets_its_answer(three: MemorySet) -> None:
+    three.nodes[1].admin("create-db e t", "use-db d t", "create-user ann pwd")
+    three.run(0.1)
+    clients = [
+        three.nodes[2].admin("use-db d t"),
+        at(three, 2),
+        at(three, 2, "use-db e t"),
+        at(three, 2, "use-db d ann pwd"),
+        at(three, 2),
+    ]
+    clients[0].send("set under way")
+    for number, client in enumerate(clients[1:]):
+        client.send(f"set n {number}\nincrement n\nincrement n x\nset m {number}\nget n")
+    before = three.nodes[1].oplog.last.index
+    three.run(0.1)
+    heard = [client.received() for client in clients]
+    fine = "ok \nok \nerror invalid number: x \nok \nvalue {} \nok \n".replace("} ", "}")
+    denied = "permission denied\nerror permission denied\n \n"
+    assert heard[0] == "ok \n"
+    assert heard[2] == fine.format(2)
+    assert heard[3].startswith(denied * 2)
+    assert heard[4] == fine.format(4)
+    assert before < three.nodes[1].oplog.last.index
+    assert state(three.nodes[2]) == state(three.nodes[1])
+
+
+def test_a_connection_is_not_read_on_at_its_limit(three: MemorySet) -> None:
+    client = at(three, 2)
+    for me in three.ids:
+        three.isolate(me)
+    text = "\n".join(f"increment n\nset k{number} x" for number in range(1_000))
+    client.send(text)
+    assert forwarder(three, 2).pending == Limits().forwards
+    assert client.transport.producerState == "paused"
+    heard = ""
+    for _ in range(8):
+        three.run(1.0)
+        assert forwarder(three, 2).pending <= Limits().forwards
+        heard += client.received()
+    heard += rest(three, client)
+    assert heard.count("\n") == 2_000
+    assert client.transport.producerState == "producing"
+
+
+def test_bytes_count_too_and_a_long_command_goes_alone(three: MemorySet) -> None:
+    client, other = at(three, 2), at(three, 2)
+    client.send("\n".join(f"set k{number} {'x' * 80_000}" for number in range(8)))
+    assert forwarder(three, 2).pending == 3
+    assert other.ask(f"set k {'y' * 1_000_000}") == ""
+    assert forwarder(three, 2).pending == 4
+    three.run(1.0)
+    assert client.received() + rest(three, client) == "ok \n" * 8
+    assert other.received() == "ok \n"
+    assert state(three.nodes[2]) == state(three.nodes[1])
+
+
+def test_all_together_have_a_limit_and_wait_in_line() -> None:
+    three = formed(MemorySet(limits=Limits(all_forwards=10)))
+    clients = [at(three, 2) for _ in range(8)]
+    for number, client in enumerate(clients):
+        client.send("\n".join(f"set k{number} {place}" for place in range(4)) + f"\nget k{number}")
+        assert forwarder(three, 2).pending <= 10
+    clients[6].close()
+    three.run(0.2)
+    for number, client in enumerate(clients):
+        if number != 6:
+            assert client.received() == "ok \n" * 4 + "value 3\nok \n"
+    assert forwarder(three, 2).pending == 0
+    assert not forwarder(three, 2)._without_room
+
+
+def test_what_hashes_does_not_hold_up_the_writes(three: MemorySet) -> None:
+    threads = Threads()
+    threads.hold = True
+    three.nodes[1].node.secrets._in_thread = threads
+    admins = [three.nodes[2].admin("use-db d t") for _ in range(6)]
+    for number, admin in enumerate(admins):
+        admin.send(f"create-db e{number} t\nset k{number} 1")
+    client = at(three, 2)
+    assert answers(three, client, "set k 1") == "ok \n"
+    assert len(threads._kept) == 6
+    while threads.busy:
+        threads.run_one()
+        three.run(0.05)
+    assert [admin.received() for admin in admins] == ["create-db success\nok \nok \n"] * 6
+
+
+def test_who_goes_away_is_forgotten_and_its_writes_are_done(three: MemorySet) -> None:
+    client, ended = at(three, 2), at(three, 2)
+    client.send("increment n\nget n\nincrement n")
+    ended.send("increment m\nget m")
+    client.close()
+    ended.protocol.readConnectionLost()
+    three.run(0.1)
+    assert ended.received() == "ok \nvalue 1\nok \n"
+    assert ended.closed
+    assert forwarder(three, 2).pending == 0
+    assert at(three, 2).ask("get n") == "value 1\nok \n"
+
+
+def test_http_and_websocket_clients_are_served_alike(three: MemorySet) -> None:
+    frames = three.nodes[2].ws()
+    frames.send("use-db d t; set k 1; get k")
+    three.run(0.1)
+    assert frames.received() == ["ok \n", "ok \n", "value 1\n", "ok \n"]
+
+
+@pytest.mark.many_cases
+def test_long_messages_and_bodies_are_forwarded_whole(three: MemorySet) -> None:
+    """They are taken in parts."""
+    commands, count = b"use-db d t" + b";increment n" * 3_000 + b";get n", 3_000
+    frames, http = three.nodes[2].ws(), Connection(three.nodes[2], three.nodes[2].site)
+    frames.deliver(client_frame(commands) + client_frame(b"ping"))
+    three.run(3.0)
+    expected = ["ok \n"] * (count + 1) + [f"value {count}\n", "ok \n", "pong\n", "ok \n"]
+    assert frames.received() == expected
+    head = b"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: %d\r\n\r\n" % len(commands)
+    http.deliver(head + commands + head + commands)
+    three.run(6.0)
+    answers = http.taken()
+    assert answers.count(b"empty") == 2 * (count + 1)
+    assert b"value 6000\n" in answers
+    assert answers.endswith(b"value 9000\n")
+
+
+def test_http_clients_are_answered_when_all_is_done(three: MemorySet) -> None:
+    http = Connection(three.nodes[2], three.nodes[2].site)
+    body = b"use-db d t; set k 1; get k; increment n; set-safe k 0 2; set-safe k 0 3"
+    http.deliver(b"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body))
+    assert http.taken() == b""
+    three.run(0.1)
+    answer = http.taken().partition(b"\r\n\r\n")[2]
+    assert answer == b"empty;empty;value 1\n;empty;empty;Invalid version!"
+
+
+def test_a_conflict_is_answered_on_every_node_as_on_the_primary(three: MemorySet) -> None:
+    three.nodes[1].admin("create-db c t arbiter")
+    three.run(0.1)
+    watcher = at(three, 2, "use-db c t")
+    for me in three.ids:
+        watcher.send(f"set k{me} a\nwatch k{me}")
+        three.run(0.1)
+        watcher.received()
+        # Who conflicts is the arbiter, and has not been for long.
+        body = b"use-db c t; arbiter; set-safe k%d -5 x" % me
+        http = Connection(three.nodes[me], three.nodes[me].site)
+        http.deliver(
+            b"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body)
+        )
+        three.run(0.5)
+        answer = http.taken().partition(b"\r\n\r\n")[2]
+        assert answer.startswith(b"empty;empty;$$conflitct unresolved $conflicts_k%d_" % me)
+        # Watchers are told when it is decided.
+        assert watcher.received() == ""
+        number = answer.rpartition(b"_")[2].decode()
+        assert watcher.ask(f"resolve {number} c k{me} 0 b") == ""
+        three.run(0.1)
+        assert watcher.received() == f"changed k{me} b\nchanged-version k{me} 1 b\nok \n"

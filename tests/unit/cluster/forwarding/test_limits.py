@@ -1,0 +1,106 @@
+"""The limits of the direct path hold for forwarded writes too."""
+
+from __future__ import annotations
+
+import json
+import random
+import re
+from itertools import count
+
+import pytest
+
+from nuntwist.database.limits import Limits, Quota
+from nuntwist.testing import PageConnection, client_frame
+from tests.support.forwarding_set import answers, at, formed, rest
+from tests.support.memory_set import MemorySet
+
+BIG = 300_000
+FAILING = {
+    "set": {"key": "big", "value": 1, "if_exists": False},
+    "transaction": {"operations": [{"op": "check", "key": "big", "if_exists": False}]},
+}
+
+
+def attack(place: int, method: str, calls: int = 40) -> tuple[MemorySet, PageConnection]:
+    """Pipeline one write, and then writes whose refusal contains a large value."""
+    nodes = formed()
+    assert answers(nodes, at(nodes, 1), f"set big {'x' * BIG}") == "ok \n"
+    page = nodes.nodes[place].page("d", "t")
+    messages = [{"id": 0, "method": "increment", "params": {"key": "n"}}]
+    messages += [{"id": n, "method": method, "params": FAILING[method]} for n in range(1, calls)]
+    page.protocol.dataReceived(b"".join(client_frame(json.dumps(m).encode()) for m in messages))
+    return nodes, page
+
+
+@pytest.mark.parametrize("method", FAILING)
+@pytest.mark.parametrize("place", [1, 2], ids=["primary", "secondary"])
+def test_large_refusals_are_not_logged_and_do_not_delay_others(place: int, method: str) -> None:
+    nodes, page = attack(place, method)
+    logged = nodes.nodes[1].oplog.size
+    assert answers(nodes, at(nodes, place), "set other 1", 0.02) == "ok \n"
+    nodes.run(1.0)
+    first, *refused = page.messages()
+    assert first["result"]["value"] == 1
+    assert [one["id"] for one in refused] == list(range(1, 40))
+    assert {len(one["error"]["data"]["value"]) for one in refused} == {BIG}
+    assert nodes.nodes[1].oplog.size - logged < 10_000
+
+
+def test_no_answers_are_made_for_a_client_that_does_not_read() -> None:
+    nodes, page = attack(2, "set", 256)
+    page.protocol.pauseProducing()
+    nodes.run(1.0)
+    assert not page.closed
+    assert len(page.transport.value()) < 2 * BIG
+    assert nodes.members[2].forwarding.forwarder.pending == 0
+
+
+def test_a_busy_primary_runs_the_beginning_of_a_request_and_the_rest_follows_in_order() -> None:
+    nodes = formed()
+    # Each look at the clock takes a millisecond, so a turn is over after a few commands.
+    ticks = count()
+    nodes.nodes[1].node.pipeline.seconds = lambda: next(ticks) / 1000.0
+    clients = [at(nodes, place) for place in (2, 2, 3)]
+    for number, client in enumerate(clients):
+        client.send("\n".join(f"set-safe k{number} {n} {n}" for n in range(100)))
+    nodes.run(0.006)
+    assert 0 < clients[0].transport.value().count(b"ok") < 100
+    nodes.run(1.0)
+    assert [client.received() for client in clients] == ["ok \n" * 100] * 3
+    assert clients[0].ask("get-safe k0") == "value-version 100 99\nok \n"
+
+
+def hostile_line(chance: random.Random) -> bytes:
+    """A write of either dialect that is likely to be malformed, forbidden or over a limit."""
+    key = chance.choice(["k", "n", "other", "$x", "$$token", "k" * 50, "a*", "", "k1", "k2", "k3"])
+    value = chance.choice(["1", "x" * 300, "x" * 700, "{", '{"a":1}', "9" * 30, "[" * 100])
+    word = chance.choice(["set", "set-safe", "increment", "remove", "merge", "replicate d", "get"])
+    line = f"{word} {key} {value}"
+    if chance.random() < 0.1:
+        return line.encode() + chance.randbytes(4).replace(b"\n", b"")
+    return line.encode()
+
+
+def hostile_message(chance: random.Random) -> bytes:
+    method, _, rest = hostile_line(chance).partition(b" ")
+    key, _, value = rest.partition(b" ")
+    more = chance.choice([b"", b',"if_exists":false', b',"ttl_ms":-1', b',"ephemeral":true'])
+    value = b'"%b"' % value if value.startswith(b"x") else value
+    return b'{"id":1,"method":"%b","params":{"key":"%b","value":%b%b}}' % (method, key, value, more)
+
+
+@pytest.mark.parametrize("is_json", [False, True], ids=["classic", "json"])
+def test_a_secondary_answers_hostile_writes_as_the_primary_does(is_json: bool) -> None:
+    heard = []
+    for place in (1, 2):
+        nodes = formed(MemorySet(limits=Limits(line=600, key=40, quota=Quota(5, 900))))
+        nodes.nodes[1].admin("use-db d t", "set-permissions all rwix k*,n*")
+        nodes.run(0.1)
+        chance, client = random.Random(1), nodes.nodes[place].tcp()
+        lines = [(hostile_message if is_json else hostile_line)(chance) for _ in range(600)]
+        login = b'hello v1\n{"method":"login","params":{"database":"d","token":"t"}}'
+        client.deliver(b"\n".join([login if is_json else b"use-db d t", *lines, b""]))
+        heard.append(re.sub(r'"version":"[^"]*"', "", rest(nodes, client)))
+        assert nodes.primary() == 1
+    assert heard[0] == heard[1]
+    assert all(word in heard[0] for word in ("too long", "quota", "permission denied"))

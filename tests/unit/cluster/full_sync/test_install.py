@@ -1,0 +1,551 @@
+"""A full sync is put in place: what clients notice, and what a crash leaves."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+
+import pytest
+from twisted.internet.defer import fail
+
+from nuntwist.cli.oplog import _repair
+from nuntwist.cluster.full_sync.receiver import RETRY_SECONDS as AGAIN
+from nuntwist.cluster.full_sync.state_file import NAME
+from nuntwist.errors import StartError, StorageUnavailable
+from nuntwist.files import Stopped
+from nuntwist.interfaces import IOplog
+from nuntwist.oplog.log import FileOplog
+from nuntwist.oplog.segment import SEGMENT_HEAD
+from nuntwist.snapshots.schedule import RETRY_SECONDS
+from nuntwist.snapshots.storage.manifest import manifest_name
+from nuntwist.testing import LineConnection
+from nuntwist.values import Epoch
+from tests.support.full_sync_pair import FullSyncPair, own_writes, trim, whole
+from tests.support.held_threads import Threads
+
+OWN = "divergent-3-1.op"
+"""What the secondary had alone, all of it."""
+
+
+@pytest.fixture
+def pair() -> FullSyncPair:
+    """The secondary has something of its own."""
+    pair = FullSyncPair()
+    pair.fill(30, 10)
+    own_writes(pair)
+    return pair
+
+
+def client(pair: FullSyncPair, name: str = "d") -> LineConnection:
+    found = pair.secondary.tcp()
+    assert found.ask(f"use-db {name} t") == "ok \n"
+    return found
+
+
+# -- clients ---------------------------------------------------------------------------------------
+
+
+def shared(keys: int = 0, kind: type[FullSyncPair] = FullSyncPair) -> FullSyncPair:
+    """Both have followed the same log for a while, with the database ``s``; then the secondary was
+    away for long."""
+    pair = kind()
+    pair.connect()
+    pair.admin.send("create-db s t")
+    pair.admin.send("use-db s t")
+    for number in range(keys):
+        pair.admin.send(f"set own{number} 1")
+    for key in "abcd":
+        pair.admin.send(f"set {key} 1")
+    pair.admin.send("create-user ann pwd")
+    pair.admin.send("set-permissions ann r a")
+    pair.run(1.0)
+    assert pair.same()
+    assert pair.placed == 0
+    pair.disconnect()
+    pair.admin.send("set a 2")
+    pair.admin.send("remove b")
+    pair.admin.send("set e 1")
+    pair.fill(5, 5)
+    pair.admin.send("use-db s t")
+    return pair
+
+
+def test_who_watches_is_told_of_what_changed_and_stays() -> None:
+    pair = shared()
+    watcher = client(pair, "s")
+    for key in "abcdef":
+        assert watcher.ask(f"watch {key}") == "ok \n"
+    pair.connect()
+    pair.run(1.0)
+    assert pair.placed == 1
+    assert sorted(watcher.received().split("\n")[:-1]) == [
+        "changed a 2",
+        "changed e 1",
+        "changed-version a 1 2",
+        "changed-version e 0 1",
+        "removed b",
+    ]
+    assert pair.secondary.node.counters.full_sync_changed_watches == 3
+    assert watcher.ask("get a") == "value 2\nok \n"
+    pair.admin.send("set c 7")
+    pair.run(1.0)
+    assert watcher.received() == "changed c 7\nchanged-version c 1 7\n"
+
+
+def test_sessions_rights_and_counts_of_connections_stay() -> None:
+    pair = shared()
+    user = pair.secondary.tcp()
+    assert user.ask("use-db s ann pwd") == "ok \n"
+    pair.admin.send("set-permissions ann r d")
+    other = client(pair, "s")
+    counted = other.ask("get-safe $connections")
+    pair.connect()
+    pair.run(1.0)
+    assert pair.placed == 1
+    assert other.ask("get-safe $connections") == counted
+    assert user.ask("get d") == "value 1\nok \n"
+    assert "permission denied" in user.ask("get a")
+    user.close()
+    assert "value-version" in other.ask("get-safe $connections") != counted
+    database = pair.secondary.node.catalogue.by_name[b"s"]
+    assert len(database.selected) == 1
+
+
+def test_of_a_database_that_is_gone_nothing_is_left() -> None:
+    pair = shared()
+    there = pair.secondary.admin("use-db $admin nun-pwd", "watch s", "watch d")
+    watcher = client(pair, "s")
+    watcher.ask("watch a")
+    pair.admin.send("drop-db s")
+    trim(pair.primary)
+    pair.connect()
+    pair.run(1.0)
+    assert pair.same()
+    assert watcher.received() == "error the database was dropped \n"
+    assert watcher.closed
+    assert there.received() == "removed s\nchanged d {}\nchanged-version d 0 {}\n"
+
+
+def test_another_database_of_the_same_id_and_name_is_another_one() -> None:
+    pair = FullSyncPair()
+    pair.admin.send("create-db d t")
+    trim(pair.primary)
+    pair.following.lead(Epoch(3, 2))
+    admin = pair.secondary.admin()
+    pair.secondary.oplog.replace(pair.primary.oplog.last, lambda: None)
+    number = pair.primary.node.catalogue.by_name[b"d"].number
+    pair.secondary.node.pipeline.journal.reset(number - 1, 0)
+    pair.secondary.oplog.replace(
+        pair.secondary.oplog.last.__class__(Epoch(2, 2), number - 1), lambda: None
+    )
+    pair.run(0.5)
+    admin.send("create-db d other")
+    assert pair.secondary.node.catalogue.by_name[b"d"].number == number
+    pair.following.stand_by("there")
+    mine = pair.secondary.tcp()
+    assert mine.ask("use-db d other") == "ok \n"
+    framed = pair.secondary.ws()
+    assert framed.ask("use-db d other") == ["ok \n"]
+    pair.primary.admin("use-db d t", "set k 1")
+    trim(pair.primary)
+    pair.connect()
+    pair.run(1.0)
+    assert pair.placed == 1
+    assert pair.same()
+    # Nobody has got into it with the token of the other.
+    assert mine.closed
+    assert framed.received_frames()[-1] == (8, b"\x03\xe9the database was replaced")
+    assert "Invalid token" in pair.secondary.tcp().ask("use-db d other")
+    assert client(pair).ask("get k") == "value 1\nok \n"
+
+
+@pytest.mark.many_cases
+def test_a_long_listing_is_of_what_was_there_when_it_began() -> None:
+    pair = shared(keys=3_000)
+    pair.admin.send("remove own1")
+    reader = client(pair, "s")
+    pair.on_placed = lambda: reader.protocol.dataReceived(b"keys\n")
+    reader.protocol.dataReceived(b"keys\n")
+    pair.delay = 0.0
+    pair.connect()
+    pair.run(1.0)
+    assert pair.placed == 1
+    answers = [line for line in reader.received().split("\n") if line.startswith("keys")]
+    before, after = (answer.removeprefix("keys ,").split(",") for answer in answers)
+    assert {"own0", "own1", "own2", "b"} <= set(before)
+    assert set(before) - set(after) == {"own1", "b"}
+    assert set(after) - set(before) == {"e"}
+    assert pair.same()
+
+
+# -- the log ---------------------------------------------------------------------------------------
+
+
+def test_what_only_this_node_has_is_kept_in_a_file(pair: FullSyncPair) -> None:
+    whole_log = pair.secondary.oplog.records(0, 1 << 20)
+    pair.connect()
+    pair.run()
+    assert pair.files.contents[OWN] == SEGMENT_HEAD + whole_log
+    assert pair.same()
+
+
+def test_what_a_snapshot_of_the_set_holds_is_not(pair: FullSyncPair) -> None:
+    pair.following.commit(20)
+    tail = pair.secondary.oplog.records(20, 1 << 20)
+    pair.connect()
+    pair.run()
+    assert pair.files.contents["divergent-3-21.op"] == SEGMENT_HEAD + tail
+
+
+def test_where_the_logs_part_is_known_what_comes_after_is(pair: FullSyncPair) -> None:
+    tail = pair.secondary.oplog.records(30, 1 << 20)
+    pair.connect()
+    pair.receiver.wanted(30)
+    pair.run()
+    assert pair.files.contents["divergent-3-31.op"] == SEGMENT_HEAD + tail
+    assert OWN not in pair.files.contents
+    assert pair.same()
+
+
+def test_nothing_is_kept_of_what_is_committed() -> None:
+    pair = shared()
+    pair.following.commit(pair.secondary.oplog.last.index)
+    pair.connect()
+    pair.run()
+    assert pair.same()
+    assert not [name for name in pair.files.contents if name.startswith("divergent")]
+
+
+class Late(FullSyncPair):
+    """The log of the secondary is durable when its threads say so."""
+
+    def make_log(self) -> IOplog:
+        self.threads = Threads()
+        return FileOplog(self.files, 2, self.threads, durability="disk")
+
+
+def test_what_waits_for_the_disk_is_told_that_it_is_gone() -> None:
+    pair = shared(kind=Late)
+    assert isinstance(pair, Late)
+    pair.following.lead(Epoch(3, 2))
+    writer, reader, watcher = client(pair, "s"), client(pair, "s"), client(pair, "s")
+    for key in "abx":
+        watcher.ask(f"watch {key}")
+    pair.threads.hold = True
+    writer.send("set x never")
+    reader.send("get x")
+    reader.send("get a")
+    assert (writer.received(), watcher.received()) == ("", "")
+    pair.following.stand_by("there")
+    assert "outcome unknown" in writer.received()
+    pair.connect()
+    pair.run(1.0)
+    # The end of the log is kept while the flush is still under way.
+    pair.threads.run_one(-1)
+    pair.run(1.0)
+    assert pair.placed == 1
+    assert reader.received().count("outcome unknown") == 2
+    told = watcher.received()
+    assert "never" not in told
+    assert {"changed a 2", "removed b"} <= set(told.split("\n"))
+    while pair.threads.busy:
+        pair.threads.run_one()
+        pair.run(0.1)
+    pair.threads.hold = False
+    pair.run(1.0)
+    assert pair.kept == 1
+    assert pair.same()
+    pair.admin.send("set x now")
+    pair.run(1.0)
+    assert pair.same()
+    assert watcher.received() == "changed x now\nchanged-version x 0 now\n"
+
+
+def test_by_commit_nothing_is_told_before_a_majority_has_it() -> None:
+    pair = shared()
+    pair.secondary.node.pipeline.journal.majority = True
+    pair.commits = False
+    watcher, reader = client(pair, "s"), client(pair, "s")
+    for key in "ab":
+        watcher.ask(f"watch {key}")
+    pair.connect()
+    pair.run(1.0)
+    assert pair.placed == 1
+    assert (watcher.received(), reader.ask("get a")) == ("", "")
+    assert reader.received() == ""
+    pair.following.commit(pair.primary.oplog.last.index)
+    pair.run(0.1)
+    assert reader.received() == "value 2\nok \n"
+    assert sorted(watcher.received().splitlines()) == [
+        "changed a 2",
+        "changed-version a 1 2",
+        "removed b",
+    ]
+
+
+# -- crashes ---------------------------------------------------------------------------------------
+
+
+def restarted(pair: FullSyncPair, power_lost: bool) -> bool:
+    """A new process on what the files hold.
+
+    :return: whether it starts from the file of a full sync.
+    """
+    pair.disconnect()
+    pair.files.restart(power_lost=power_lost)
+    pair.schedule.stop()
+    pair.start()
+    return NAME in pair.files.contents
+
+
+@pytest.mark.many_cases
+@pytest.mark.parametrize("power_lost", [False, True])
+def test_whatever_step_it_ends_in_it_has_the_old_state_or_the_new_one(power_lost: bool) -> None:
+    outcomes: list[str] = []
+    for stop_at in range(200):
+        pair = FullSyncPair()
+        pair.fill(30, 10)
+        own_writes(pair)
+        with contextlib.suppress(Stopped):
+            pair.secondary.oplog.sync()
+        before = pair.secondary.oplog.last
+        pair.files.stop_at = pair.files.steps + stop_at
+        with contextlib.suppress(Stopped):
+            pair.connect()
+            pair.run(1.0)
+        ended = pair.files.steps > pair.files.stop_at
+        from_file = restarted(pair, power_lost)
+        assert NAME + ".new" not in pair.files.contents
+        if pair.secondary.oplog.last == before:
+            outcomes.append("old")
+        else:
+            outcomes.append("file" if from_file else "new")
+            assert pair.same_after_a_restart()
+        if outcomes[-1] != "old":
+            # What only this node had was kept before anything went.
+            assert OWN in pair.files.contents
+        pair.connect()
+        pair.run(1.0)
+        assert pair.same_after_a_restart(), stop_at
+        assert pair.secondary.oplog.last == pair.primary.oplog.last
+        pair.run(RETRY_SECONDS)
+        assert not restarted(pair, power_lost)
+        assert pair.same_after_a_restart()
+        if not ended:
+            break
+    assert not ended
+    assert outcomes == sorted(outcomes, key=["old", "file", "new"].index)
+    assert set(outcomes) == {"old", "file", "new"}
+
+
+@pytest.mark.parametrize("step", ["open", "write", "sync", "rename", "remove", "truncate"])
+def test_a_disk_that_fails_leaves_the_old_state_or_a_log_that_says_so(
+    step: str, pair: FullSyncPair
+) -> None:
+    before = whole(pair.secondary)
+    pair.connect()
+    pair.files.failing[step] = errno.EIO
+    pair.run(2.0)
+    if pair.placed == 0:
+        assert whole(pair.secondary) == before
+    pair.files.failing.clear()
+    if pair.ended:
+        restarted(pair, False)
+        pair.connect()
+    pair.run(AGAIN + RETRY_SECONDS)
+    assert pair.same()
+    assert not restarted(pair, True)
+    assert pair.same_after_a_restart()
+
+
+def without_snapshots(pair: FullSyncPair) -> None:
+    pair.schedule.stop()
+    pair.connect()
+    pair.run(1.0)
+    assert (pair.placed, pair.kept) == (1, 0)
+
+
+def test_a_start_replays_the_log_after_the_file(pair: FullSyncPair) -> None:
+    without_snapshots(pair)
+    for command in ("drop-db e", "use-db d t", "remove k2", "create-db e t", "set k3 later"):
+        pair.admin.send(command)
+    pair.run(1.0)
+    assert restarted(pair, False)
+    assert pair.same()
+    pair.run(1.0)
+    assert not restarted(pair, True)
+    assert pair.same_after_a_restart()
+
+
+def test_a_start_does_not_take_the_file_for_committed(pair: FullSyncPair) -> None:
+    pair.commits = False
+    without_snapshots(pair)
+    assert restarted(pair, False)
+    assert pair.secondary.node.pipeline.journal.committed == 0
+    pair.run(60.0)
+    assert not pair.secondary.storage.held
+
+
+def test_the_log_stays_as_long_as_the_file(pair: FullSyncPair) -> None:
+    without_snapshots(pair)
+    base = pair.secondary.oplog.base
+    assert pair.installing.release(base - 1) == base
+    pair.files.failing["remove"] = errno.EIO
+    assert pair.installing.release(base + 5) == base
+
+
+@pytest.mark.parametrize("lost", [slice(20, 21), slice(400, 401), slice(-3, None), slice(None)])
+def test_a_damaged_file_stops_the_start(pair: FullSyncPair, lost: slice) -> None:
+    without_snapshots(pair)
+    del pair.files.contents[NAME][lost]
+    with pytest.raises(StartError, match=r"full-sync .* move the data directory away"):
+        restarted(pair, False)
+
+
+def test_a_missing_file_stops_the_start(pair: FullSyncPair) -> None:
+    without_snapshots(pair)
+    del pair.files.contents[NAME]
+    with pytest.raises(StartError, match="a snapshot or the beginning of the log is missing"):
+        restarted(pair, False)
+
+
+def test_a_repair_leaves_the_log_after_the_file_alone(pair: FullSyncPair) -> None:
+    without_snapshots(pair)
+    del pair.files.contents["oplog.base"][3]
+    before = pair.files.copy().contents
+    assert _repair(pair.files, yes=True) == 1
+    assert pair.files.contents == before
+
+
+def test_the_first_round_after_it_has_all_databases(pair: FullSyncPair) -> None:
+    without_snapshots(pair)
+    pair.secondary.admin("snapshot false d")
+    pair.run(1.0)
+    assert set(pair.secondary.storage.held) == set(pair.primary.node.catalogue.by_id)
+
+
+def test_an_old_snapshot_that_could_not_be_removed_does_not_return(pair: FullSyncPair) -> None:
+    pair.following.commit(pair.secondary.oplog.last.index)
+    pair.secondary.node.snapshots.take_changed()
+    pair.run(0.1)
+    mine = manifest_name(pair.secondary.node.catalogue.by_name[b"mine"].number)
+    pair.on_placed = lambda: pair.files.failing.update(remove=errno.EIO)
+    pair.connect()
+    pair.run(1.0)
+    assert mine in pair.files.contents
+    pair.files.failing.clear()
+    pair.run(RETRY_SECONDS)
+    assert pair.kept
+    assert mine not in pair.files.contents
+
+
+def test_snapshots_that_fail_are_tried_again_while_it_follows(pair: FullSyncPair) -> None:
+    pair.on_placed = lambda: pair.files.failing.update(rename=errno.ENOSPC)
+    pair.connect()
+    pair.run(1.0)
+    assert (pair.placed, pair.kept) == (1, 0)
+    pair.admin.send("use-db d t")
+    pair.admin.send("set k1 later")
+    pair.run(1.0)
+    assert pair.same()
+    pair.files.failing.clear()
+    pair.run(RETRY_SECONDS)
+    assert pair.kept == 1
+    assert not restarted(pair, True)
+    assert pair.same_after_a_restart()
+
+
+def test_a_copy_in_s3_that_fails_holds_up_nothing(pair: FullSyncPair) -> None:
+    unreachable = StorageUnavailable("no route")
+    pair.secondary.storage.finish_round = lambda: fail(unreachable)  # type: ignore[method-assign]
+    pair.connect()
+    pair.run(1.0)
+    assert (pair.placed, pair.kept) == (1, 1)
+
+
+def test_a_database_dropped_meanwhile_has_no_snapshot(pair: FullSyncPair) -> None:
+    held = Threads()
+    pair.secondary.storage.in_thread = held  # type: ignore[attr-defined]  # to be between
+    pair.connect()
+    held.hold = True
+    pair.run(1.0)
+    assert (pair.placed, pair.kept) == (1, 0)
+    number = pair.primary.node.catalogue.by_name[b"e"].number
+    pair.admin.send("drop-db e")
+    pair.run(1.0)
+    held.hold = False
+    while held.busy:
+        held.run_one()
+        pair.run(0.1)
+    pair.run(1.0)
+    assert pair.kept == 1
+    assert number not in pair.secondary.storage.held
+    assert pair.same()
+    assert not restarted(pair, False)
+    assert pair.same_after_a_restart()
+
+
+def test_the_files_of_what_was_before_are_gone(pair: FullSyncPair) -> None:
+    done: list[object] = []
+    pair.following.commit(pair.secondary.oplog.last.index)
+    pair.secondary.node.snapshots.take_changed().addBoth(done.append)
+    pair.run(0.1)
+    assert done == [None]
+    assert len(pair.secondary.storage.held) == 3
+    pair.connect()
+    pair.run()
+    assert set(pair.secondary.storage.held) == set(pair.primary.node.catalogue.by_id)
+    assert not restarted(pair, True)
+    assert pair.same_after_a_restart()
+
+
+def test_snapshots_under_way_end_first(pair: FullSyncPair) -> None:
+    held = Threads()
+    pair.secondary.storage.in_thread = held  # type: ignore[attr-defined]  # to be between
+    pair.following.commit(pair.secondary.oplog.last.index)
+    held.hold = True
+    pair.secondary.node.snapshots.take_changed()
+    pair.run(0.1)
+    pair.connect()
+    pair.run(1.0)
+    assert pair.receiver._installs
+    assert NAME not in pair.files.contents
+    held.hold = False
+    while held.busy:
+        held.run_one()
+        pair.run(0.1)
+    pair.run(1.0)
+    assert (pair.placed, pair.kept) == (1, 1)
+    assert pair.same()
+
+
+def test_snapshots_that_wait_for_a_majority_are_given_up(pair: FullSyncPair) -> None:
+    done: list[object] = []
+    pair.secondary.node.snapshots.take_changed().addErrback(done.append)
+    pair.run(1.0)
+    assert done == []
+    pair.connect()
+    pair.run(1.0)
+    assert len(done) == 1
+    assert (pair.placed, pair.kept) == (1, 1)
+    assert pair.same()
+
+
+def test_a_copy_that_is_not_wanted_any_more_is_not_put_in_place(pair: FullSyncPair) -> None:
+    before = whole(pair.secondary)
+    held = Threads()
+    pair.secondary.storage.in_thread = held  # type: ignore[attr-defined]  # to be between
+    pair.following.commit(pair.secondary.oplog.last.index)
+    held.hold = True
+    pair.secondary.node.snapshots.take_changed()
+    pair.connect()
+    pair.run(1.0)
+    assert pair.receiver._installs
+    pair.receiver.end()
+    held.hold = False
+    while held.busy:
+        held.run_one()
+        pair.run(0.1)
+    pair.run(1.0)
+    assert pair.placed == 0
+    assert whole(pair.secondary) == before

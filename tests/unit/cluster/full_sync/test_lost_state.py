@@ -1,0 +1,72 @@
+"""A member that is killed in a full sync, or has lost its log and snapshots."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+from twisted.internet.defer import execute
+
+from nuntwist.cluster.election.hard_state import Identity
+from nuntwist.cluster.full_sync.state_file import NAME
+from nuntwist.config import NodeConfig
+from nuntwist.files import MemoryFiles
+from nuntwist.server.replicas import Replicas, World
+from nuntwist.testing import MemoryNode
+from tests.support.quiet_set import QuietSet
+
+
+@pytest.mark.parametrize("file", [NAME + ".new", NAME])
+def test_after_a_kill_in_a_full_sync_the_set_survives_the_loss_of_its_primary(file: str) -> None:
+    nodes = QuietSet(write_concern="majority")
+    primary = nodes.form()
+    nodes.ask(primary, "create-db d t", "use-db d t", "set k kept")
+    node = nodes.nodes[2]
+    node.process.run(node.node.replica_set.full_sync)
+    while file not in node.disk.names():
+        assert nodes.clock.seconds() < 10.0
+        nodes.run(0.0001)
+    node.crash()
+    nodes.nodes[primary].crash()
+    nodes.start(2)
+    nodes.run(5.0)
+    assert nodes.ask(2, "use-db d t", "set new 1", "get k")[-2:] == ["ok \n", "value kept\nok \n"]
+
+
+def test_a_full_sync_is_not_visible_after_a_restart_until_it_is_committed() -> None:
+    nodes = QuietSet(write_concern="majority")
+    nodes.ask(nodes.form(), "create-db d t")
+    node = nodes.nodes[2]
+    node.process.run(node.node.replica_set.full_sync)
+    while NAME not in node.disk.names():
+        assert nodes.clock.seconds() < 10.0
+        nodes.run(0.0001)
+    for one in nodes.running():
+        one.crash()
+    nodes.start(2)
+    assert node.node.pipeline.journal.visible < node.oplog.base
+
+
+def test_it_creates_no_set_of_its_own_while_the_others_are_away() -> None:
+    nodes = QuietSet(write_concern="majority")
+    nodes.ask(nodes.form(), "create-db d t", "use-db d t", "set k kept")
+    for one in nodes.running():
+        one.crash()
+    nodes.nodes[2].disk = MemoryFiles()
+    nodes.start(2)
+    nodes.run(10.0)
+    assert nodes.primaries() == []
+    nodes.start(1, 3)
+    nodes.until(nodes.is_formed)
+    nodes.run(1.0)
+    assert nodes.ask(2, "use-db d t", "get k")[-1] == "value kept\nok \n"
+
+
+def test_it_does_not_serve_alone_when_it_is_started_without_addresses() -> None:
+    empty = MemoryNode(in_set=True)
+    identity = Identity(MemoryFiles(), random.Random(1))
+    identity.save(formed=7)
+    world = World(random.Random(1), lambda address: None, "", bytes, execute)
+    Replicas(NodeConfig(), empty.node, identity, MemoryFiles(), empty.clock, world).start()
+    empty.clock.advance(5.0)
+    assert empty.node.replica_set.not_serving() == "no primary is known"

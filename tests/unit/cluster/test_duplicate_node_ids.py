@@ -1,0 +1,124 @@
+"""Two processes with one node id, as after a copy of a data directory: the second takes no part."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+from twisted.logger import LogEvent, formatEvent, globalLogPublisher
+
+from nuntwist.files import MemoryFiles
+from tests.simulation.node import SimulatedNode
+from tests.support.quiet_set import QuietSet
+
+
+@pytest.fixture
+def errors() -> Iterator[list[str]]:
+    """The lines of the log that are errors."""
+    lines: list[str] = []
+
+    def observe(event: LogEvent) -> None:
+        if event["log_level"].name in ("error", "critical"):
+            lines.append(formatEvent(event))
+
+    globalLogPublisher.addObserver(observe)
+    yield lines
+    globalLogPublisher.removeObserver(observe)
+
+
+def put_copy(set_: QuietSet, original: int, place: int) -> SimulatedNode:
+    """Let a node that never ran have the data directory of another one."""
+    node, other = set_.nodes[place], set_.nodes[original]
+    node.identity_files, node.disk = other.identity_files.copy(), other.disk.copy()
+    # Its id is in the directory.
+    node.lives = 1
+    return node
+
+
+def takes_no_part(node: SimulatedNode) -> bool:
+    return node.member.withdrawn and not node.member.peers.links
+
+
+@pytest.mark.parametrize("at_once", [True, False])
+def test_a_copy_of_a_lone_node_is_refused(errors: list[str], at_once: bool) -> None:
+    set_ = QuietSet(2)
+    set_.start(1)
+    set_.until(set_.primaries)
+    set_.ask(1, "create-db d t", "use-db d t", "set k 1")
+    set_.nodes[1].crash()
+    put_copy(set_, 1, 2)
+    set_.start(1)
+    if not at_once:
+        set_.run(5.0)
+    set_.start(2)
+    set_.run(5.0)
+    first, second = set_.nodes[1], set_.nodes[2]
+    if at_once and first.member.withdrawn:
+        first, second = second, first
+    assert set_.primaries() == [first.place]
+    assert takes_no_part(second)
+    assert len(errors) == 2
+    assert any(f"already in use by {first.address}" in line for line in errors)
+    assert any(f"{second.address} uses it, too" in line for line in errors)
+    assert all("move its data directory away and start it again" in line for line in errors)
+    set_.run(60.0)
+    assert len(errors) == 2
+    # What the error says to do helps.
+    second.crash()
+    second.identity_files, second.disk = MemoryFiles(), MemoryFiles()
+    second.lives, second.generation = 0, 1
+    second.start()
+    set_.until(set_.is_formed)
+    assert set_.primaries() == [first.place]
+
+
+@pytest.mark.parametrize("they_meet", [True, False])
+@pytest.mark.many_cases
+def test_a_copy_of_a_member_beside_it_is_refused(errors: list[str], they_meet: bool) -> None:
+    """Where the two do not reach each other, the others refuse it."""
+    set_ = QuietSet(4)
+    set_.start(1)
+    set_.until(set_.primaries)
+    set_.start(2, 3)
+    set_.until(lambda: len(set_.nodes[1].member.peers.members) == 3)
+    set_.run(1.0)
+    copy = put_copy(set_, 3, 4)
+    if not they_meet:
+        set_.network.cut |= {(3, 4), (4, 3)}
+    set_.start(4)
+    set_.run(60.0)
+    assert copy.member.withdrawn is they_meet
+    assert copy.member.peers.links == {}
+    assert set_.primaries() == [1]
+    if they_meet:
+        first, second = sorted(errors)
+        assert first.startswith("node id 0000000000000003 is already in use by node-3:3014: this")
+        assert "is in use by node-3:3014, and node-4:3014 uses it, too" in second
+    else:
+        assert sum("by node-3:3014, and node-4:3014 uses it, too" in line for line in errors) == 2
+    told = set_.nodes[1].member.peers.links[3].peer
+    assert told is not None
+    assert told.run == set_.nodes[3].member.run
+    assert sorted(set_.nodes[1].member.peers.members) == [1, 2, 3]
+
+
+def test_a_member_that_comes_back_at_once_is_let_in(errors: list[str]) -> None:
+    """The others do not know yet that the connection of the process before is gone."""
+    set_ = QuietSet()
+    primary = set_.form()
+    back = next(place for place in set_.places if place != primary)
+    node = set_.nodes[back]
+    ways = {(back, other) for other in set_.places if other != back}
+    set_.network.cut |= ways
+    node.crash()
+    # What has ended is never heard of: as when a machine is switched off and on.
+    for end in list(set_.network.ends):
+        if end.other.place == back:
+            end.other.under_way.clear()
+    set_.network.cut -= ways
+    node.start()
+    took = set_.until(lambda: node.member.voter.election.primary == primary)
+    # The silence after which a connection is cut off is a second; then the next attempt counts.
+    assert 0.5 < took < 2.0
+    set_.until(set_.is_formed)
+    assert errors == []

@@ -1,0 +1,45 @@
+"""docs/reference/json.md has the table of methods, and its conversations are so."""
+
+from __future__ import annotations
+
+import gzip
+import re
+
+from nuntwist.dialects.jsonrpc.parser import METHODS
+from nuntwist.testing import MemoryNode
+from tests.support.documents import ROOT, blocks
+
+PAGE = ROOT / "docs/reference/json.md"
+
+
+def test_each_parameter_is_explained() -> None:
+    for method in METHODS.values():
+        fields = method.params.__struct_fields__
+        assert set(re.findall(r"\w+", method.takes)) <= set(fields)
+        assert [name for name in fields if not re.search(rf"`\[?{name}\b", PAGE.read_text())] == []
+
+
+def test_the_conversations_are_so() -> None:
+    node, opaque = MemoryNode(), dict[str, str]()
+    node.admin("create-db board board-token")
+
+    def short(found: re.Match[str]) -> str:
+        letter = found[1][0].upper()
+        count = sum(name[0] == letter for name in opaque.values())
+        return f'"{found[1]}":"{opaque.setdefault(found[2], f"{letter}{count + 1}")}"'
+
+    first, second = blocks(PAGE, "conversation")
+    for text in (first, second):
+        line = node.tcp()
+        line.send("hello v1")
+        for exchange in text.split("→ ")[1:]:
+            request, _, answers = exchange.partition("\n")
+            for real, name in opaque.items():
+                request = request.replace(f'"{name}"', f'"{real}"')
+            got = re.sub(r'"(version|position)":"(.*?)"', short, line.ask(request))
+            assert got.replace('{"jsonrpc":"2.0",', "← {") == answers
+        line.close()
+
+
+def test_the_module_is_small() -> None:
+    assert len(gzip.compress(MemoryNode().request(b"GET", path=b"/nuntwist.js")[1])) <= 10 << 10

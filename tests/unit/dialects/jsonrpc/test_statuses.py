@@ -1,0 +1,59 @@
+"""Each refusal in the JSON dialect has the status that tells a client what to do."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from nuntwist.testing import MemoryNode
+from tests.support.signed_tokens import NOW, node_with, signed
+
+
+@pytest.mark.parametrize(
+    "claims",
+    [
+        *({"exp": NOW - 1}, {"exp": None}, {"exp": "soon"}, {"nbf": NOW + 100}),
+        *({"db": "other"}, {"aud": "other"}, {"sub": "all"}, {"sub": None}, {"permissions": "?"}),
+    ],
+)
+def test_a_token_that_does_not_count_is_unauthorized(claims: dict[str, Any]) -> None:
+    node, token = node_with(), signed(**claims)
+    error = node.page().call("login", database="d", token=token)
+    assert (error["code"], error["data"]["kind"]) == (401, "unauthorized")
+    assert not error["message"].startswith(("unauthorized", "Invalid token"))
+    for path in (b"keys/a1", b"events?watch=a1"):
+        bearer = b"Authorization: Bearer " + token.encode()
+        head = node.request(b"GET", "", b"/v1/db/d/" + path, bearer)[0].lower()
+        assert head.split()[1] == b"401"
+        assert b"www-authenticate: bearer" in head
+
+
+@pytest.mark.parametrize("text", ["[", "[1,", "[]]", '"a', "1 2", "truth", '{"method":5,'])
+def test_malformed_json_is_a_parse_error_however_it_begins(text: str) -> None:
+    page = MemoryNode().page()
+    page.send(text)
+    assert [one["error"]["code"] for one in page.messages()] == [-32700]
+
+
+@pytest.mark.parametrize(
+    ("text", "code", "message"),
+    [
+        ("set-safe k 0 old", 409, "Invalid version!"),
+        ("create-db d t", 409, "database already exists"),
+        ("drop-user nobody", 404, "no such user: nobody"),
+        ("set $connections 1", 403, "$connections cannot be changed"),
+        ("remove $$token", 403, "$$token key cannot be removed"),
+        ("set $conflicts_k_1 1", 403, "conflict keys cannot be changed"),
+        ("set $$lifetime_k 1", 403, "the server alone writes"),
+        pytest.param(f"create-db {'n' * 5_000} t", 413, "name too long", id="name"),
+        pytest.param("set-permissions all r " + "a," * 1_000, 413, "permission list", id="list"),
+    ],
+)
+def test_refusals_of_classic_commands(text: str, code: int, message: str) -> None:
+    node = MemoryNode()
+    node.admin("create-db d tok", "use-db d tok", "set-safe k 5 new")
+    page = node.page("d")
+    page.call("command", text="auth nun nun-pwd")
+    error = page.call("command", text=text)
+    assert (error["code"], error["message"][: len(message)]) == (code, message)

@@ -1,0 +1,220 @@
+"""The figures for Prometheus: their form, and that they follow what happens."""
+
+from __future__ import annotations
+
+import dataclasses
+import re
+from pathlib import Path
+
+import pytest
+from prometheus_client.parser import text_string_to_metric_families
+from twisted.internet.defer import execute
+
+from nuntwist.counters import BOUNDS, EVENTS, Counters, Histogram
+from nuntwist.database.limits import Limits
+from nuntwist.files import MemoryFiles
+from nuntwist.net.http.monitoring import (
+    Monitoring,
+)
+from nuntwist.net.websocket import WebSocketFactory
+from nuntwist.oplog.log import FileOplog
+from nuntwist.testing import MemoryNode
+from tests.simulation.node import SimulatedNode
+from tests.support.quiet_set import QuietSet
+
+SHOWN_OTHERWISE = {"connections", "gets", "sets"}
+"""Counters that are part of a figure with others."""
+
+Figures = dict[str, float]
+"""Values by name, with the labels as Prometheus writes them."""
+
+
+def read(text: bytes) -> Figures:
+    figures = {}
+    for family in text_string_to_metric_families(text.decode()):
+        for sample in family.samples:
+            labels = ",".join(f'{name}="{value}"' for name, value in sorted(sample.labels.items()))
+            name = sample.name + (f"{{{labels}}}" if labels else "")
+            assert name not in figures
+            figures[name] = sample.value
+    return figures
+
+
+def text_of(node: MemoryNode) -> bytes:
+    return node.monitoring.text()
+
+
+def figures_of(node: MemoryNode) -> Figures:
+    return read(text_of(node))
+
+
+def figures_in_set(node: SimulatedNode) -> Figures:
+    policy, lines = node._policy, node._lines
+    frames = WebSocketFactory(node.node.pipeline, policy, node.process)
+    return read(
+        Monitoring(lambda: node.node.replica_set, node.node.catalogue, lines, frames).text()
+    )
+
+
+def test_names_and_texts_follow_the_conventions() -> None:
+    text = text_of(MemoryNode())
+    families = list(text_string_to_metric_families(text.decode()))
+    assert len({family.name for family in families}) == len(families) > 40
+    for family in families:
+        assert family.name.startswith(("nuntwist_", "process_"))
+        assert family.documentation.endswith("."), family.name
+        assert family.documentation[0].isupper() or family.documentation[0].isdigit()
+        assert not family.name.endswith(("_ms", "_total_total", "_kb"))
+        assert family.type in ("counter", "gauge", "histogram")
+
+
+def test_every_counter_is_shown() -> None:
+    numbers = {f.name for f in dataclasses.fields(Counters) if f.type == "int"} - SHOWN_OTHERWISE
+    assert numbers == set(EVENTS)
+
+
+def test_the_documents_name_metrics_that_are() -> None:
+    page = (Path(__file__).parents[4] / "docs/operations/monitoring.md").read_text()
+    shown = set(re.findall(r"# TYPE (\S+)", text_of(MemoryNode()).decode()))
+    appear_later = {
+        "nuntwist_snapshot_last_success_timestamp_seconds",
+        "nuntwist_replication_lag_operations",
+    }
+    named = set(re.findall(r"\b(?:nuntwist|process)_[a-z_]+[a-z]\b", page))
+    assert len(named) > 15
+    assert named <= shown | appear_later
+
+
+def test_figures_follow_what_clients_do() -> None:
+    node = MemoryNode()
+    node.admin("create-db d t", "create-db e t").close()
+    line, socket = node.tcp(), node.ws()
+    line.send("use-db d t")
+    line.send("set k 1")
+    line.deliver(b"set k 1\nset k 2\nget k\nget k\nset $k 3\nincrement n\nget\nnope\n")
+    socket.ask("use-db d t; watch k; watch longer; get k")
+    assert node.post("use-db d t; get k") == "empty;value 2\n"
+    figures = figures_of(node)
+    commands = {
+        name.split('"')[1]: value
+        for name, value in figures.items()
+        if name.startswith("nuntwist_commands_total")
+    }
+    assert commands == {
+        **{"auth": 1, "create-db": 2, "use-db": 3, "set": 4, "get": 4, "increment": 1},
+        **{"watch": 2, "invalid": 2},
+    }
+    assert figures["nuntwist_command_errors_total"] == 2
+    assert figures['nuntwist_connections{transport="tcp"}'] == 1
+    assert figures['nuntwist_connections{transport="websocket"}'] == 1
+    assert figures['nuntwist_connections{transport="http"}'] == 0
+    assert figures["nuntwist_watchers"] == 1
+    assert figures["nuntwist_watches"] == 2
+    assert figures["nuntwist_databases"] == 2
+    # k, $k, n, $connections and two of $$token.
+    assert figures["nuntwist_keys"] == 6
+    assert figures["nuntwist_is_primary"] == figures["nuntwist_has_primary"] == 1
+    assert figures["nuntwist_log_last_index"] == node.oplog.last.index > 0
+    socket.send("unwatch k")
+    assert figures_of(node)["nuntwist_watchers"] == 1
+    socket.close()
+    figures = figures_of(node)
+    assert figures["nuntwist_watchers"] == figures["nuntwist_watches"] == 0
+    assert figures['nuntwist_connections{transport="websocket"}'] == 0
+
+
+def test_one_read_in_128_is_timed_until_its_answers_leave() -> None:
+    node = MemoryNode()
+    node.admin("create-db d t").close()
+    line = node.tcp()
+    line.send("use-db d t")
+    name = "nuntwist_command_latency_seconds"
+    before = figures_of(node)[f"{name}_count"]
+    for _ in range(128 * 3):
+        line.send("set k 1")
+    figures = figures_of(node)
+    assert figures[f"{name}_count"] == before + 3
+    assert figures[f'{name}_bucket{{le="0.0001"}}'] == figures[f'{name}_bucket{{le="+Inf"}}']
+
+
+def test_buckets_hold_what_is_at_most_as_long_as_their_bounds() -> None:
+    histogram = Histogram()
+    for seconds in (0.0, BOUNDS[0], BOUNDS[0] * 1.01, BOUNDS[-1], 1000.0):
+        histogram.observe(seconds)
+    assert histogram.buckets == [2, 1, *[0] * (len(BOUNDS) - 3), 1, 1]
+    assert histogram.sum == pytest.approx(BOUNDS[0] * 2.01 + BOUNDS[-1] + 1000.0)
+
+
+def test_snapshots_and_their_failures() -> None:
+    node = MemoryNode()
+    admin = node.admin("create-db d t")
+    last = "nuntwist_snapshot_last_success_timestamp_seconds"
+    assert last not in figures_of(node)
+    node.clock.advance(100.0)
+    admin.send("snapshot false d")
+    figures = figures_of(node)
+    assert figures["nuntwist_snapshots_total"] == 1
+    assert figures[last] == pytest.approx(node.node.wall(), abs=1.0)
+    assert figures["nuntwist_snapshot_failures_total"] == 0
+
+
+def test_a_log_that_takes_no_writes_shows() -> None:
+    disk = MemoryFiles()
+    node = MemoryNode(oplog=FileOplog(disk, 1, execute))
+    node.admin("create-db d t").close()
+    line = node.tcp()
+    assert figures_of(node)["nuntwist_log_failing"] == 0
+    disk.room = 0
+    line.send("use-db d t\nset k 1")
+    assert figures_of(node)["nuntwist_log_failing"] == 1
+
+
+def test_a_client_that_does_not_read_shows() -> None:
+    node = MemoryNode(limits=Limits(output_limit=1 << 20))
+    node.admin("create-db d t").close()
+    watcher, writer = node.tcp(), node.tcp()
+    watcher.send("use-db d t\nwatch k")
+    writer.send("use-db d t")
+    node.node.pipeline.connections.set_paused(watcher.protocol.client, True)
+    writer.send("set k " + "x" * 1000)
+    assert 1000 < figures_of(node)["nuntwist_output_pending_bytes"] < 3000
+
+
+def test_the_lag_of_replicas_on_both_sides() -> None:
+    set_ = QuietSet()
+    primary = set_.form()
+    set_.ask(primary, "create-db d t")
+    set_.until(set_.is_formed)
+    behind = next(place for place in set_.places if place != primary)
+    lag = "nuntwist_replica_lag_operations"
+    names = [f'{{replica="{node.address}"}}' for node in set_.running() if node.place != primary]
+    figures = figures_in_set(set_.nodes[primary])
+    assert [figures[lag + name] for name in names] == [0, 0]
+    assert [figures["nuntwist_replica_connected" + name] for name in names] == [1, 1]
+    assert figures["nuntwist_is_primary"] == 1
+    assert "nuntwist_replication_lag_operations" not in figures
+    figures = figures_in_set(set_.nodes[behind])
+    assert figures["nuntwist_is_primary"] == 0
+    assert figures["nuntwist_replication_lag_operations"] == 0
+    assert lag + names[0] not in figures
+    # What is on its way is missing there.
+    set_.network.delays[primary, behind] = (0.2, 0.2)
+    set_.ask(primary, "use-db d t", "set a 1", "set b 2")
+    figures = figures_in_set(set_.nodes[primary])
+    address = set_.nodes[behind].address
+    assert figures[f'{lag}{{replica="{address}"}}'] > 0
+    set_.run(5.0)
+    assert figures_in_set(set_.nodes[primary])[f'{lag}{{replica="{address}"}}'] == 0
+
+
+def test_a_forwarded_write_counts_where_the_client_is() -> None:
+    set_ = QuietSet()
+    primary = set_.form()
+    set_.ask(primary, "create-db d t")
+    set_.until(set_.is_formed)
+    secondary = next(place for place in set_.places if place != primary)
+    name = 'nuntwist_commands_total{command="set"}'
+    before = figures_in_set(set_.nodes[primary])[name]
+    assert set_.ask(secondary, "use-db d t", "set k 1", "set k 2")[-1] == "ok \n"
+    assert figures_in_set(set_.nodes[secondary])[name] == 2
+    assert figures_in_set(set_.nodes[primary])[name] == before

@@ -1,0 +1,219 @@
+"""/metrics, /healthz and /readyz: who is answered, and what."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from twisted.internet.address import IPv4Address, IPv6Address, UNIXAddress
+
+from nuntwist.net.http.monitoring import ELSEWHERE
+from nuntwist.net.http.site import HttpSite
+from nuntwist.net.limits import PolicySettings
+from nuntwist.testing import Connection, MemoryNode
+from tests.support.full_sync_pair import small_pieces
+from tests.support.quiet_set import QuietSet
+
+HERE = IPv4Address("TCP", "127.0.0.1", 4000)
+THERE = IPv4Address("TCP", "192.0.2.7", 4000)
+PROXY = PolicySettings(proxies=("127.0.0.1",))
+
+
+def not_ready(node: Any) -> str | None:
+    """The reason that /readyz gives for a member of a set."""
+    front = MemoryNode()
+    front.monitoring.replica_set = lambda: node.node.replica_set
+    status, _, text = ask(front, "/readyz")
+    return None if status == 200 else text.removeprefix("not ready: ").strip()
+
+
+def ask(
+    node: MemoryNode,
+    path: str,
+    peer: object = HERE,
+    method: str = "GET",
+    site: HttpSite | None = None,
+    version: str = "1.1",
+    **headers: str,
+) -> tuple[int, dict[str, str], str]:
+    """Make a request; gives the status, the headers in lower case, and the body."""
+    connection = Connection(node, site or node.site)
+    connection.transport.peerAddr = peer
+    sent = {"host": "localhost:3013"} | headers
+    lines = "".join(f"{name.replace('_', '-')}: {value}\r\n" for name, value in sent.items())
+    connection.deliver(f"{method} {path} HTTP/{version}\r\n{lines}\r\n".encode())
+    head, _, body = connection.taken().decode().partition("\r\n\r\n")
+    connection.close()
+    status, *told = head.split("\r\n")
+    return int(status.split()[1]), dict(one.lower().split(": ", 1) for one in told), body
+
+
+@pytest.mark.parametrize("peer", [HERE, THERE])
+def test_anybody_may_ask_whether_a_node_is_there_and_ready(peer: object) -> None:
+    node = MemoryNode()
+    for path, answer in (("/healthz", "ok\n"), ("/readyz", "ready\n")):
+        status, headers, body = ask(node, path, peer)
+        assert (status, body) == (200, answer)
+        assert headers["cache-control"] == "no-store"
+        status, headers, body = ask(node, path, peer, "HEAD")
+        assert (status, headers["content-length"], body) == (200, str(len(answer)), "")
+
+
+def test_metrics_have_the_type_that_prometheus_reads() -> None:
+    status, headers, body = ask(MemoryNode(), "/metrics")
+    assert status == 200
+    assert headers["content-type"] == "text/plain; version=0.0.4; charset=utf-8"
+    assert "\nnuntwist_is_primary 1.0\n" in body
+    status, headers, body = ask(MemoryNode(), "/metrics", method="HEAD")
+    assert status == 200
+    assert int(headers["content-length"]) > 1000
+    assert body == ""
+
+
+@pytest.mark.parametrize(
+    ("peer", "headers", "policy", "shown"),
+    [
+        (HERE, {}, None, True),
+        (IPv6Address("TCP", "::1", 4000), {"host": "[::1]:3013"}, None, True),
+        (UNIXAddress("/run/nun.sock"), {}, None, True),
+        (THERE, {}, None, False),
+        (THERE, {"x_forwarded_for": "127.0.0.1"}, None, False),
+        # A proxy on this machine brings others.
+        (HERE, {"x_forwarded_for": "192.0.2.7"}, None, False),
+        (HERE, {"x_forwarded_for": "127.0.0.1"}, None, False),
+        (HERE, {"forwarded": "for=127.0.0.1"}, None, False),
+        (HERE, {"x_real_ip": "127.0.0.1"}, None, False),
+        (HERE, {"via": "1.1 proxy"}, None, False),
+        (HERE, {"host": "db.example.com"}, None, False),
+        (HERE, {"host": "]"}, None, False),
+        # One that is trusted is believed whom it brings.
+        (HERE, {"x_forwarded_for": "192.0.2.7"}, PROXY, False),
+        (HERE, {"x_forwarded_for": "127.0.0.1, 192.0.2.7"}, PROXY, False),
+        (HERE, {"x_forwarded_for": "127.0.0.2"}, PROXY, True),
+    ],
+)
+def test_metrics_are_for_this_machine(
+    peer: object, headers: dict[str, str], policy: PolicySettings | None, shown: bool
+) -> None:
+    status, _, body = ask(MemoryNode(policy=policy), "/metrics", peer, **headers)
+    assert status == (200 if shown else 403)
+    assert ("nuntwist_" in body) is shown
+    if not shown:
+        assert body == ELSEWHERE.decode()
+
+
+def test_pages_of_other_origins_cannot_read_them() -> None:
+    """A browser on this machine is on this machine, whatever page it shows."""
+    for path in ("/metrics", "/healthz", "/readyz"):
+        status, headers, _ = ask(MemoryNode(), path, origin="https://evil.example")
+        assert status == 200
+        assert "access-control-allow-origin" not in headers
+
+
+def test_metrics_are_not_for_a_proxy_that_adds_no_header() -> None:
+    """nginx with a ``proxy_pass`` alone."""
+    headers = {"host": "127.0.0.1:3013", "connection": "close"}
+    assert ask(MemoryNode(), "/metrics", **headers)[0] == 200
+    assert ask(MemoryNode(), "/metrics", version="1.0", **headers)[0] == 403
+    assert ask(MemoryNode(), "/readyz", version="1.0", **headers)[0] == 200
+
+
+def test_an_address_of_their_own_shows_them_to_everybody_and_takes_no_commands() -> None:
+    node = MemoryNode()
+    site = HttpSite(node.monitoring, node.policy, node.clock, 0, node.node.pipeline)
+    for path in ("/metrics", "/healthz", "/readyz"):
+        assert ask(node, path, THERE, site=site, host="db.example.com")[0] == 200
+    assert ask(node, "/", THERE, site=site)[0] == 404
+    connection = Connection(node, site)
+    connection.deliver(b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 4\r\n\r\nping")
+    assert connection.taken().startswith(b"HTTP/1.1 413 ")
+
+
+@pytest.mark.parametrize("path", ["/metrics", "/healthz", "/readyz"])
+def test_these_paths_run_no_commands(path: str) -> None:
+    """So a proxy may let everybody reach them."""
+    node = MemoryNode()
+    head, answer = node.request(b"POST", "auth nun nun-pwd; create-db d t", path=path.encode())
+    assert head.startswith(b"HTTP/1.1 405 ")
+    assert b"\r\nallow: get, head\r\n" in head.lower()
+    assert b"POST commands to /" in answer
+    assert b"d" not in node.node.catalogue.by_name
+
+
+def test_monitoring_is_no_client() -> None:
+    node = MemoryNode()
+    for path in ("/metrics", "/healthz", "/readyz"):
+        ask(node, path)
+        ask(node, path, THERE)
+    counters = node.node.counters
+    assert (counters.connections, counters.failed_logins, counters.commands) == (0, 0, {})
+
+
+def test_a_node_that_stops_is_not_ready() -> None:
+    node = MemoryNode()
+    node.monitoring.stopping = True
+    assert ask(node, "/readyz")[::2] == (503, "not ready: this node is stopping\n")
+    assert ask(node, "/readyz", method="HEAD")[0] == 503
+    assert ask(node, "/healthz")[0] == 200
+
+
+def test_a_set_is_ready_while_it_has_a_primary() -> None:
+    set_ = QuietSet()
+    set_.start(1)
+    assert not_ready(set_.nodes[1]) == "no primary is known"
+    set_.until(set_.primaries)
+    set_.start(2, 3)
+    set_.until(set_.is_formed)
+    set_.run(1.0)
+    assert [not_ready(node) for node in set_.nodes.values()] == [None] * 3
+    survivor, *dead = set_.places
+    for place in dead:
+        set_.nodes[place].crash()
+    set_.run(5.0)
+    assert not_ready(set_.nodes[survivor]) == "no primary is known"
+
+
+@pytest.mark.many_cases
+def test_a_node_is_not_ready_before_it_has_a_full_sync(monkeypatch: pytest.MonkeyPatch) -> None:
+    small_pieces(monkeypatch)
+    set_ = QuietSet(max_oplog_bytes=200 << 10)
+    set_.start(1, 2)
+    set_.until(lambda: len(set_.primaries()) == 1)
+    set_.run(5.0)
+    (primary,) = set_.primaries()
+    values = [f"set k{number} {'x' * 200}" for number in range(400)]
+    set_.ask(primary, "create-db d t", "use-db d t", *values)
+    for place in (1, 2):
+        node = set_.nodes[place].node
+        node.snapshots.take_changed()
+        set_.run(1.0)
+        node.pipeline.journal.log.covered(node.snapshots.covered(), 0)
+        set_.run(1.0)
+        set_.network.delays[place, 3] = (0.1, 0.2)
+    set_.start(3)
+    sender = set_.nodes[primary].member.sync_sender
+    set_.until(lambda: sender.count == 1)
+    set_.run(0.05)
+    assert not_ready(set_.nodes[3]) == "a full sync from the primary is under way"
+    set_.until(set_.is_formed)
+    set_.run(1.0)
+    assert not_ready(set_.nodes[3]) is None
+
+
+def test_a_secondary_whose_disk_is_full_is_not_ready() -> None:
+    """What changes does not reach its clients; on a primary reads and watches go on."""
+    set_ = QuietSet()
+    primary = set_.form()
+    set_.ask(primary, "create-db d t")
+    set_.until(set_.is_formed)
+    secondary = next(place for place in set_.places if place != primary)
+    disk = set_.nodes[secondary].disk
+    disk.room = 0
+    set_.ask(primary, "use-db d t", "set k 1")
+    set_.run(0.3)
+    told = not_ready(set_.nodes[secondary])
+    assert told is not None
+    assert "not in sync" in told
+    disk.room = None
+    set_.run(3.0)
+    assert not_ready(set_.nodes[secondary]) is None

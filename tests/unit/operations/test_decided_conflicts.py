@@ -1,0 +1,83 @@
+"""Decided conflicts are removed after a while; open ones wait for an arbiter."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from nuntwist.engine import arbitration
+from nuntwist.engine.arbitration import DecidedConflicts
+from nuntwist.testing import MemoryNode
+from tests.support.memory_set import MemorySet
+
+
+def removing(node: Any, clock: Any, kept: float = 600.0) -> DecidedConflicts:
+    """Remove the decided conflicts of a node after some seconds."""
+    decided = DecidedConflicts(node.pipeline, node.catalogue, node.wall, clock, kept)
+    decided.start()
+    return decided
+
+
+def decide(arbiter: Any) -> None:
+    """Decide the conflicts that an arbiter was sent."""
+    for message in arbiter.received():
+        if not message.startswith("resolve "):
+            continue
+        _, number, database, version, key = message.split(" ")[:5]
+        arbiter.send(f"resolve {number} {database} {key} {version} decided")
+
+
+@pytest.mark.many_cases
+def test_decided_ones_are_removed_after_a_time() -> None:
+    node = MemoryNode()
+    removing(node.node, node.clock)
+    client, arbiter = node.admin("create-db d t arbiter", "use-db d t", "set k 1"), node.ws()
+    arbiter.ask("use-db d t; arbiter")
+    client.ask("set-safe k -5 a")
+    node.clock.advance(1e4)
+    assert "$conflicts_k_" in client.ask("debug pending-conflicts")
+    decide(arbiter)
+    node.clock.advance(590.0)
+    assert "$conflicts_k_" in client.ask("keys")
+    node.clock.advance(20.0)
+    assert client.ask("keys") == "keys ,$$token,$connections,k\nok \n"
+    assert client.ask("get-safe k") == "value-version 1 decided\nok \n"
+
+
+def test_many_are_removed_in_turns(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(arbitration, "AT_ONCE", 3)
+    node = MemoryNode()
+    client, arbiter = node.admin("create-db d t arbiter", "use-db d t"), node.ws()
+    arbiter.ask("use-db d t; arbiter")
+    for number in range(4):
+        client.ask(f"set k{number} 1\nset-safe k{number} -5 a")
+        decide(arbiter)
+    node.clock.advance(700.0)
+    removing(node.node, node.clock)
+    left = []
+    for _ in range(2):
+        node.clock.advance(1.0)
+        left.append(len(node.node.catalogue.by_name[b"d"].resolved))
+    assert left == [1, 0]
+
+
+def test_in_a_set_the_primary_does_it() -> None:
+    nodes = MemorySet()
+    nodes.run(2.0)
+    decided = [removing(node.node, nodes.clock, 5.0) for node in nodes.nodes.values()]
+    client = nodes.nodes[1].admin("create-db d t arbiter", "use-db d t", "set k 1")
+    nodes.run(0.5)
+    arbiter = nodes.nodes[3].ws()
+    arbiter.ask("use-db d t; arbiter")
+    nodes.run(0.1)
+    client.send("set-safe k -5 mine")
+    nodes.run(0.1)
+    decide(arbiter)
+    nodes.run(0.1)
+    databases = [node.node.catalogue.by_name[b"d"] for node in nodes.nodes.values()]
+    assert [len(database.resolved) for database in databases] == [1, 1, 1]
+    nodes.run(7.0)
+    assert [len(database.resolved) for database in databases] == [0, 0, 0]
+    for one in decided:
+        one.stop()

@@ -1,0 +1,273 @@
+"""Watches of the JSON dialect: what a session may see, and how it catches up."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+from unittest.mock import Mock
+
+import jwt
+import pytest
+from twisted.logger import capturedLogs
+
+from nuntwist.database.limits import Limits
+from nuntwist.engine import changes, history
+from nuntwist.errors import CorruptData
+from nuntwist.net.limits import PolicySettings
+from nuntwist.testing import EPOCH_2026, MemoryNode, PageConnection, client_frame
+from tests.support.json_node import kind
+from tests.support.json_node import node as node  # a fixture
+
+
+def write(node: MemoryNode, *commands: str) -> None:
+    node.admin("use-db board tok", "\n".join(commands)).close()
+
+
+def seen(page: PageConnection) -> dict[str, Any]:
+    return {one["key"]: one.get("value") for one in page.changes()}
+
+
+def watching(node: MemoryNode, *patterns: str) -> PageConnection:
+    page = node.page("board")
+    page.call("watch", patterns=patterns)
+    page.changes()
+    return page
+
+
+def read_again(page: PageConnection) -> None:
+    page.protocol.resumeProducing()
+    page.node.settle()
+
+
+# -- rights ----------------------------------------------------------------------------------------
+
+
+def test_the_first_state_and_a_catch_up_have_only_what_may_be_read(node: MemoryNode) -> None:
+    write(node, "set-permissions all r cards/*", "set cards/1 1", "set secret 1")
+    page = node.page("board")
+    position = page.call("watch", patterns=["*"])["position"]
+    assert seen(page) == {"cards/1": 1}
+    write(node, "set cards/2 2", "set secret 2")
+    again = node.page("board")
+    assert again.call("watch", patterns=["*"], since=position)["reset"] is False
+    assert seen(again) == seen(page) == {"cards/2": 2}
+
+
+def test_databases_that_change_in_one_turn_keep_their_own_rights(node: MemoryNode) -> None:
+    other = node.admin("create-db open tok", "use-db open tok")
+    board = node.admin("use-db board tok", "set-permissions all r cards/*")
+    node.page("open").call("watch", patterns=["*"])
+    page = watching(node, "*")
+    other.protocol.dataReceived(b"set cards/1 other\n")
+    board.protocol.dataReceived(b"set secret 1\nset cards/1 own\n")
+    node.settle()
+    assert seen(page) == {"cards/1": "own"}
+
+
+def test_a_pattern_finds_no_key_that_may_not_be_listed(node: MemoryNode) -> None:
+    write(node, "set-permissions all r *|l cards/*", "set cards/1 1", "set link-x7 1")
+    page, classic = watching(node, "*"), node.tcp()
+    classic.ask("use-db board tok\nwatch *")
+    write(node, "set link-x7 2")
+    assert (seen(page), classic.received()) == ({}, "")
+    assert [one["key"] for one in page.call("get", pattern="*")["entries"]] == ["cards/1"]
+    assert kind(page.call("watch", patterns=["link-*"])) == "forbidden"
+    page.call("watch", patterns=["link-x7"])
+    assert seen(page) == {"link-x7": 2}
+
+
+def test_a_write_reveals_nothing_that_may_not_be_read(node: MemoryNode) -> None:
+    page = node.page("board")
+    check = {"op": "check", "key": "$$token", "if_exists": False}
+    assert kind(page.call("transaction", operations=[check])) == "forbidden"
+    write(node, "set-permissions all wi *", "set votes 41")
+    assert page.call("set", key="votes", value=0, if_exists=False)["data"] == {"kind": "conflict"}
+    assert page.call("increment", key="votes", by=0)["value"] is None
+    page.call("command", text="auth nun nun-pwd")
+    assert page.call("get", key="$$token")["value"] == "<hidden>"
+
+
+@pytest.mark.parametrize(("rights", "keys"), [("r *", {"a", "b", "c"}), ("r a*", {"a"})])
+def test_other_rights_end_watches_and_positions(
+    node: MemoryNode, rights: str, keys: set[str]
+) -> None:
+    write(node, "set-permissions all r a*,b*", "set a 1", "set b 1", "set c 1")
+    page = node.page("board")
+    position = page.call("watch", patterns=["*"])["position"]
+    page.changes()
+    page.protocol.pauseProducing()
+    write(node, "set b 2", f"set-permissions all {rights}", "set b 3")
+    read_again(page)
+    assert [one["params"] for one in page.messages()] == [{"patterns": ["*"], "reason": "rights"}]
+    assert page.call("watch", patterns=["*"], since=position)["reset"] is True
+    assert seen(page).keys() == keys
+
+
+def test_a_new_token_with_the_same_rights_changes_nothing(node: MemoryNode) -> None:
+    secret = "s" * 32
+    write(node, f"set-signing-keys keep {secret}")
+    claims = {"db": "board", "sub": "ann", "exp": EPOCH_2026 + 300, "permissions": "r cards/*"}
+    page = node.page("board", jwt.encode(claims, secret))
+    page.call("watch", patterns=["*"])
+    answer = page.call("login", database="board", token=jwt.encode(claims, secret))
+    assert answer["rights"] == "r cards/*"
+    write(node, "set cards/1 1")
+    assert seen(page) == {"cards/1": 1}
+
+
+def test_a_dropped_database_ends_watches_and_positions(node: MemoryNode) -> None:
+    page = node.page("board")
+    position = page.call("watch", patterns=["*"])["position"]
+    node.admin("drop-db board", "create-db board tok")
+    assert json.loads(page.received()[0])["params"]["reason"] == "the database was dropped"
+    assert node.page("board").call("watch", patterns=["*"], since=position)["reset"] is True
+
+
+# -- catching up -----------------------------------------------------------------------------------
+
+
+def test_a_large_state_comes_in_pages_while_writes_go_on(node: MemoryNode) -> None:
+    write(node, *(f"set k{number} {'x' * 100}" for number in range(5_000)))
+    page, writer, turns = node.page("board"), node.admin("use-db board tok"), []
+
+    def write_each_turn() -> None:
+        if b'"reset"' not in page.transport.value() and len(turns) < 200:
+            turns.append(len(turns))
+            writer.protocol.dataReceived(b"set k0 %d\n" % turns[-1])
+            node.clock.callLater(0, write_each_turn)
+
+    page.protocol.dataReceived(
+        client_frame(b'{"id":1,"method":"watch","params":{"patterns":["*"]}}')
+    )
+    write_each_turn()
+    node.settle()
+    assert 5 < len(turns) < 200
+    *pages, answer = page.received()
+    assert max(map(len, pages)) <= 65_536
+    assert [text for text in (*pages, answer) if '"position"' in text] == [answer]
+    state = {c["key"]: c["value"] for one in pages for c in json.loads(one)["params"]["changes"]}
+    assert (len(state), state["k0"]) == (5_000, turns[-1])
+
+
+def test_returning_clients_share_one_read_of_the_log(
+    node: MemoryNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write(node, "set k1 old", "set k2 old", "set k3 old")
+    position = node.page("board").call("watch", patterns=[])["position"]
+    write(node, "set k1 new", *["set other 1"] * 3 * history.BLOCK, "remove k2")
+    for _ in range(2):
+        page = node.page("board")
+        assert page.call("watch", patterns=["k*"], since=position)["reset"] is False
+        assert seen(page) == {"k1": "new", "k2": None}
+        monkeypatch.setattr(node.oplog, "read", None)
+
+
+def test_a_log_that_has_lost_its_beginning_gives_a_reset(
+    node: MemoryNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write(node, "set k1 1", "set k2 2")
+    page, read = node.page("board"), node.oplog.read
+    position = page.call("watch", patterns=[])["position"]
+    write(node, "remove k1")
+    write(node, "set k3 3")
+    monkeypatch.setattr(node.oplog, "read", lambda after: read(node.oplog.last.index - 1))
+    assert page.call("watch", patterns=["k*"], since=position)["reset"] is True
+    assert seen(page) == {"k2": 2, "k3": 3}
+
+
+def test_a_reader_that_is_behind_gets_its_write_before_the_answer(node: MemoryNode) -> None:
+    page = watching(node, "*")
+    page.send(
+        json.dumps({"id": 7, "method": "set", "params": {"key": "k", "value": "x" * 300_000}})
+    )
+    first, second, *_, last = page.messages()
+    assert (first["params"]["changes"][0]["key"], second["id"]) == ("k", 7)
+    assert "position" in last["params"]
+
+
+def test_a_slow_reader_is_told_why_a_key_is_gone(node: MemoryNode) -> None:
+    page = watching(node, "*")
+    page.protocol.pauseProducing()
+    node.page("board").call("set", key="k", value=1, ttl_ms=10)
+    node.clock.advance(1.0)
+    read_again(page)
+    assert page.changes() == [{"key": "k", "removed": True, "reason": "expired"}]
+
+
+@pytest.mark.parametrize(("keys", "total"), [(100, 1 << 30), (10_000, 300_000)])
+def test_the_keys_that_wait_for_a_stalled_reader_have_limits(
+    monkeypatch: pytest.MonkeyPatch, keys: int, total: int
+) -> None:
+    monkeypatch.setattr(changes, "MOST_KEYS", keys)
+    node = MemoryNode(limits=Limits(watch_total=total))
+    node.admin("create-db board tok")
+    page = watching(node, "*")
+    page.protocol.pauseProducing()
+    write(node, *(f"set {number:04000} 1" for number in range(101)))
+    assert page.transport.aborted
+    assert node.node.pipeline.subscriptions.total == 0
+
+
+def test_a_listing_says_whether_there_is_more(node: MemoryNode) -> None:
+    write(node, *(f"set k{number:04} {'x' * 200}" for number in range(3_000)))
+    page, keys, more = node.page("board"), [""], True
+    while more:
+        answer = page.call("get", pattern="k*", after=keys[-1], limit=2_000)
+        keys += [one["key"] for one in answer["entries"]]
+        more = answer["more"]
+    assert keys[1:] == [f"k{number:04}" for number in range(3_000)]
+
+
+def test_a_message_comes_once_and_not_to_a_slow_reader(node: MemoryNode) -> None:
+    page, slow = watching(node, "*", "a*", "a"), watching(node, "a")
+    slow.protocol.pauseProducing()
+    node.page("board").send('{"method":"publish","params":{"key":"a","value":[1,\n2]}}')
+    (text,) = page.received()
+    assert '"value":[1,2]' in text
+    assert (slow.received(), node.node.counters.messages_dropped) == ([], 1)
+
+
+def test_a_page_that_does_not_answer_a_ping_is_lost_after_ten_seconds() -> None:
+    node = MemoryNode(policy=PolicySettings(ping=25.0))
+    silent, alive = node.page(), node.page()
+    node.clock.advance(34.0)
+    alive.deliver(client_frame(b"", 10))
+    assert node.node.counters.idle_closed == 0
+    node.clock.advance(2.0)
+    assert [one.protocol.client.closed for one in (silent, alive)] == [True, False]
+
+
+def test_positions_come_although_writes_are_faster_than_pages(node: MemoryNode) -> None:
+    page, writer = watching(node, "*"), node.admin("use-db board tok")
+    writes = b"".join(b"set k%d %b\n" % (number, b"x" * 30_000) for number in range(10))
+
+    def write_each_turn(turns: int) -> None:
+        writer.protocol.dataReceived(writes)
+        if turns:
+            node.clock.callLater(0, write_each_turn, turns - 1)
+
+    write_each_turn(12)
+    node.settle()
+    assert sum('"position"' in text for text in page.received()) > 2
+
+
+def test_a_page_that_was_refused_is_told_of_new_rights(node: MemoryNode) -> None:
+    write(node, "set-permissions all r other")
+    page = watching(node, "k")
+    write(node, "set-permissions all r k")
+    assert [one["params"] for one in page.messages()] == [{"patterns": [], "reason": "rights"}]
+
+
+@pytest.mark.parametrize("error", [OSError("I/O error"), CorruptData("segment", 0, "damaged")])
+def test_an_unreadable_log_gives_the_whole_state_and_is_reported(
+    node: MemoryNode, monkeypatch: pytest.MonkeyPatch, error: Exception
+) -> None:
+    since = node.page("board").call("watch", patterns=["k"])["position"]
+    write(node, "set k 1")
+    monkeypatch.setattr(node.oplog, "read", Mock(side_effect=error))
+    with capturedLogs() as logged:
+        for page in (node.page("board"), node.page("board")):
+            assert page.call("watch", patterns=["k"], since=since)["reset"]
+            assert seen(page) == {"k": 1}
+    assert [event["error"] for event in logged if "error" in event] == [error]
+    assert node.node.counters.resumes_failed == 2
