@@ -10,7 +10,7 @@ How it hangs together::
     figures   percentiles, rows, the table of figures to reach      (pure)
     report    the table, the JSON file                              (pure, but for facts())
     load      the generator: channels, drive(), deliver()
-    load.c    its two loops in C, compiled at run time where a compiler is found
+    load.c    its two loops in C, compiled at run time
     servers   the node and Redis as child processes
     throughput, fanout, memory, million    the measures
     compare   an earlier revision beside this one

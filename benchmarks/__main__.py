@@ -32,7 +32,7 @@ from benchmarks import (
 )
 from benchmarks.bench import QUICK, Bench, Settings, choose_cores
 from benchmarks.figures import Row
-from benchmarks.load import Engine, LoadError, NativeEngine, PythonEngine, compile_native
+from benchmarks.load import Engine, LoadError, compile_loops
 from benchmarks.servers import Node, RedisServer, ServerError, allow_files
 
 TREE = Path(__file__).resolve().parent.parent
@@ -73,7 +73,6 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--quick", action="store_true", help="short and small: rough figures")
     parser.add_argument("--rounds", type=int, help="turns of each server")
     parser.add_argument("--seconds", type=float, help="length of a turn")
-    parser.add_argument("--engine", choices=("c", "python"), help="the load generator's loops")
     parser.add_argument("--no-redis", action="store_true", help="leave Redis out")
     parser.add_argument("--out", type=Path, metavar="FILE", help="write the table there too")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the figures there")
@@ -104,18 +103,6 @@ def settings_of(options: argparse.Namespace) -> Settings:
     changes = {"rounds": options.rounds, "seconds": options.seconds}
     known = {name: value for name, value in changes.items() if value is not None}
     return Settings(**{**base.facts(), **known})
-
-
-def engine_of(options: argparse.Namespace, directory: Path) -> Engine:
-    """Give the C loops where they can be compiled, else the Python ones."""
-    library = None if options.engine == "python" else compile_native(directory)
-    if library is not None:
-        return NativeEngine(library)
-    if options.engine == "c":
-        raise LoadError("load.c cannot be compiled here")
-    if options.engine is None:
-        say("no C compiler: the Python generator is slower than Redis at depth 1")
-    return PythonEngine()
 
 
 def stages(bench: Bench, groups: set[str]) -> Iterator[Iterator[Row]]:
@@ -188,7 +175,8 @@ def _main(options: argparse.Namespace, directory: Path) -> int:
         say("redis-server is not installed (Debian: apt install redis-server): no ratios")
     settings = settings_of(options)
     known = report.facts(TREE)
-    bench = Bench(directory, TREE, engine_of(options, directory), settings, cores, with_redis, say)
+    engine = Engine(compile_loops(directory))
+    bench = Bench(directory, TREE, engine, settings, cores, with_redis, say)
     if options.action == "k6":
         return run_k6.run(bench)
     names = ("nuntwist", "Redis")
@@ -206,7 +194,6 @@ def _main(options: argparse.Namespace, directory: Path) -> int:
     data = {
         **known,
         "servers": names,
-        "engine": bench.engine.name,
         "settings": settings.facts(),
         "rows": [report.row_as_data(row) for row in rows],
         "failures": failures,

@@ -1,5 +1,5 @@
-/* The two loops of the load generator, for Python's ctypes (see load.py, which has the same
- * loops in Python).  Plain sockets and epoll; no thread, no allocation after the start.
+/* The two loops of the load generator, for Python's ctypes (see load.py).
+ * They use plain sockets and epoll, start no thread, and allocate nothing after the start.
  *
  * drive:   every channel sends a batch, waits for its whole answer, sends the next.
  * deliver: in each round the channels that have a batch send it, and the round ends when all

@@ -12,7 +12,6 @@ import contextlib
 import json
 import os
 import random
-import re
 import resource
 import shutil
 import signal
@@ -25,26 +24,15 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.wire import Dialect, NunTcp, NunWebSocket, Redis, frame, resp
+from tests.support.launcher import NODE_ARGUMENTS, Launcher, clean_environment, twistd
+from tests.support.launcher import ServerError as ServerError
+from tests.support.ports import free_ports
 
 HOST = "127.0.0.1"
 USER, PASSWORD = "bench", "bench-password"
 DATABASE, TOKEN = b"bench", b"bench-token"
 PATIENCE = 120.0
 """Seconds a server may take to start or to stop."""
-
-_TICKS = os.sysconf("SC_CLK_TCK")
-
-
-class ServerError(Exception):
-    """A server did not start, died or said something unexpected."""
-
-
-def free_port() -> int:
-    """Give a TCP port that was free a moment ago."""
-    with socket.socket() as probe:
-        probe.bind((HOST, 0))
-        port: int = probe.getsockname()[1]
-        return port
 
 
 def allow_files(wanted: int) -> int:
@@ -61,7 +49,7 @@ def allow_files(wanted: int) -> int:
     return soft
 
 
-class Process:
+class Process(Launcher):
     """A server's process: start, stop, what it uses.
 
     :param directory: its own; made if it is not there.
@@ -69,13 +57,9 @@ class Process:
     :ivar cores: those that it may use; None for those of its parent.
     """
 
-    name: str
-
     def __init__(self, directory: Path, core: int | None) -> None:
-        self.directory = directory
+        super().__init__(directory)
         self.cores = None if core is None else {core}
-        self._child: subprocess.Popen[bytes] | None = None
-        directory.mkdir(parents=True, exist_ok=True)
 
     def command(self) -> Sequence[str]:
         """Give the command line."""
@@ -95,68 +79,34 @@ class Process:
         :param ready: to wait for something else; it may raise OSError for "not yet".
         :raise ServerError: it ended, or did not answer in time.
         """
-        ready = ready or self.answers
-        cores = self.cores
-        with open(self.directory / "output", "ab") as output:
-            begin = time.monotonic()
-            self._child = subprocess.Popen(
-                self.command(),
-                cwd=self.directory,
-                env={**os.environ, **self.environment()},
-                stdin=subprocess.DEVNULL,
-                stdout=output,
-                stderr=output,
-                # The parent has one thread, so this is safe; threads of the child inherit it.
-                preexec_fn=None if cores is None else lambda: os.sched_setaffinity(0, cores),
-            )
-        while time.monotonic() - begin < PATIENCE:
-            if self._child.poll() is not None:
-                raise ServerError(f"{self.name} ended at its start: {self._last_words()}")
-            with contextlib.suppress(OSError):
-                if ready():
-                    return time.monotonic() - begin
-            time.sleep(0.005)
-        raise ServerError(f"{self.name} does not answer: {self._last_words()}")
+
+        def is_ready() -> bool:
+            try:
+                return (ready or self.answers)()
+            except OSError:
+                return False
+
+        begin = time.monotonic()
+        self.spawn(self.command(), clean_environment(**self.environment()), self.cores)
+        self.wait_for_start(is_ready, PATIENCE)
+        return time.monotonic() - begin
 
     def stop(self, number: signal.Signals = signal.SIGTERM) -> float:
         """End it with a signal (SIGKILL where that does not help); give the seconds it took."""
-        child, self._child = self._child, None
-        if child is None:
+        if self.child is None:
             return 0.0
         begin = time.monotonic()
-        child.send_signal(number)
+        self.send_signal(number)
         try:
-            child.wait(PATIENCE)
-        except subprocess.TimeoutExpired:
-            child.kill()
-            child.wait()
+            self.wait(PATIENCE)
+        except ServerError:
+            self.kill()
         return time.monotonic() - begin
 
     def remove(self) -> None:
         """End it at once and delete its directory."""
         self.stop(signal.SIGKILL)
         shutil.rmtree(self.directory, ignore_errors=True)
-
-    def cpu(self) -> float:
-        """Give the seconds of processor time it has used, all threads."""
-        fields = self._proc("stat").rpartition(")")[2].split()
-        return (int(fields[11]) + int(fields[12])) / _TICKS
-
-    def memory(self) -> int:
-        """Give the bytes of memory it has resident."""
-        match = re.search(r"VmRSS:\s+(\d+) kB", self._proc("status"))
-        if match is None:
-            raise ServerError(f"{self.name} is gone: {self._last_words()}")
-        return int(match[1]) * 1024
-
-    def _proc(self, file: str) -> str:
-        if self._child is None:
-            raise ServerError(f"{self.name} is not running")
-        return Path(f"/proc/{self._child.pid}/{file}").read_text()
-
-    def _last_words(self) -> str:
-        lines = (self.directory / "output").read_text(errors="replace").strip().splitlines()
-        return " | ".join(lines[-3:]) or "it wrote nothing"
 
 
 class Node(Process):
@@ -180,7 +130,7 @@ class Node(Process):
         self.dialect: Dialect = NunTcp()
         self.web_dialect: Dialect = NunWebSocket(random.Random(1))
         self._tree = tree
-        self._tcp, self._web, self._http = free_port(), free_port(), free_port()
+        self._tcp, self._web, self._http = free_ports(3)
 
     @property
     def address(self) -> str:
@@ -192,16 +142,13 @@ class Node(Process):
         self._variables.update(variables)
 
     def command(self) -> Sequence[str]:
-        run = "from twisted.scripts.twistd import run; run()"
-        return [sys.executable, "-c", run, "--nodaemon", "--pidfile=", "nundb"]
+        return [*twistd(), *NODE_ARGUMENTS]
 
     def environment(self) -> dict[str, str]:
         # Settings by the environment alone: its names are part of the contract, so that
         # earlier revisions understand them too.
         paths = [str(self._tree), os.environ.get("PYTHONPATH", "")]
-        inherited = {name: "" for name in os.environ if name.startswith("NUN_")}
         return {
-            **inherited,
             "PYTHONPATH": os.pathsep.join(path for path in paths if path),
             "NUN_USER": USER,
             "NUN_PWD": PASSWORD,
@@ -273,7 +220,7 @@ class Node(Process):
         command = [sys.executable, "-c", run, "-h", host, "--timeout", "600", *words]
         begin = time.monotonic()
         done = subprocess.run(
-            command, env={**os.environ, **self.environment()}, capture_output=True, text=True
+            command, env=clean_environment(**self.environment()), capture_output=True, text=True
         )
         if done.returncode:
             raise ServerError(f"nun-db {words[0]}: {done.stderr.strip()}")
@@ -334,7 +281,7 @@ class RedisServer(Process):
         self._flush = flush
         self.dialect: Dialect = Redis()
         self.primary: RedisServer | None = None
-        self._port = free_port()
+        (self._port,) = free_ports(1)
 
     @staticmethod
     def installed() -> bool:

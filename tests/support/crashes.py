@@ -97,23 +97,6 @@ def schedule(seed: int) -> Iterator[Plan]:
 # -- the node and its clients ----------------------------------------------------------------------
 
 
-class Node(Process):
-    """A node that can be killed before it is ready."""
-
-    hasty = False
-
-    def spawn(self) -> None:
-        """Start it, and do not wait."""
-        self.hasty = True
-        try:
-            self.start()
-        finally:
-            self.hasty = False
-
-    def _ready_or_ended(self) -> bool:
-        return self.hasty or super()._ready_or_ended()
-
-
 class Watcher(threading.Thread):
     """Watches the shared counter: what an event told of must be there after a kill.
 
@@ -212,7 +195,7 @@ class Campaign:
         self.seed = seed
         self.directory = Path(tempfile.mkdtemp(prefix=f"nuntwist-crash-{seed}-"))
         variables = {"NUN_MAX_OP_LOG_SIZE": "1MiB", **({"PYTHONPATH": root} if root else {})}
-        self.node = Node(self.directory / "node", variables=variables)
+        self.node = Process(self.directory / "node", variables=variables)
         self.told = Told()
         self.plans: list[Plan] = []
         self.authors: list[tuple[Author, type[Writer]]] = [
@@ -307,7 +290,7 @@ class Campaign:
         shutil.rmtree(left, ignore_errors=True)
         shutil.copytree(node.data, left)
         for part in plan.starts:
-            node.spawn()
+            node.launch()
             time.sleep(max(0.0, part) * self._start_seconds)
             self._kill("start-up" if "is ready" not in node.log else "just ready")
         node.variables["NUN_DURABILITY"] = plan.durability

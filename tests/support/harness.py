@@ -19,30 +19,23 @@ import socket
 import ssl
 import struct
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from tests.support.forkserver import ROOT, Forked, fork_node
+from tests.support.forkserver import ROOT as ROOT
+from tests.support.forkserver import fork_node
+from tests.support.launcher import LIMIT, NODE_ARGUMENTS, Launcher, clean_environment, twistd
 
 USER, PASSWORD = "admin", "s3cr3t-pwd"
-LIMIT = 60.0
-"""Seconds after which a wait has failed; nothing waits that long on a healthy machine, and one with
-a disk that takes a second for each thing is to fail nothing."""
 LOOK = 0.01
 """Seconds between two looks at a condition that cannot be waited for."""
 OK = b"ok \n"
 ANY_PORT = "tcp:0:interface=127.0.0.1"
 
 TEXT, BINARY, CLOSE, PING, PONG = 1, 2, 8, 9, 10
-
-
-def twistd(setup: str = "") -> tuple[str, ...]:
-    """The command that is ``twistd``, after some Python."""
-    return sys.executable, "-c", f"{setup}\nfrom twisted.scripts.twistd import run; run()"
 
 
 TWISTD = twistd()
@@ -75,20 +68,12 @@ def wait_until(condition: Callable[[], object], what: str, limit: float = LIMIT)
         time.sleep(LOOK)
 
 
-def clean_environment(**variables: str) -> dict[str, str]:
-    """The environment without settings of a node, then ``variables``."""
-    kept = {name: value for name, value in os.environ.items() if not name.startswith("NUN_")}
-    # Where this is set, each process would compile all modules anew.
-    kept.pop("PYTHONDONTWRITEBYTECODE", None)
-    return {**kept, "PYTHONPATH": str(ROOT), **variables}
-
-
 def run_to_end(
     *options: str, cwd: Path, before: Sequence[str] = (), **variables: str
 ) -> tuple[int, str, str]:
     """Run a node that is expected to end by itself: status, standard output, standard error."""
     done = subprocess.run(
-        [*before, *TWISTD, "-n", "--pidfile=", "nundb", *options],
+        [*before, *TWISTD, *NODE_ARGUMENTS, *options],
         cwd=cwd,
         env=clean_environment(**variables),
         stdin=subprocess.DEVNULL,
@@ -99,7 +84,7 @@ def run_to_end(
     return done.returncode, done.stdout, done.stderr
 
 
-class Process:
+class Process(Launcher):
     """A node in a child process; a context manager that kills it in the end.
 
     :param directory: where it runs and logs; its data are in ``directory/dbs``.
@@ -117,7 +102,7 @@ class Process:
         before: Sequence[str] = (),
         setup: str = "",
     ) -> None:
-        self.directory = directory
+        super().__init__(directory)
         self.setup = setup
         self.data = directory / "dbs"
         self.options = options
@@ -131,27 +116,6 @@ class Process:
             **(variables or {}),
         }
         self._before = tuple(before)
-        self.child: subprocess.Popen[bytes] | Forked | None = None
-        self.starts = 0
-        directory.mkdir(parents=True, exist_ok=True)
-
-    @property
-    def log_path(self) -> Path:
-        """The log of the last start."""
-        return self.directory / f"log-{self.starts}"
-
-    @property
-    def log(self) -> str:
-        """What it has logged since its last start.
-
-        A thread writes it, so a line may come a moment after the answer to a client: wait for it.
-        """
-        return self.log_path.read_text(errors="surrogateescape")
-
-    @property
-    def pid(self) -> int:
-        assert self.child is not None
-        return self.child.pid
 
     def __enter__(self) -> Self:
         return self.start()
@@ -174,57 +138,24 @@ class Process:
 
     def launch(self) -> None:
         """Start it."""
-        self.starts += 1
         given = {k: v for k, v in self.variables.items() if v is not None}
         environment = clean_environment(**given)
-        arguments = ["-n", "--pidfile=", "nundb", *self.options]
-        with self.log_path.open("wb") as log:
-            if not self._before and all(name.startswith("NUN_") for name in given):
-                self.child = fork_node(arguments, environment, self.directory, log, self.setup)
-                return
-            self.child = subprocess.Popen(
-                [*self._before, *twistd(self.setup), *arguments],
-                cwd=self.directory,
-                env=environment,
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-            )
+        arguments = [*NODE_ARGUMENTS, *self.options]
+        if self._before or not all(name.startswith("NUN_") for name in given):
+            self.spawn([*self._before, *twistd(self.setup), *arguments], environment)
+            return
+        with self.new_log() as log:
+            self.child = fork_node(arguments, environment, self.directory, log, self.setup)
 
     def wait_until_ready(self) -> Self:
         """Return when it says that it is ready."""
-        wait_until(self._ready_or_ended, "the node to be ready")
-        assert self.child.poll() is None, self.log
+        self.wait_for_start(lambda: "is ready" in self.log)
         return self
-
-    def _ready_or_ended(self) -> bool:
-        assert self.child is not None
-        return "is ready" in self.log or self.child.poll() is not None
-
-    def send_signal(self, number: int) -> None:
-        """Send a signal."""
-        assert self.child is not None
-        self.child.send_signal(number)
-
-    def wait(self, limit: float = LIMIT) -> int:
-        """Give its exit status when it has ended."""
-        assert self.child is not None
-        try:
-            status = self.child.wait(limit)
-        except subprocess.TimeoutExpired:
-            raise AssertionError(f"the node did not end in {limit:g} s:\n{self.log}") from None
-        self.child = None
-        return status
 
     def stop(self, number: int = signal.SIGTERM) -> int:
         """Stop it in order; gives the exit status."""
         self.send_signal(number)
         return self.wait()
-
-    def kill(self) -> None:
-        """End it without a warning."""
-        self.send_signal(signal.SIGKILL)
-        self.wait()
 
     def address(self, what: str) -> tuple[str, int]:
         """Where it listens, from its log.
@@ -235,13 +166,6 @@ class Process:
         found = re.search(pattern, self.log)
         assert found is not None, self.log
         return found[1] or found[2], int(found[3])
-
-    def memory(self) -> int:
-        """Its resident memory, in bytes."""
-        status = Path(f"/proc/{self.pid}/status").read_text()
-        found = re.search(r"VmRSS:\s+(\d+) kB", status)
-        assert found is not None
-        return int(found[1]) << 10
 
     # -- clients -----------------------------------------------------------------------------
 

@@ -239,7 +239,7 @@ class TestCommandLine:
         assert {name.split("-")[0] for name in TARGETS} <= set(command_line.GROUPS)
         assert {target.reach for target in TARGETS.values()} == set(Reach)
 
-    @pytest.mark.parametrize("arguments", [["--only", "sets"], ["compare"], ["--engine", "go"]])
+    @pytest.mark.parametrize("arguments", [["--only", "sets"], ["compare"], ["--rounds", "many"]])
     def test_what_it_does_not_know_it_refuses(
         self, arguments: list[str], capsys: pytest.CaptureFixture[str]
     ) -> None:
