@@ -113,6 +113,29 @@ def test_the_command_line_is_installed(programs: Path, tmp_path: Path) -> None:
     assert version.stdout.strip()
 
 
+PLUGIN_TESTS = """
+from nuntwist.cluster.election.kinds import BULLY
+from nuntwist.testing.conformance import oplog, records, storage
+from nuntwist.testing.conformance.election import One
+
+class TestElection(One):
+    def make_kind(self):
+        return BULLY
+"""
+
+
+def test_the_conformance_suites_need_only_pytest(programs: Path, tmp_path: Path) -> None:
+    without = run(programs / "python", "-c", "import nuntwist.testing, pytest", cwd=tmp_path)
+    assert "No module named 'pytest'" in without.stderr
+    tools = tmp_path / "tools"
+    installed = run(programs / "pip", "install", "--target", tools, "pytest", cwd=tmp_path)
+    assert installed.returncode == 0, installed.stderr
+    (tmp_path / "test_plugin.py").write_text(PLUGIN_TESTS)
+    command = "env", f"PYTHONPATH={tools}", programs / "python", "-m", "pytest", "test_plugin.py"
+    tested = run(*command, cwd=tmp_path)
+    assert tested.returncode == 0, tested.stdout
+
+
 def test_every_file_of_the_package_is_installed(programs: Path) -> None:
     (site,) = (programs.parent / "lib").glob("python*/site-packages")
     sources = {

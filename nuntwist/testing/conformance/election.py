@@ -7,6 +7,7 @@ their members. The nodes of a ``Room`` have links that delay, cut and lose.
 from __future__ import annotations
 
 import random
+from collections.abc import Sequence
 from typing import Any, ClassVar
 
 import pytest
@@ -153,7 +154,7 @@ class Room:
         """The node that all follow."""
         (found,) = {node.election.primary for node in self.nodes.values()}
         assert self.elected() == [found]
-        return found
+        return int(found)
 
     def confirm(self, me: int) -> list[object]:
         """Ask a node whether it is still primary; gives what it is answered, in time."""
@@ -207,6 +208,12 @@ class Several(One):
     """Of three nodes. Any of ``leaders`` can be the primary."""
 
     leaders: ClassVar[frozenset[int]] = frozenset((1, 2, 3))
+    seeds: ClassVar[Sequence[Any]] = range(4)
+
+    def pytest_generate_tests(self, metafunc: pytest.Metafunc) -> None:
+        """Run each test with random faults once for each of ``seeds``."""
+        if "seed" in metafunc.fixturenames:
+            metafunc.parametrize("seed", self.seeds)
 
     @pytest.fixture
     def three(self) -> Room:
@@ -343,7 +350,6 @@ class Several(One):
         three.run(5.0)
         assert three.elected() == []
 
-    @pytest.mark.parametrize("seed", range(4))
     def test_an_epoch_has_one_primary_whatever_happens(self, seed: int) -> None:
         room = Room(self.make_kind(), 3, self.named, seed)
         chance = random.Random(seed)

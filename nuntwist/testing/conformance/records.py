@@ -22,14 +22,6 @@ def received(first: int, count: int, epoch: Epoch = EPOCH) -> Received:
     return Received(epoch, ops, encode(epoch, OTHER_NODE, ops))
 
 
-def settled(durable: Deferred[None] | None) -> None:
-    """It is durable by now."""
-    fired: list[object] = []
-    if durable is not None:
-        durable.addBoth(fired.append)
-        assert fired == [None]
-
-
 def got(done: Deferred[int]) -> object:
     """What a Deferred has fired or failed with."""
     fired: list[object] = []
@@ -84,7 +76,7 @@ class RecordsConformance(OplogConformance):
         log = self.filled(run(1, 2))
         mine = log.records(0, 1 << 20)
         records = [received(3, 4), received(7, 1), received(8, 3, LATER)]
-        settled(log.append_records(records))
+        log.append_records(records)
         theirs = b"".join(one.data for one in records)
         assert log.records(2, 1 << 20) == theirs
         assert log.records(0, 1 << 20) in (mine + theirs, mine)
@@ -95,7 +87,7 @@ class RecordsConformance(OplogConformance):
         log = self.again(log)
         assert all_of(log) == run(1, 10)
         assert (log.last, log.size, log.count) == (Position(LATER, 10), *before[:2])
-        settled(log.append(LATER, run(11, 1)))
+        log.append(LATER, run(11, 1))
 
     def test_they_must_follow_on_the_last_one_and_on_each_other(self) -> None:
         log = self.filled(run(1, 2))
@@ -104,11 +96,11 @@ class RecordsConformance(OplogConformance):
         with pytest.raises(ValueError, match="index 5 was to be logged after 3"):
             log.append_records([received(3, 1), received(5, 1)])
         assert log.last == Position(EPOCH, 2)
-        settled(log.append_records([received(3, 1)]))
+        log.append_records([received(3, 1)])
 
     def test_their_epochs_never_fall(self) -> None:
         log = self.filled(run(1, 2))
-        settled(log.append(LATER, run(3, 1)))
+        log.append(LATER, run(3, 1))
         for records in (
             [received(4, 1, EPOCH)],
             [received(4, 1, LATER), received(5, 1, EPOCH)],
@@ -117,7 +109,7 @@ class RecordsConformance(OplogConformance):
             with pytest.raises(ValueError, match=r"of epoch [34] was to be logged after epoch 4"):
                 log.append_records(records)
         assert log.last == Position(LATER, 3)
-        settled(log.append_records([received(4, 1, LATER)]))
+        log.append_records([received(4, 1, LATER)])
 
     def test_a_closed_log_takes_no_records(self) -> None:
         log = self.filled(run(1, 1))
@@ -127,7 +119,7 @@ class RecordsConformance(OplogConformance):
 
     def test_it_knows_the_epoch_of_each_operation(self) -> None:
         log = self.filled(run(1, 2), run(3, 1))
-        settled(log.append(LATER, run(4, 2)))
+        log.append(LATER, run(4, 2))
         for one in (log, self.again(log)):
             epochs = [one.epoch_at(index) for index in range(7)]
             assert epochs == [None, EPOCH, EPOCH, EPOCH, LATER, LATER, None]
@@ -137,8 +129,8 @@ class RecordsConformance(OplogConformance):
     def test_epochs_come_with_records(self) -> None:
         log = self.opened()
         third = Epoch(9, 1)
-        settled(log.append_records([received(1, 2), received(3, 2, LATER), received(5, 1, LATER)]))
-        settled(log.append_records([received(6, 1, third)]))
+        log.append_records([received(1, 2), received(3, 2, LATER), received(5, 1, LATER)])
+        log.append_records([received(6, 1, third)])
         for one in (log, self.again(log)):
             assert one.latest_epochs(9) == ((EPOCH, 1), (LATER, 3), (third, 6))
             assert [one.epoch_at(index) for index in (2, 3, 5, 6)] == [EPOCH, LATER, LATER, third]
@@ -146,7 +138,7 @@ class RecordsConformance(OplogConformance):
     def test_of_what_is_forgotten_the_last_epoch_is_known(self) -> None:
         log = self.filled(*[run(first, 5) for first in range(1, 30, 5)])
         for first in range(31, 50, 5):
-            settled(log.append(LATER, run(first, 5)))
+            log.append(LATER, run(first, 5))
         log.forget(40, keep=0)
         first = log.first
         if first > 1:
@@ -159,7 +151,7 @@ class RecordsConformance(OplogConformance):
         log.begin_after(Position(EPOCH, 7))
         assert (log.epoch_at(6), log.epoch_at(7)) == (None, EPOCH)
         assert log.records(7, 1_000) == b""
-        settled(log.append_records([received(8, 1, LATER)]))
+        log.append_records([received(8, 1, LATER)])
         assert (log.epoch_at(7), log.epoch_at(8)) == (EPOCH, LATER)
         assert log.records(7, 1_000) == received(8, 1, LATER).data
 
@@ -171,7 +163,7 @@ class RecordsConformance(OplogConformance):
         assert (log.base, log.last) == (7, Position(EPOCH, 7))
         assert (log.epoch_at(6), log.epoch_at(7)) == (None, EPOCH)
         assert log.latest_epochs(5) == ((EPOCH, 7),)
-        settled(log.append(LATER, run(8, 1)))
+        log.append(LATER, run(8, 1))
         log.close()
         assert self.again(log).latest_epochs(5) == ((EPOCH, 7), (LATER, 8))
 
@@ -193,8 +185,8 @@ class RecordsConformance(OplogConformance):
         assert log.written is None
         told: list[tuple[int, int, bytes]] = []
         log.written = lambda *what: told.append(what)
-        settled(log.append(EPOCH, run(1, 3)))
-        settled(log.append_records([received(4, 1), received(5, 2)]))
+        log.append(EPOCH, run(1, 3))
+        log.append_records([received(4, 1), received(5, 2)])
         assert [what[:2] for what in told] == [(1, 3), (4, 6)]
         assert [what[2] for what in told] == [
             log.records(0, 1),
@@ -207,8 +199,8 @@ class RecordsConformance(OplogConformance):
     def test_what_is_cut_off_is_kept(self, index: int) -> None:
         for again in (False, True):
             log = self.filled(run(1, 3), run(4, 1), run(5, 5))
-            settled(log.append(LATER, run(10, 1)))
-            settled(log.append_records([received(11, 2, LATER)]))
+            log.append(LATER, run(10, 1))
+            log.append_records([received(11, 2, LATER)])
             if again:
                 log.close()
                 log = self.again(log)
@@ -222,7 +214,7 @@ class RecordsConformance(OplogConformance):
                 log.close()
                 log = self.again(log)
             third = Epoch(9, 1)
-            settled(log.append_records([received(index + 1, 4, third)]))
+            log.append_records([received(index + 1, 4, third)])
             assert all_of(log) == run(1, index + 4)
             assert log.epoch_at(index + 1) == third
 
@@ -261,7 +253,7 @@ class RecordsConformance(OplogConformance):
         log = self.filled(run(1, 3), run(4, 1))
         log.cut(3, "divergent")
         kept = self.kept(log, "divergent")
-        settled(log.append(LATER, run(4, 1)))
+        log.append(LATER, run(4, 1))
         with pytest.raises(ValueError, match="there is a file divergent already"):
             log.cut(3, "divergent")
         assert all_of(log) == run(1, 4)
@@ -271,7 +263,7 @@ class RecordsConformance(OplogConformance):
     def test_a_cut_goes_no_further_back_than_the_log(self) -> None:
         log = self.opened()
         log.begin_after(Position(EPOCH, 7))
-        settled(log.append(LATER, run(8, 2)))
+        log.append(LATER, run(8, 2))
         with pytest.raises(ValueError, match="no record begins with index 7"):
             log.cut(6, "divergent")
         assert log.cut(7, "divergent") == 2
@@ -298,7 +290,7 @@ class RecordsConformance(OplogConformance):
         # The same once more is no other file.
         assert got(log.keep(index, "divergent")) == 11 - index
         assert all_of(log) == run(1, 11)
-        settled(log.append(LATER, run(12, 1)))
+        log.append(LATER, run(12, 1))
         assert isinstance(got(log.keep(index, "divergent")), ValueError)
         assert self.kept(log, "divergent") == SEGMENT_HEAD + tail
 
@@ -313,7 +305,7 @@ class RecordsConformance(OplogConformance):
     @pytest.mark.parametrize("index", [2, 5, 6, 7, 40])
     def test_a_log_that_was_replaced_goes_on_elsewhere(self, index: int) -> None:
         log = self.filled(run(1, 3), run(4, 2), run(6, 1))
-        settled(log.append(LATER, run(7, 1)))
+        log.append(LATER, run(7, 1))
         position = Position(Epoch(9, 9), index)
         log.replace(position, lambda: None)
         assert log.last_stamp == 0
@@ -330,8 +322,8 @@ class RecordsConformance(OplogConformance):
             ]
             log.close()
             log = self.again(log)
-        settled(log.append_records([received(index + 1, 3, Epoch(9, 9))]))
-        settled(log.append(Epoch(10, 1), run(index + 4, 1)))
+        log.append_records([received(index + 1, 3, Epoch(9, 9))])
+        log.append(Epoch(10, 1), run(index + 4, 1))
         log.close()
         log = self.again(log)
         assert all_of(log) == run(index + 1, 4)

@@ -18,15 +18,19 @@ from nuntwist.errors import CommandError, ConfigError, StartError
 from nuntwist.interfaces import IElection, IElectionKind
 from nuntwist.testing.conformance.election import Room, Several
 from nuntwist.values import Epoch, Position
+from tests.support.cases import seeds
 from tests.support.memory_set import MemorySet
 
 
 class TestBully(Several):
+    seeds = seeds(4)
+
     def make_kind(self) -> Any:
         return BULLY
 
 
 class TestFixed(Several):
+    seeds = seeds(4)
     named = 2
     leaders = frozenset((2,))
 
