@@ -1,4 +1,4 @@
-# Two commands matter: `make run` starts a node, `make test` checks everything.
+# Two commands matter: `make run` starts a node, `make test` checks the project.
 # Needed: make and Python 3.11 or later with its venv module; the rest is installed into .venv.
 
 PYTHON ?= python3
@@ -10,11 +10,12 @@ SEEDS ?= 1000
 TARGET ?=
 SECONDS_EACH ?= 60
 
-.PHONY: help run test campaign simulate fuzz demo bench bench-compare docs format clean
+.PHONY: help run test test-system campaign simulate fuzz demo bench bench-compare docs format clean
 
 help:
 	@echo "make run            start a node (ARGS='--tcp-address :4014' passes options)"
-	@echo "make test           lint, types and all tests"
+	@echo "make test           lint, types, unit tests, and each main feature with real processes"
+	@echo "make test-system    all other tests with real processes: crashes, partitions, browsers"
 	@echo "make campaign       all cases of the tests that try a sample in make test (hours)"
 	@echo "make simulate       sets in memory under faults (SEEDS=100000 for more)"
 	@echo "make fuzz           odd input for every parser (TARGET=archive SECONDS_EACH=3600)"
@@ -46,8 +47,11 @@ test: $(VENV)/.test-installed
 	check ruff format --check .; \
 	check mypy; \
 	check python -m pytest $(UNIT) $(COVERED) $(ARGS); \
-	check python -m pytest $(INTEGRATION) $(ARGS); \
+	check python -m pytest $(INTEGRATION) -m smoke $(ARGS); \
 	exit $$status
+
+test-system: $(VENV)/.test-installed
+	$(BIN)/python -m pytest $(INTEGRATION) -m "not smoke" $(ARGS)
 
 campaign: $(VENV)/.test-installed
 	NUNTWIST_CAMPAIGN=1 $(BIN)/python -m pytest --no-cov -n auto --dist loadfile $(ARGS)

@@ -15,8 +15,11 @@ import coverage
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests.support.cases import CAMPAIGN
-from tests.support.ports import free_ports
+# This must precede the first import of a helper, so that its failed assertions show their values.
+pytest.register_assert_rewrite("tests.support")
+
+from tests.support.cases import CAMPAIGN  # noqa: E402
+from tests.support.ports import free_ports  # noqa: E402
 
 _HERE = Path(__file__).parent
 

@@ -165,6 +165,7 @@ def test_a_backup_under_writers_is_of_one_moment(start: Start, tmp_path: Path) -
     no_trace_of_trouble(node.log)
 
 
+@pytest.mark.smoke
 def test_everything_comes_back_on_a_fresh_node(start: Start, tmp_path: Path) -> None:
     node, fresh, file = start(), start(), str(tmp_path / "all.nun")
     node.create("shop")

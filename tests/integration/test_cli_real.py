@@ -35,6 +35,7 @@ from tests.support.harness import (
 # -- against a node ----------------------------------------------------------------------------
 
 
+@pytest.mark.smoke
 def test_a_first_session(shared: Process) -> None:
     here = (*CREDENTIALS, "-h", url(shared))
     created = nun_db(*here, "create-db", "-d", "first", "-t", "tok")
@@ -153,6 +154,7 @@ def tls_node(tmp_path_factory: pytest.TempPathFactory, authority: Authority) -> 
         no_trace_of_trouble(node.log)
 
 
+@pytest.mark.smoke
 def test_https_with_a_trusted_certificate(tls_node: Process, authority: Authority) -> None:
     here = (*CREDENTIALS, "--ca-file", str(authority.file), "-h", url(tls_node, "https"))
     created = nun_db(*here, "create-db", "-d", "d", "-t", "tok")
@@ -292,6 +294,7 @@ def test_a_bad_start_is_one_sentence(words: tuple[str, ...], part: str) -> None:
     is_refused(nun_db(*words), part)
 
 
+@pytest.mark.smoke
 def test_the_scripts_of_the_page_about_users_do_what_it_says(start: Start, tmp_path: Path) -> None:
     page = (ROOT / "docs/guide/users.md").read_text()
     scripts = re.findall(r"^```sh\n(.*?)^```", page, re.MULTILINE | re.DOTALL)

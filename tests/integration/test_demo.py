@@ -15,6 +15,7 @@ import pytest
 from tests.support.harness import LIMIT
 
 
+@pytest.mark.smoke
 def test_the_demo_runs_until_it_is_interrupted(tmp_path: Path) -> None:
     demo = subprocess.Popen(
         [sys.executable, "-m", "nuntwist.cli.demo"],

@@ -206,6 +206,7 @@ def _has_done(writers: Sequence[Writer], enough: int) -> bool:
     [("os", False), ("os", True), ("disk", True), ("interval", True)],
     ids=["log", "log-and-snapshots", "disk", "interval"],
 )
+@pytest.mark.smoke
 def test_killed_under_writers_it_loses_nothing_it_acknowledged(
     start: Start, durability: str, snapshots: bool
 ) -> None:

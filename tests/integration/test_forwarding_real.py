@@ -102,6 +102,7 @@ def cut_off(nodes: Nodes, key: str) -> int:
     )
 
 
+@pytest.mark.smoke
 def test_any_node_takes_what_changes_the_set(nodes: Nodes) -> None:
     primary = nodes.form()
     others = [place for place in range(3) if place != primary]

@@ -7,6 +7,8 @@ import socket
 import time
 from pathlib import Path
 
+import pytest
+
 from tests.support.fixtures import Start
 from tests.support.harness import (
     ANY_PORT,
@@ -43,6 +45,7 @@ def counted(node: Process, name: str) -> int:
     return number
 
 
+@pytest.mark.smoke
 def test_so_many_may_connect_over_all_transports(start: Start) -> None:
     node = start(variables={"NUN_MAX_CONNECTIONS": str(MOST)})
     node.create("d")

@@ -5,6 +5,8 @@ from __future__ import annotations
 import http.client
 import socket
 
+import pytest
+
 from tests.support.fixtures import Start
 from tests.support.harness import ANY_PORT
 
@@ -18,6 +20,7 @@ def get(address: tuple[str, int], path: str) -> tuple[int, bytes]:
     return answer.status, body
 
 
+@pytest.mark.smoke
 def test_a_node_with_all_the_clients_it_may_have_can_be_looked_at(start: Start) -> None:
     node = start(variables={"NUN_METRICS_ADDR": ANY_PORT, "NUN_MAX_CONNECTIONS": "1"})
     assert get(node.address("HTTP"), "/readyz") == (200, b"ready\n")

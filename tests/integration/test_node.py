@@ -109,6 +109,7 @@ class Player:
 
 
 @pytest.mark.parametrize("path", GOLDEN, ids=lambda path: path.stem)
+@pytest.mark.smoke
 def test_recorded_conversations(node: Process, path: Path) -> None:
     rows = [json.loads(line) for line in path.read_text().splitlines() if line.strip()]
     player = Player(node, _transcript())
@@ -162,6 +163,7 @@ def test_twenty_thousand_commands_without_waiting(shared: Process, by: str) -> N
     client.close()
 
 
+@pytest.mark.smoke
 def test_a_writer_that_watches_sees_its_events_before_its_ok(shared: Process) -> None:
     shared.create("own")
     with shared.select("own") as client:

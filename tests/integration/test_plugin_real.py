@@ -7,6 +7,8 @@ import shutil
 import time
 from pathlib import Path
 
+import pytest
+
 from tests.support.harness import OK, ROOT, Process, no_trace_of_trouble, run_to_end, wait_until
 from tests.support.replica_set import Nodes
 
@@ -21,6 +23,7 @@ def install(name: str, package: Path) -> None:
     (plugins / name).write_text(dict(zip(names, codes, strict=True))[name])
 
 
+@pytest.mark.smoke
 def test_a_node_keeps_its_snapshots_where_a_plugin_says_and_comes_back_from_there(
     tmp_path: Path,
 ) -> None:

@@ -8,6 +8,8 @@ import os
 import socket
 from pathlib import Path
 
+import pytest
+
 from tests.support.harness import LIMIT, Process
 
 SIZE = 64 << 20
@@ -21,6 +23,7 @@ def get(node: Process, path: str, **headers: str) -> tuple[int, bytes]:
         return answer.status, answer.read()
 
 
+@pytest.mark.smoke
 def test_stalled_downloads_hold_no_files_and_do_not_keep_the_node_running(tmp_path: Path) -> None:
     (tmp_path / "public").mkdir()
     large = tmp_path / "public" / "large"

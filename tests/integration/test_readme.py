@@ -87,6 +87,7 @@ def run(line: str, node: Process) -> str:
 
 
 @pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
+@pytest.mark.smoke
 def test_the_first_session(node: Process) -> None:
     create, watch, vote, commands, explain = session_lines()
     presence = ".venv/bin/python examples/presence.py poll poll-token"

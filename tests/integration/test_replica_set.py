@@ -54,6 +54,7 @@ def test_nodes_started_one_after_another_are_one_set(nodes: Nodes) -> None:
 
 
 @steadily(Nodes.forget)
+@pytest.mark.smoke
 def test_a_change_reaches_watchers_on_every_node(nodes: Nodes) -> None:
     primary = nodes.form()
     admin = nodes.admin(primary, "create-db d t", "use-db d t")
@@ -66,6 +67,7 @@ def test_a_change_reaches_watchers_on_every_node(nodes: Nodes) -> None:
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP])
 @steadily(Nodes.forget)
+@pytest.mark.smoke
 def test_another_takes_over(nodes: Nodes, number: int) -> None:
     primary = nodes.form()
     nodes.admin(primary, "create-db d t", "use-db d t", "set k 1")

@@ -199,6 +199,7 @@ def _rest_of(client: object) -> bytes:
     return b"".join(line for line in lines if line.endswith(b"\n"))
 
 
+@pytest.mark.smoke
 def test_a_stop_writes_a_snapshot_and_the_next_start_replays_nothing(start: Start) -> None:
     node = start()
     node.create("d")

@@ -115,6 +115,7 @@ def test_json_is_json_from_the_first_line_to_the_last(tmp_path: Path) -> None:
         assert messages[-1] == "Server Shut Down."
 
 
+@pytest.mark.smoke
 def test_the_tac_file_runs_the_same_node(tmp_path: Path) -> None:
     command = ("-n", "--pidfile=", "-y", str(ROOT / "tac" / "nundb.tac"))
     with stopped_once_ready(*command, cwd=tmp_path, NUN_LOG_FORMAT="json", NUN_DBS_DIR="d") as (

@@ -49,6 +49,7 @@ def selected(node: Process, database: str) -> Frames:
 # -- what published clients do ---------------------------------------------------------------------
 
 
+@pytest.mark.smoke
 def test_the_habits_of_the_javascript_client(shared: Process) -> None:
     """It sends without waiting, ends `increment` with a space, and reads frame by frame."""
     shared.create("js")
@@ -191,6 +192,7 @@ def events_of(values: list[bytes]) -> bytes:
     return b"".join(out)
 
 
+@pytest.mark.smoke
 def test_every_watcher_gets_every_change_once_and_in_order(node: Process) -> None:
     node.create("d")
     watchers = [selected(node, "d") for _ in range(WATCHERS)]
