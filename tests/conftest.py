@@ -15,8 +15,11 @@ import coverage
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests.cases import CAMPAIGN
-from tests.ports import free_ports
+# This must precede the first import of a helper, so that its failed assertions show their values.
+pytest.register_assert_rewrite("tests.support")
+
+from tests.support.cases import CAMPAIGN  # noqa: E402
+from tests.support.ports import free_ports  # noqa: E402
 
 _HERE = Path(__file__).parent
 
@@ -83,7 +86,7 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None]:
 @pytest.fixture(autouse=True)
 def _no_real_network(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     """Unit tests touch no real socket: one that tries fails."""
-    if not {_HERE / "unit", _HERE / "fuzz"} & {*request.path.parents}:
+    if not {_HERE / "unit", _HERE / "fuzz", _HERE / "simulation"} & {*request.path.parents}:
         return
 
     def refuse(*_: object) -> NoReturn:

@@ -17,9 +17,10 @@ from pathlib import Path
 import jwt
 import pytest
 
-from tests.integration.certificates import Authority
-from tests.integration.conftest import Start
-from tests.integration.harness import (
+from tests.support.certificates import Authority
+from tests.support.command_line import CREDENTIALS, NUN_DB, is_refused, nun_db, url
+from tests.support.fixtures import Start
+from tests.support.harness import (
     LIMIT,
     PASSWORD,
     ROOT,
@@ -31,39 +32,10 @@ from tests.integration.harness import (
     wait_until,
 )
 
-NUN_DB = (sys.executable, "-m", "nuntwist.cli")
-CREDENTIALS = ("-u", USER, "-p", PASSWORD)
-Ended = subprocess.CompletedProcess[str]
-
-
-def nun_db(*words: str, **variables: str) -> Ended:
-    """Run the command line to its end."""
-    return subprocess.run(
-        [*NUN_DB, *words],
-        env=clean_environment(**variables),
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        encoding="utf-8",
-        timeout=LIMIT,
-    )
-
-
-def url(node: Process, scheme: str = "http") -> str:
-    host, port = node.address("HTTP")
-    return f"{scheme}://{host}:{port}"
-
-
-def is_refused(ended: Ended, part: str) -> None:
-    """Assert that it ended with status 1 and one sentence."""
-    assert ended.returncode == 1, ended
-    assert part in ended.stderr
-    assert ended.stderr.count("\n") == 1, ended.stderr
-    assert ended.stderr.endswith(".\n")
-
-
 # -- against a node ----------------------------------------------------------------------------
 
 
+@pytest.mark.smoke
 def test_a_first_session(shared: Process) -> None:
     here = (*CREDENTIALS, "-h", url(shared))
     created = nun_db(*here, "create-db", "-d", "first", "-t", "tok")
@@ -182,6 +154,7 @@ def tls_node(tmp_path_factory: pytest.TempPathFactory, authority: Authority) -> 
         no_trace_of_trouble(node.log)
 
 
+@pytest.mark.smoke
 def test_https_with_a_trusted_certificate(tls_node: Process, authority: Authority) -> None:
     here = (*CREDENTIALS, "--ca-file", str(authority.file), "-h", url(tls_node, "https"))
     created = nun_db(*here, "create-db", "-d", "d", "-t", "tok")
@@ -321,6 +294,7 @@ def test_a_bad_start_is_one_sentence(words: tuple[str, ...], part: str) -> None:
     is_refused(nun_db(*words), part)
 
 
+@pytest.mark.smoke
 def test_the_scripts_of_the_page_about_users_do_what_it_says(start: Start, tmp_path: Path) -> None:
     page = (ROOT / "docs/guide/users.md").read_text()
     scripts = re.findall(r"^```sh\n(.*?)^```", page, re.MULTILINE | re.DOTALL)

@@ -12,9 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.harness import LIMIT
+from tests.support.harness import LIMIT
 
 
+@pytest.mark.smoke
 def test_the_demo_runs_until_it_is_interrupted(tmp_path: Path) -> None:
     demo = subprocess.Popen(
         [sys.executable, "-m", "nuntwist.cli.demo"],

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from tests.integration.harness import LIMIT, PASSWORD, USER, Process, clean_environment
+from tests.support.harness import LIMIT, PASSWORD, USER, Process, clean_environment
 
 ROOT = Path(__file__).parents[2]
 README = (ROOT / "README.md").read_text()
@@ -87,6 +87,7 @@ def run(line: str, node: Process) -> str:
 
 
 @pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
+@pytest.mark.smoke
 def test_the_first_session(node: Process) -> None:
     create, watch, vote, commands, explain = session_lines()
     presence = ".venv/bin/python examples/presence.py poll poll-token"

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.harness import Lines, no_trace_of_trouble, wait_until
-from tests.integration.replica_set import Nodes
-from tests.integration.steady import steadily
-from tests.integration.test_cli_real import CREDENTIALS, nun_db, url
+from tests.support.command_line import CREDENTIALS, nun_db, url
+from tests.support.harness import Lines, no_trace_of_trouble, wait_until
+from tests.support.replica_set import Nodes
+from tests.support.steady import steadily
 
 SOON = 8.0
 """Seconds until a node is primary, at most; it is about one on a machine that keeps up."""
@@ -54,6 +54,7 @@ def test_nodes_started_one_after_another_are_one_set(nodes: Nodes) -> None:
 
 
 @steadily(Nodes.forget)
+@pytest.mark.smoke
 def test_a_change_reaches_watchers_on_every_node(nodes: Nodes) -> None:
     primary = nodes.form()
     admin = nodes.admin(primary, "create-db d t", "use-db d t")
@@ -66,6 +67,7 @@ def test_a_change_reaches_watchers_on_every_node(nodes: Nodes) -> None:
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP])
 @steadily(Nodes.forget)
+@pytest.mark.smoke
 def test_another_takes_over(nodes: Nodes, number: int) -> None:
     primary = nodes.form()
     nodes.admin(primary, "create-db d t", "use-db d t", "set k 1")

@@ -11,8 +11,8 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.integration.conftest import Start
-from tests.integration.harness import (
+from tests.support.fixtures import Start
+from tests.support.harness import (
     CLOSE,
     LIMIT,
     OK,
@@ -199,6 +199,7 @@ def _rest_of(client: object) -> bytes:
     return b"".join(line for line in lines if line.endswith(b"\n"))
 
 
+@pytest.mark.smoke
 def test_a_stop_writes_a_snapshot_and_the_next_start_replays_nothing(start: Start) -> None:
     node = start()
     node.create("d")

@@ -1,0 +1,10 @@
+"""The HTML of the board that the README shows."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+ROOT = Path(__file__).parents[2]
+README = (ROOT / "README.md").read_text().partition("\n## A first session")[0]
+(BOARD,) = re.findall(r"^```html\n(.*?)^```", README, re.MULTILINE | re.DOTALL)
