@@ -106,7 +106,6 @@ class FileOplog:
         self._closed = True
         self._segments: list[Segment] = []
         self._dropping = 0
-        self._gap = 0
         self._overfull: Segment | None = None
         # Each epoch with its first index. One begins with each start and election: they are few.
         self._epochs: list[tuple[Epoch, int]] = []
@@ -534,9 +533,8 @@ class FileOplog:
         assert old.handle is not None
         with suppress(OSError):
             old.handle.truncate(old.size)
-        # An empty one has the same name.
-        self._segments = [*(one for one in self._segments if one.first < segment.first), segment]
-        self.size = sum(one.size for one in self._segments)
+        self._segments.append(segment)
+        self.size += segment.size
         if not self._is_full:
             self._reserve()
 
@@ -547,26 +545,10 @@ class FileOplog:
         else:
             segment.close()
 
-    # -- deleted files -----------------------------------------------------------------------
-
-    def begin_segment(self) -> None:
-        """Continue in a new file, because files of the log were deleted. A start could not read
-        past the gap, so everything before it is removed as soon as snapshots cover it.
-
-        :raise StorageUnavailable: the file could not be created; the old one stays in use.
-        """
-        self._write_waiting()
-        old = self._segments[-1]
-        self._add_segment()
-        self._close_segment(old)
-        self._gap = self._written + 1
-
     # -- removing ----------------------------------------------------------------------------
 
     def forget(self, index: int, keep: int | None = None) -> Deferred[int]:
         """Remove the oldest segments, in a thread; the active one stays."""
-        if self.first < self._gap:
-            keep = 0
         keep = self._limit if keep is None else keep
         going, size = [], self.size
         for segment in self._segments[:-1]:

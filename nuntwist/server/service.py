@@ -344,13 +344,7 @@ class NodeService(Service):
         base, covered = self._oplog.base, node.catalogue.admin.saved_index
         self._schedule.start(at_once=base > 0 and covered < base)
         self._deleted_files = DeletedFiles(
-            self._oplog,
-            self._storage,
-            self._identity,
-            self._files,
-            self.config.dbs_dir,
-            self._schedule,
-            node.pipeline.commit,
+            self._oplog, self._storage, self._files, self.config.dbs_dir
         )
         self._deleted_files.start(self._clock)
         self._decided = DecidedConflicts(node.pipeline, node.catalogue, time.time, self._clock)

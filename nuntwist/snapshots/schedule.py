@@ -62,15 +62,6 @@ class Schedule:
         self._round.addCallback(lambda _: done.callback(None))
         return done
 
-    def write_all(self) -> None:
-        """Make a round due that writes all databases completely, after the one that runs."""
-        self._snapshots.run_exclusively(self._forget)
-
-    def _forget(self) -> Deferred[None]:
-        self._snapshots.forget()
-        self._next = self._not_before = self._clock.seconds()
-        return succeed(None)
-
     def _check(self) -> None:
         now = self._clock.seconds()
         if self._round is not None or now < self._not_before:

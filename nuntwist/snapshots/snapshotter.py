@@ -135,11 +135,6 @@ class Snapshotter:
         done: Deferred[_T] = self._lock.run(alone)
         return done
 
-    def forget(self) -> None:
-        """The files of the snapshots are missing: let the next round write all databases."""
-        for database in self._catalogue.by_id.values():
-            database.saved_index = -1
-
     @inlineCallbacks
     def discard_all(self) -> Generator[Deferred[Any], Any, None]:
         """Remove all snapshots, because a full sync has replaced their state, and make a round due.
