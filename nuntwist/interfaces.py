@@ -338,6 +338,25 @@ class IElection(Interface):
         """
 
 
+class IElectionEvents(Interface):
+    """An :class:`IElection` that also provides this interface is told what happens in its set."""
+
+    def update() -> None:
+        """Act on an event that may have changed the members or the connections."""
+
+    def log_received(node: int, number: int) -> None:
+        """Note that the primary ``node`` of the epoch ``number`` has sent part of its log or state.
+
+        That counts as a heartbeat, because a real one may have to wait behind the data.
+        """
+
+    def log_acknowledged(node: int, number: int, sent: float) -> None:
+        """Note that the secondary ``node`` has acknowledged part of the log in an epoch.
+
+        :param sent: when that part was sent, in seconds of the node's clock.
+        """
+
+
 class IElectionKind(Interface):
     """Makes elections of one kind. It is a Twisted plugin, found by its name, as of
     :class:`IStorageKind`.

@@ -28,7 +28,7 @@ from nuntwist.cluster.full_sync.messages import SyncAck, SyncRequest
 from nuntwist.cluster.full_sync.sender import SyncSender
 from nuntwist.cluster.hand_over import HandOver
 from nuntwist.cluster.log import SetLog
-from nuntwist.cluster.membership.discovery import Discovery
+from nuntwist.cluster.membership.discovery import Connector, Discovery
 from nuntwist.cluster.membership.members import Hello, Invitation, SetOptions, decode_members
 from nuntwist.cluster.membership.peers import Link, Peers
 from nuntwist.cluster.replication.arbiters import ArbitersOfSet
@@ -59,6 +59,7 @@ class Member:
     :param installer: installs a full sync.
     :param kind: makes the elections.
     :param clock: IReactorTime.
+    :param connector: makes the connections to other nodes.
     :ivar run: the id of this process; of two with the same node id the lower one was started first.
     :ivar status: the set, for the commands of operators.
     :ivar running: whether the node takes part in its set.
@@ -75,26 +76,28 @@ class Member:
         kind: IElectionKind,
         clock: Any,
         chance: random.Random,
+        connector: Connector,
     ) -> None:
         pipeline, catalogue, started = replica.pipeline, replica.catalogue, replica.info.process_id
         self.run = started << _CHANCE_BITS | chance.getrandbits(_CHANCE_BITS)
         self.running = self.withdrawn = False
         self.replica, self._kind = replica, kind
         self.peers = peers = Peers(
-            identity.node_id, options, clock, decode_members(replica.members)
+            identity.node_id, options, clock, decode_members(replica.members), self._in_sync_changed
         )
         oplog = pipeline.journal.oplog
         self.voter = voter = Voter(peers, identity, oplog, chance, started, self.update, self._fail)
         voter.election = Unopposed(voter) if peers.is_alone else kind.make(voter)
         # The log.
+        self.state_check = check = StateCheck(peers, replica)
         self.sync_sender = sender = SyncSender(
-            catalogue, pipeline, self._own_epoch, peers.send, clock.callLater
+            catalogue, pipeline, self._own_epoch, peers.send, clock.callLater, check.forget
         )
         peers.handlers |= {SyncRequest: sender.requested, SyncAck: sender.acknowledged}
         self.primary = primary = Primary(voter, replica, sender.offer)
         self._currency = CurrencyTracker(peers, replica)
         self.secondary = secondary = Secondary(voter, replica, installer, self._currency.caught_up)
-        self.discovery = Discovery(voter, replica, primary, self._change_set)
+        self.discovery = Discovery(voter, replica, primary, connector, self._change_set)
         self.hand_over = HandOver(voter, replica, primary)
         # For clients.
         self.forwarding = ForwardingService(peers, pipeline, catalogue, secondary.refusal)
@@ -104,10 +107,7 @@ class Member:
         pipeline.journal.log = SetLog(
             oplog, peers, forwarder, self._read_index, sender, installer, self._durable
         )
-        peers.on_in_sync = self._in_sync_changed
         # For operators.
-        self.state_check = StateCheck(peers, replica)
-        sender.on_sent = self.state_check.forget
         self.status = ClusterStatus(
             voter, replica, primary, secondary, self.discovery, self.hand_over
         )
@@ -161,7 +161,7 @@ class Member:
         _log.critical("{why}", why=self.peers.failed)
         for link in list(self.peers.links.values()):
             link.close()
-        self.discovery.on_addresses()
+        self.discovery.connector.connect()
 
     def _leave(self, why: str) -> None:
         self.peers.failed = why
@@ -177,14 +177,17 @@ class Member:
             self._check_election,
             self.primary.change_members,
             self.discovery.update,
-            # Looked up now, because a new set has a new election.
-            lambda: self.voter.on_update(),
+            self._update_election,
             # Before a stream begins: the primary must know whether this log is complete.
             self.discovery.send_hello,
             self.secondary.update,
         ):
             if self.running:
                 step()
+
+    def _update_election(self) -> None:
+        if (events := self.voter.events) is not None:
+            events.update()
 
     def _tick(self) -> None:
         self.update()

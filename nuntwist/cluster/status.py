@@ -98,7 +98,7 @@ class ClusterStatus:
             found += [
                 ReplicaView(address, "StartingUp", False, False, False)
                 for address in peers.options.others
-                if address not in known and not self.discovery.is_alias(address)
+                if address not in known and not self.discovery.connector.is_alias(address)
             ]
         return found
 
@@ -194,7 +194,7 @@ class ClusterStatus:
         until = peers.clock.seconds() + JOIN_SECONDS
         if peers.membership.at(address) is None:
             self.discovery.invited.add(address)
-            self.discovery.on_addresses()
+            self.discovery.connector.connect()
         while self.primary.leads:
             if address in (*peers.membership.members.values(), *peers.learners.values()):
                 return

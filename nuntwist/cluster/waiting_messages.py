@@ -86,7 +86,7 @@ class WaitingMessages:
                 " start them, or check NUN_REPLICATE_ADDR. If all of them are lost for good, stop"
                 " this node, move its data directory away and start it again"
             )
-        unlinked = self._discovery.unlinked_peer()
+        unlinked = self._discovery.connector.unlinked_peer()
         if unlinked is not None:
             return (
                 "this node is in no replica set, and begins none while another address in"

@@ -101,8 +101,8 @@ class PeerProtocol(Protocol):
     clock: Any
     beat: float
     silence: float
-    settled: Callable[[PeerProtocol, str | None], object] = lambda link, why: None
-    gone: Callable[[PeerProtocol], object] = lambda link: None
+    settled: Callable[[PeerProtocol, str | None], object]
+    gone: Callable[[PeerProtocol], object]
     secrets: LoginThrottle | None = None
     transport: Any = field(default=None, init=False)
     peer: Peer | None = field(default=None, init=False)

@@ -130,6 +130,7 @@ class Replicas:
             find_election("fixed" if config.fixed_primary else config.election),
             reactor,
             world.chance,
+            self,
         )
         node.replica_set = member.status
         self._connections = connections = PeerConnections(
@@ -146,9 +147,6 @@ class Replicas:
         )
         # A set that has its address by mistake would replace the data of a node alone.
         self.accept_peer = None if is_alone else connections.accept
-        member.discovery.on_addresses = self.connect
-        member.discovery.unlinked_peer = connections.unlinked_peer
-        member.discovery.is_alias = connections.is_listed
 
     def start(self) -> None:
         """Take part in the set; before the node listens.
@@ -163,6 +161,14 @@ class Replicas:
         """Connect to the other members; when the node listens."""
         member = self.member
         self._connections.set_addresses(() if member.withdrawn else member.discovery.addresses())
+
+    def unlinked_peer(self) -> str | None:
+        """Name a node that accepts connections but is not linked, and say why; None for none."""
+        return self._connections.unlinked_peer()
+
+    def is_alias(self, address: str) -> bool:
+        """Whether an address is a second name of this node or of a connected one."""
+        return self._connections.is_listed(address)
 
     def hand_over(self) -> Deferred[None]:
         """Let another member become primary; fires with None when this node may stop."""

@@ -74,7 +74,8 @@ def link(data: bytes) -> None:
         for pieces in ways_to_cut(data):
             with nothing_fails():
                 seen, clock, transport = _Seen(), HeapClock(), MemoryTransport()
-                protocol = PeerProtocol(_side(accepts), seen, clock, 0.1, 0.5)  # type: ignore[arg-type]
+                ignore = (lambda link, why: None), (lambda link: None)
+                protocol = PeerProtocol(_side(accepts), seen, clock, 0.1, 0.5, *ignore)  # type: ignore[arg-type]
                 protocol.makeConnection(transport)
                 for piece in pieces:
                     protocol.dataReceived(piece)

@@ -44,9 +44,6 @@ class Node:
         self.incomplete: set[int] = set()
         self.reluctant, self.can_write = False, True
         self.handlers: dict[type, Any] = {}
-        self.on_update: Any = None
-        self.on_log_received: Any = None
-        self.on_log_acknowledged: Any = None
         self.address_of = self.names = address_of
         self.seen = 0
         self.election = room.kind.make(self)
@@ -127,14 +124,14 @@ class Room:
     def update(self) -> None:
         """All see what has changed."""
         for node in tuple(self.nodes.values()):
-            node.on_update()
+            node.election.update()
 
     def arrive(self, sender: int, to: int, message: Any) -> None:
         """A message comes, unless the way is cut."""
         node = self.nodes.get(to)
         if node is not None and (sender, to) not in self.cut:
             node.handlers[type(message)](sender, message)
-            node.on_update()
+            node.election.update()
 
     def run(self, seconds: float) -> None:
         """Let time go by."""
@@ -278,8 +275,8 @@ class Several(One):
             sent = three.clock.seconds()
             three.run(0.1)
             for node in set(three.ids) - {primary}:
-                three.nodes[node].on_log_received(primary, number)
-                three.nodes[primary].on_log_acknowledged(node, number, sent)
+                three.nodes[node].election.log_received(primary, number)
+                three.nodes[primary].election.log_acknowledged(node, number, sent)
             assert three.primary == primary
         three.run(3.0)
         assert three.elected() != [primary]

@@ -124,7 +124,12 @@ class FullSyncPair:
         self.outgoing: LogSender | None = None
         node = self.primary.node
         self.sender = SyncSender(
-            node.catalogue, node.pipeline, lambda: NUMBER, self._to_secondary, self.clock.callLater
+            node.catalogue,
+            node.pipeline,
+            lambda: NUMBER,
+            self._to_secondary,
+            self.clock.callLater,
+            lambda node: None,
         )
         assert isinstance(node.pipeline.journal.log, SetLog)
         node.pipeline.journal.log.sync_sender = self.sender
@@ -185,8 +190,13 @@ class FullSyncPair:
         self.link += 1
         self.linked = True
         self.readers = FrameReader(), FrameReader()
-        self.outgoing = LogSender(self.primary.oplog, NUMBER, lambda m: self._send(m, True))
-        self.outgoing.needs_full_sync = lambda: self.sender.offer(2)
+        self.outgoing = LogSender(
+            self.primary.oplog,
+            NUMBER,
+            lambda m: self._send(m, True),
+            lambda: self.sender.offer(2),
+            lambda: 0.0,
+        )
         self.receiver.follow(NUMBER)
         self.incoming = LogReceiver(self.following, NUMBER, self._to_primary)
         if not self.receiver.is_wanted:

@@ -65,6 +65,22 @@ class Pipe(MemoryTransport):
             self.protocol.connectionLost(Failure(ConnectionDone()))
 
 
+class Inviter:
+    """The connector of one node. It connects only to the nodes that an operator has invited."""
+
+    def __init__(self, nodes: MemorySet, me: int) -> None:
+        self.nodes, self.me = nodes, me
+
+    def connect(self) -> None:
+        self.nodes.reach(self.me)
+
+    def unlinked_peer(self) -> str | None:
+        return None
+
+    def is_alias(self, address: str) -> bool:
+        return False
+
+
 class MemorySet:
     """Some nodes that are members of one set, connected.
 
@@ -146,11 +162,11 @@ class MemorySet:
             self.kind,
             self.clock,
             self.chance,
+            Inviter(self, me),
         )
         node.node.pipeline.journal.majority = self.concern.majority
         node.node.pipeline.concerns.default = self.concern
         node.node.replica_set = member.status
-        member.discovery.on_addresses = lambda: self.reach(me)
         member.start()
         self.clock.callLater(1.0, self._tick, me, oplog)
 
@@ -183,6 +199,8 @@ class MemorySet:
                 self.clock,
                 self.timing.beat,
                 2 * self.timing.suspicion,
+                lambda link, why: None,
+                lambda link: None,
             )
         for pipe in pipes:
             assert pipe.protocol is not None

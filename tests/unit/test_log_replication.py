@@ -158,10 +158,16 @@ class Stream:
         self.log, self.machine = ours, Machine(theirs)
         self.down: deque[Any] = deque()
         self.up: deque[Any] = deque()
-        self.outgoing = LogSender(ours, NUMBER, self.down.append, window)
+        self.outgoing = LogSender(
+            ours,
+            NUMBER,
+            self.down.append,
+            lambda: self.needs_full_sync.append(True),
+            lambda: 0.0,
+            window,
+        )
         self.incoming = LogReceiver(self.machine, NUMBER, self.up.append)
         self.needs_full_sync: list[bool] = []
-        self.outgoing.needs_full_sync = lambda: self.needs_full_sync.append(True)
         self.seen: list[Any] = []
         ours.written = self.outgoing.written
         self.incoming.begin()
@@ -292,7 +298,7 @@ def test_the_window_is_as_large_as_is_acknowledged_soon(
         log.append(Epoch(NUMBER, 1), run(first, 100))
     sent: deque[tuple[float, Any]] = deque()
     outgoing = LogSender(
-        log, NUMBER, lambda one: sent.append((now[0], one)), 1 << 20, lambda: now[0]
+        log, NUMBER, lambda one: sent.append((now[0], one)), lambda: None, lambda: now[0], 1 << 20
     )
     outgoing.start_from(LogSummary(NUMBER, Position(NO_EPOCH, 0), ()))
     under_way: list[int] = []

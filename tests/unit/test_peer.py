@@ -61,7 +61,7 @@ class Wire:
             Handshake(Peer(2, "b:2"), key, chance, False),
         )
         self.ends = [
-            PeerProtocol(shake, seen, self.clock, BEAT, SILENCE, seen.settled)
+            PeerProtocol(shake, seen, self.clock, BEAT, SILENCE, seen.settled, lambda link: None)
             for shake, seen in zip(shakes, self.seen, strict=True)
         ]
         self.transports = [MemoryTransport(), MemoryTransport()]

@@ -67,10 +67,6 @@ LEAST_SENIOR: Final = -(1 << 62)
 """The seniority of a reluctant node."""
 
 
-def _anybody(node: int) -> bool:
-    return True
-
-
 class Bully:
     """The election as one node sees it.
 
@@ -85,6 +81,7 @@ class Bully:
     :param survives: whether a node that reaches no other becomes primary, without a majority
         (quorum ``none``, see docs/architecture.md).
     :param at_once: whether it need not wait to hear of other nodes first.
+    :param may_be_primary: tells whether a node, given by its id, may be primary.
     :ivar state: see the diagram above.
     :ivar number: of the epoch that it serves or follows; 0 if there was none.
     :ivar primary: the id of the primary, which may be this node; None if there is none.
@@ -93,7 +90,6 @@ class Bully:
     :ivar learners: nodes that hear of the primary, but have no vote yet.
     :ivar incomplete: the members whose log may be incomplete. Their votes count only if all members
         vote.
-    :ivar may_be_primary: whether a node, by its id, may be primary.
     :ivar reluctant: whether this node has the lowest seniority, because it stops.
     :ivar can_write: whether its log takes new entries; if not, it votes but does not stand.
     """
@@ -111,13 +107,14 @@ class Bully:
         promised_to: int = 0,
         survives: bool = False,
         at_once: bool = False,
+        may_be_primary: Callable[[int], bool] = lambda node: True,
     ) -> None:
         self.me = me
         self.members = frozenset(members)
         self.linked: set[int] = set()
         self.learners: set[int] = set()
         self.incomplete: set[int] = set()
-        self.may_be_primary: Callable[[int], bool] = _anybody
+        self._may_be_primary = may_be_primary
         self.state = State.STARTING
         self.number = 0
         self.primary: int | None = None
@@ -201,7 +198,7 @@ class Bully:
             self._fire(Event.DUE, now)
 
     def _may_win(self) -> bool:
-        return self.me in self.members and self.can_write and self.may_be_primary(self.me)
+        return self.me in self.members and self.can_write and self._may_be_primary(self.me)
 
     def appended(self, position: Position) -> None:
         """The log of this node ends at another position."""
@@ -261,7 +258,7 @@ class Bully:
     def _on_pre_vote(self, sender: int, ask: PreVote, now: float) -> None:
         if ask.number <= self.promised:
             self._send(sender, StaleEpoch(self.promised))
-        elif self._is_loyal(ask.released, now) or not self.may_be_primary(sender):
+        elif self._is_loyal(ask.released, now) or not self._may_be_primary(sender):
             self._send(sender, PreVoteReply(ask.number, False))
         elif self._outranks(ask.rank, ask.insists):
             self._send(sender, Alive(ask.number, self.rank))
@@ -277,7 +274,7 @@ class Bully:
             self._send(sender, StaleEpoch(self.promised))
         elif again:
             self._send(sender, Vote(stand.number))
-        elif self._is_loyal(stand.released, now) or not self.may_be_primary(sender):
+        elif self._is_loyal(stand.released, now) or not self._may_be_primary(sender):
             self._send(sender, PreVoteReply(stand.number, False))
         elif self._outranks(stand.rank, True):
             self._send(sender, Alive(stand.number, self.rank))

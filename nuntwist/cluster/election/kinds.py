@@ -20,14 +20,14 @@ from nuntwist.cluster.election.messages import Rank
 from nuntwist.cluster.election.states import Effect, Persist, Send, State, StateChanged
 from nuntwist.cluster.election.voter import Voter
 from nuntwist.errors import CommandError
-from nuntwist.interfaces import IElection, IElectionKind, find_plugin
+from nuntwist.interfaces import IElection, IElectionEvents, IElectionKind, find_plugin
 from nuntwist.values import Epoch
 
 NO_PRIMARY: Final = b"no primary"
 _ROLES: Final = frozenset((State.PRIMARY, State.FOLLOWING))
 
 
-@implementer(IElection)
+@implementer(IElection, IElectionEvents)
 class BullyElection:
     """Runs the state machine :class:`Bully` for a node.
 
@@ -52,8 +52,8 @@ class BullyElection:
             *voter.epoch,
             survives=options.quorum == "none",
             at_once=options.size <= 1 and set(members) == {voter.peers.me},
+            may_be_primary=lambda one: may_be_primary(voter.peers.address_of(one)),
         )
-        self.machine.may_be_primary = lambda one: may_be_primary(voter.peers.address_of(one))
         self.number = 0
         self.primary: int | None = None
         self.eligible = may_be_primary(options.address)
@@ -66,15 +66,21 @@ class BullyElection:
 
     def start(self) -> None:
         """Take part; see :class:`nuntwist.interfaces.IElection`."""
-        voter, machine = self._voter, self.machine
-        voter.peers.handlers.update(dict.fromkeys(HANDLERS, self._received))
-        voter.on_update = self._run
+        self._peers.handlers.update(dict.fromkeys(HANDLERS, self._received))
         self._is_started = True
-        voter.on_log_received = lambda node, number: machine.log_received(
-            node, number, voter.peers.clock.seconds()
-        )
-        voter.on_log_acknowledged = machine.log_acknowledged
         self._run()
+
+    def update(self) -> None:
+        """Act on changes of the set; see :class:`nuntwist.interfaces.IElectionEvents`."""
+        self._run()
+
+    def log_received(self, node: int, number: int) -> None:
+        """Count data from the primary as a heartbeat."""
+        self.machine.log_received(node, number, self._peers.clock.seconds())
+
+    def log_acknowledged(self, node: int, number: int, sent: float) -> None:
+        """Count an acknowledgement as the reply to a heartbeat."""
+        self.machine.log_acknowledged(node, number, sent)
 
     def stop(self) -> None:
         """Take part no longer."""

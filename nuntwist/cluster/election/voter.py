@@ -12,7 +12,7 @@ from twisted.logger import Logger, LogLevel
 
 from nuntwist.cluster.election.hard_state import Identity
 from nuntwist.cluster.membership.peers import Peers
-from nuntwist.interfaces import IElection, IOplog
+from nuntwist.interfaces import IElection, IElectionEvents, IOplog
 from nuntwist.values import Epoch, Position
 
 TRANSITIONS: Final = 100
@@ -34,14 +34,6 @@ class Voter:
     :ivar reluctant: whether another node should be primary, because this one stops.
     :ivar election: that of the current set.
     :ivar transitions: the last changes of the election, for ``debug elections``.
-
-    An election may set these:
-
-    :ivar on_update: called after each event that may have changed the members or the connections.
-    :ivar on_log_received: called with the id and the epoch of a primary that has sent a part of its
-        log or state. That counts as a heartbeat, because a real one may have to wait behind it.
-    :ivar on_log_acknowledged: called when a secondary has acknowledged a part of the log, with its
-        id, the epoch, and when that part was sent.
     """
 
     peers: Peers
@@ -55,11 +47,14 @@ class Voter:
     election: IElection = field(init=False)
 
     def __post_init__(self) -> None:
-        self.on_update: Callable[[], None] = lambda: None
-        self.on_log_received: Callable[[int, int], None] = lambda *_: None
-        self.on_log_acknowledged: Callable[[int, int, float], None] = lambda *_: None
         self.transitions: deque[str] = deque(maxlen=TRANSITIONS)
         self._began = self.peers.clock.seconds()
+
+    @property
+    def events(self) -> IElectionEvents | None:
+        """The current election, if it wants to be told what happens in the set."""
+        events: IElectionEvents | None = IElectionEvents(self.election, None)
+        return events
 
     @property
     def last(self) -> Position:

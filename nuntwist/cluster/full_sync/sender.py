@@ -76,7 +76,7 @@ class SyncSender:
     :param epoch: gives the number of the epoch in which this node is primary; None if it is not.
     :param send: sends a message to a node.
     :param call_later: IReactorTime.callLater.
-    :ivar on_sent: called with the id of a node that has received the whole state.
+    :param on_sent: called with the id of a node that has received the whole state.
     """
 
     _log = Logger()
@@ -88,6 +88,7 @@ class SyncSender:
         epoch: Callable[[], int | None],
         send: Callable[[int, Message], None],
         call_later: Callable[..., IDelayedCall],
+        on_sent: Callable[[int], None],
     ) -> None:
         self._catalogue = catalogue
         self._pipeline = pipeline
@@ -95,7 +96,7 @@ class SyncSender:
         self._send = send
         self._call_later = call_later
         self._transfers: dict[int, _Transfer] = {}
-        self.on_sent: Callable[[int], None] = lambda node: None
+        self._on_sent = on_sent
 
     @property
     def count(self) -> int:
@@ -152,7 +153,7 @@ class SyncSender:
         transfer.timer.reset(TIMEOUT)
         transfer.wake()
         if transfer.complete:
-            self.on_sent(node)
+            self._on_sent(node)
 
     def keep_after(self) -> int | None:
         """Tell the log, which is about to drop entries, what it must keep. If it is too long by

@@ -20,7 +20,7 @@ that has lost its log and snapshots waits for the set that it was in.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from twisted.logger import Logger
 
@@ -43,25 +43,36 @@ ASK_SECONDS: Final = 0.5
 """Seconds between two requests to join."""
 
 
+class Connector(Protocol):
+    """Makes the connections to other nodes, and knows what came of its attempts."""
+
+    def connect(self) -> None:
+        """Connect to :meth:`Discovery.addresses`, which may have changed."""
+
+    def unlinked_peer(self) -> str | None:
+        """Name a node that accepts connections but is not linked, and say why; None for none."""
+
+    def is_alias(self, address: str) -> bool:
+        """Whether an address is a second name of this node or of a connected one, as
+        ``localhost`` is for ``127.0.0.1``."""
+
+
 class Discovery:
     """Finds the set of a node, and keeps the list of its members.
 
     :param set_changed: called when the node begins anew in another set, or in none.
     :ivar invited: addresses that an operator has asked to join.
-
-    The owner of the connections sets these:
-
-    :ivar on_addresses: called when :meth:`addresses` may have changed.
-    :ivar unlinked_peer: names a node that accepts connections although there is no link with it,
-        and the reason; None if there is no such node.
-    :ivar is_alias: whether an address is another one of a connected node, or of this one, as
-        ``localhost`` and ``127.0.0.1``.
     """
 
     _log = Logger()
 
     def __init__(
-        self, voter: Voter, replica: Replica, primary: Primary, set_changed: Callable[[], None]
+        self,
+        voter: Voter,
+        replica: Replica,
+        primary: Primary,
+        connector: Connector,
+        set_changed: Callable[[], None],
     ) -> None:
         self._voter = voter
         self._peers = peers = voter.peers
@@ -69,9 +80,7 @@ class Discovery:
         self._primary = primary
         self._set_changed = set_changed
         self.invited: set[str] = set()
-        self.on_addresses: Callable[[], None] = lambda: None
-        self.unlinked_peer: Callable[[], str | None] = lambda: None
-        self.is_alias: Callable[[str], bool] = lambda address: False
+        self.connector = connector
         self._seen_members, self._seen_index = replica.members, replica.members_index
         self._sent_fields: tuple[Any, ...] = ()
         self._since = voter.started
@@ -213,13 +222,13 @@ class Discovery:
         if is_new and not peers.progress[node].learns:
             self._log.info("the node at {address} is joining", address=peers.names(node))
             peers.progress[node].learns = True
-            self.on_addresses()
+            self.connector.connect()
 
     def _member_list_received(self, node: int, message: MemberList) -> None:
         peers, told = self._peers, decode_members(message.members)
         if not peers.is_member and told.set_id == peers.set_id and told != peers.membership:
             peers.membership = told
-            self.on_addresses()
+            self.connector.connect()
 
     # -- this node ---------------------------------------------------------------------------
 
@@ -250,7 +259,7 @@ class Discovery:
             return
         peers.membership = told
         self._changed_at = self._replica.last.index
-        self.on_addresses()
+        self.connector.connect()
         if peers.is_member:
             self._voter.save(left=0)
         elif was_member and is_later:
@@ -280,7 +289,7 @@ class Discovery:
             return
         self._due = now + peers.options.timing.round
         is_new = not self._voter.identity.hard_state.formed
-        if is_new and self._is_first() and self.unlinked_peer() is None:
+        if is_new and self._is_first() and self.connector.unlinked_peer() is None:
             members = Membership(self._voter.identity.new_id(), {peers.me: peers.options.address})
             self._log.info(
                 "no replica set was found: this node creates the set {set_id:016x}",

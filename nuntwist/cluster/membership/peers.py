@@ -113,6 +113,7 @@ class Peers:
     :param options: the settings of the operator.
     :param clock: IReactorTime.
     :param membership: the members; its ``set_id`` is 0 while there is no set.
+    :param on_in_sync: called when ``in_sync_with`` has changed.
     :ivar is_logged: whether the log has that list. A node that joins a set, or creates one, has
         not logged it yet.
     :ivar links: the connections, by node id.
@@ -124,10 +125,16 @@ class Peers:
     :ivar in_sync_with: the primary whose log this node's log continues; its own id if it is the
         primary and takes writes, else None.
     :ivar failed: why this node takes part no longer; None while it does.
-    :ivar on_in_sync: called when ``in_sync_with`` has changed.
     """
 
-    def __init__(self, me: int, options: SetOptions, clock: Any, membership: Membership) -> None:
+    def __init__(
+        self,
+        me: int,
+        options: SetOptions,
+        clock: Any,
+        membership: Membership,
+        on_in_sync: Callable[[], None],
+    ) -> None:
         self.me = me
         self.options = options
         self.clock = clock
@@ -142,7 +149,7 @@ class Peers:
         self.primary: int | None = None
         self.in_sync_with: int | None = None
         self.failed: str | None = None
-        self.on_in_sync: Callable[[], None] = lambda: None
+        self._on_in_sync = on_in_sync
 
     @property
     def set_id(self) -> int:
@@ -193,4 +200,4 @@ class Peers:
         """Set ``in_sync_with``, and report a change."""
         if node != self.in_sync_with:
             self.in_sync_with = node
-            self.on_in_sync()
+            self._on_in_sync()

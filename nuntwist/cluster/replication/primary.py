@@ -166,12 +166,11 @@ class Primary:
         if not self.leads or summary.number != peers.number:
             progress.summary = summary
             return
-        send, seconds = partial(peers.send, node), peers.clock.seconds
-        stream = LogSender(self._voter.oplog, peers.number, send, seconds=seconds)
+        send, lacks = partial(peers.send, node), partial(self._lacks, node)
+        stream = LogSender(self._voter.oplog, peers.number, send, lacks, peers.clock.seconds)
         progress.stream, progress.summary = stream, None
         # The first records carry the commit index.
         stream.committed(self.committed)
-        stream.needs_full_sync = partial(self._lacks, node)
         stream.start_from(summary)
 
     def _lacks(self, node: int) -> None:
@@ -198,7 +197,8 @@ class Primary:
         if stream is not None and reply.number == self._peers.number:
             stream.acknowledged(reply)
             self.replication_time += (stream.took * 1000.0 - self.replication_time) * 0.1
-            self._voter.on_log_acknowledged(node, reply.number, stream.answered)
+            if (events := self._voter.events) is not None:
+                events.log_acknowledged(node, reply.number, stream.answered)
             self._tell_recovered(node)
             self.count()
 

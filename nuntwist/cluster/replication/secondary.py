@@ -114,7 +114,8 @@ class Secondary:
     def _received(self, node: int, message: Message) -> None:
         if (node, message.number) != (self._peers.primary, self._peers.number):
             return
-        self._voter.on_log_received(node, message.number)
+        if (events := self._voter.events) is not None:
+            events.log_received(node, message.number)
         try:
             if isinstance(message, Append):
                 self._append(message)

@@ -75,8 +75,8 @@ class LogSender:
     :param log: of this node, the primary.
     :param number: of the epoch.
     :param send: sends a message to the secondary.
+    :param needs_full_sync: called when the secondary needs a full sync.
     :param seconds: monotonic time, in seconds.
-    :ivar needs_full_sync: called when the secondary needs a full sync.
     :ivar is_streaming: whether the log of the secondary is a prefix of this one, which reaches back
         to its end.
     :ivar answered: when the records were sent that were acknowledged last, in seconds.
@@ -92,8 +92,9 @@ class LogSender:
         log: IOplog,
         number: int,
         send: Callable[[object], None],
+        needs_full_sync: Callable[[], object],
+        seconds: Callable[[], float],
         window: int = WINDOW,
-        seconds: Callable[[], float] = lambda: 0.0,
     ) -> None:
         self._log = log
         self._number = number
@@ -107,7 +108,7 @@ class LogSender:
         self._bytes = 0
         self._sent = 0
         self._committed = 0
-        self.needs_full_sync: Callable[[], object] = lambda: None
+        self._needs_full_sync = needs_full_sync
         self.is_streaming = False
         self.appended = 0
         self.durable = 0
@@ -195,7 +196,7 @@ class LogSender:
 
     def _stop_for_full_sync(self) -> None:
         self.is_streaming = False
-        self.needs_full_sync()
+        self._needs_full_sync()
 
     def _fits(self, size: int) -> bool:
         return not self._in_flight or self._bytes + size <= self._window
