@@ -18,8 +18,6 @@ from functools import cache
 from itertools import takewhile
 from typing import Any, Final
 
-import autobahn.twisted.websocket
-import autobahn.websocket.protocol
 from autobahn.twisted.websocket import WebSocketServerFactory, WebSocketServerProtocol
 from autobahn.websocket.types import ConnectionDeny, ConnectionRequest
 from OpenSSL import SSL
@@ -42,11 +40,6 @@ from nuntwist.net.proxy import headers_in
 from nuntwist.net.timeouts import set_socket_options
 from nuntwist.net.tls import NO_TLS, TLS_RECORD, TLS_SPOKEN
 from nuntwist.sessions.session import SIGNED_OUT, SILENT
-
-# Autobahn formats and colours the arguments of debug lines that are never logged, which takes a
-# tenth or more of the time of a handshake.
-for _module in (autobahn.websocket.protocol, autobahn.twisted.websocket):
-    vars(_module).update(hltype=type, hlval=lambda value, *_, **__: value, pformat=repr)
 
 HEAD: Final = 6
 """Bytes before the payload: two of head, four of mask."""
