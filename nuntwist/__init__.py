@@ -1,3 +1,19 @@
-"""nuntwist: a real-time, replicated, in-memory key-value database on Twisted."""
+"""nuntwist: a real-time, replicated, in-memory key-value database on Twisted.
+
+A program builds a node with ``NodeService(NodeConfig(...))``; see docs/operations/embed.md. These
+names are imported when they are first used, so that ``import nuntwist`` does not load Twisted.
+``__init__.pyi`` declares them for type checkers.
+"""
+
+from importlib import import_module
 
 __version__ = "0.1.0"
+
+_MODULES = {"NodeConfig": "nuntwist.config", "NodeService": "nuntwist.server.service"}
+__all__ = [*_MODULES]
+
+
+def __getattr__(name: str) -> object:
+    if name not in _MODULES:
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    return getattr(import_module(_MODULES[name]), name)

@@ -1,4 +1,4 @@
-"""Makes the configuration of a node from its options and the environment.
+"""The configuration of a node: written in Python, or read from options and the environment.
 
 An option has priority over the environment, and the environment over the default. An empty text
 counts as not given, except for the three listeners, where it disables one. An unknown variable that
@@ -10,15 +10,17 @@ listen elsewhere.
 
 from __future__ import annotations
 
-import dataclasses
 import difflib
+import os
 import re
 from collections.abc import Iterator, Mapping
-from typing import Any
+from dataclasses import InitVar, dataclass, field
+from functools import partial
+from typing import Any, NamedTuple
 
 from nuntwist.addresses import PROXIED, UNIX, has_tls, is_elsewhere, is_local, is_unix
 from nuntwist.errors import ConfigError
-from nuntwist.settings import SETTINGS, WELL_KNOWN, NodeConfig
+from nuntwist.settings import SETTINGS, WELL_KNOWN, Setting, Settings
 
 __all__ = ["SETTINGS", "NodeConfig", "every_interface", "make_config"]
 
@@ -47,39 +49,150 @@ GONE = {
     "NUN_MAX_KEYS": "it follows from NUN_MAX_DATABASE_SIZE.",
 }
 """Former settings, and what became of them."""
+_DEFAULTS = Settings()
+
+
+class _Origin(NamedTuple):
+    """Where the values of a configuration came from, so that errors can name the place.
+
+    :ivar sources: the option or variable that has set each field.
+    """
+
+    sources: dict[str, str]
+    environment: Mapping[str, str]
+
+
+@dataclass(frozen=True, slots=True)
+class NodeConfig(Settings):
+    """The configuration of a node. It is immutable; ``dataclasses.replace`` makes a changed copy.
+
+    Each keyword argument is a setting of docs/reference/settings.md, with the same default and the
+    same checks. A value is a number, a text, a path or a sequence of texts; the text that the
+    variable would hold is accepted too, such as ``"64MiB"``. The environment is not read::
+
+        NodeConfig(dbs_dir="/var/lib/app", tcp_endpoints=("127.0.0.1:4014",), durability="disk")
+
+    :ivar credentials_configured: whether the node has credentials other than the default ones. It
+        is set when ``password`` is given. Listeners that are not given use every interface then.
+    :ivar warnings: sentences that the node logs when it starts.
+    :raise ConfigError: if a value is invalid, or values contradict each other. The message is one
+        sentence that names the field, and never shows a secret.
+    """
+
+    credentials_configured: bool = False
+    warnings: tuple[str, ...] = field(default=(), init=False, compare=False)
+    _origin: InitVar[_Origin | None] = None
+
+    def __post_init__(self, _origin: _Origin | None) -> None:
+        sources, environment = _origin or (self._read_fields(), {})
+        put = partial(object.__setattr__, self)
+        put("credentials_configured", "password" in sources)
+        for one in SETTINGS:
+            if one.field in _LISTENERS and one.field not in sources and "password" in sources:
+                put(one.field, one.read(every_interface(one.default)))
+        reword = str if _origin else _with_field_names
+        try:
+            _check_credentials(self, sources)
+            _check_listeners(self, sources)
+            _check_s3(self, sources)
+        except ConfigError as error:
+            raise ConfigError(reword(str(error))) from None
+        put("warnings", tuple(map(reword, _warnings(self, sources, environment))))
+
+    def _read_fields(self) -> dict[str, str]:
+        """Check and normalize the fields that were given in Python; return their sources."""
+        sources = {}
+        for one in SETTINGS:
+            value, default = getattr(self, one.field), getattr(_DEFAULTS, one.field)
+            if value is default:
+                continue
+            text = _as_text(one.field, value)
+            is_given = _is_given(one, text)
+            value = _read(one, one.field, text) if is_given else default
+            object.__setattr__(self, one.field, value)
+            if is_given and (value != default or one.field in _LISTENERS):
+                sources[one.field] = one.field
+        # A value that equals its default cannot be told from one that was not given.
+        if "password" in sources or self.credentials_configured:
+            sources |= {"user": "user", "password": "password"}
+        return sources
+
+    @classmethod
+    def from_environment(
+        cls, environment: Mapping[str, str] | None = None, /, **fields: object
+    ) -> NodeConfig:
+        """Read the ``NUN_…`` variables, as ``twistd nundb`` does.
+
+        :param environment: the variables; None for ``os.environ``.
+        :param fields: fields that override their variables, as in the constructor.
+        :raise ConfigError: if a value is invalid, or a ``NUN_…`` variable is not a setting.
+        :raise TypeError: if a keyword is not a setting.
+        """
+        for name in fields.keys() - {one.field for one in SETTINGS}:
+            raise TypeError(f"NodeConfig has no setting {name!r}")
+        given = {name: (name, _as_text(name, value)) for name, value in fields.items()}
+        return _read_config(given, os.environ if environment is None else environment)
 
 
 def make_config(options: Mapping[str, str | None], environment: Mapping[str, str]) -> NodeConfig:
-    """Read the configuration of a node.
+    """Read the configuration of a node from command line options and the environment.
 
-    :param options: the texts of options, by their long name without dashes; None or missing: not
-        given.
-    :param environment: as ``os.environ``; only ``NUN_…`` variables are used.
-    :raise ConfigError: one sentence with the option or variable, and its value unless that is a
-        secret.
+    :param options: the texts of options, by their long name without dashes. An option that is None
+        or missing was not given.
+    :param environment: the variables, as in ``os.environ``; only ``NUN_…`` variables are used.
+    :raise ConfigError: if a value is invalid. The message is one sentence with the option or
+        variable, and with its value unless that is a secret.
     """
+    given = {one.field: (f"--{one.option}", options.get(one.option)) for one in SETTINGS}
+    return _read_config(given, environment)
+
+
+def _read_config(
+    given: Mapping[str, tuple[str, str | None]], environment: Mapping[str, str]
+) -> NodeConfig:
+    """Read each field from ``given``, which holds a source and a text, or from its variable."""
     _check_names(environment)
     values: dict[str, Any] = {}
     sources: dict[str, str] = {}
     for one in SETTINGS:
-        given = {
-            f"--{one.option}": options.get(one.option),
-            one.variable: environment.get(one.variable),
-        }
-        for source, text in given.items():
-            if text or (text is not None and one.field in _LISTENERS):
-                try:
-                    values[one.field], sources[one.field] = one.read(text), source
-                except ValueError as error:
-                    raise ConfigError(f"{source} is {text!r}: {error}.") from None
+        variable = one.variable, environment.get(one.variable)
+        for source, text in (given.get(one.field, variable), variable):
+            if text is not None and _is_given(one, text):
+                values[one.field], sources[one.field] = _read(one, source, text), source
                 break
-        if one.field in _LISTENERS and "user" in values:
-            values.setdefault(one.field, one.read(every_interface(one.default)))
-    config = NodeConfig(**values, credentials_configured="user" in values)
-    _check_credentials(config, sources)
-    _check_listeners(config, sources)
-    _check_s3(config, sources)
-    return dataclasses.replace(config, warnings=tuple(_warnings(config, sources, environment)))
+    return NodeConfig(**values, _origin=_Origin(sources, environment))
+
+
+def _is_given(setting: Setting, text: str) -> bool:
+    return bool(text) or setting.field in _LISTENERS
+
+
+def _read(setting: Setting, source: str, text: str) -> Any:
+    try:
+        return setting.read(text)
+    except ValueError as error:
+        raise ConfigError(f"{source} is {text!r}: {error}.") from None
+
+
+def _as_text(name: str, value: object) -> str:
+    """Write a Python value as an operator would, so that the same readers check both."""
+    if isinstance(value, tuple | list):
+        return ",".join(_as_text(name, part) for part in value)
+    if isinstance(value, os.PathLike):
+        return os.fsdecode(value)
+    if isinstance(value, str | int | float):
+        return str(value)
+    raise ConfigError(
+        f"{name} has the type {type(value).__name__}: it must be a text, a number, a path or a"
+        " sequence of texts."
+    )
+
+
+def _with_field_names(sentence: str) -> str:
+    """Reword a message for a configuration in Python, where variables and options do nothing."""
+    fields = {one.variable: one.field for one in SETTINGS}
+    sentence = re.sub(r" \([^()]*or --[^()]*\)", "", sentence)
+    return re.sub(r"\bNUN_\w+", lambda found: fields.get(found[0], found[0]), sentence)
 
 
 def _check_names(environment: Mapping[str, str]) -> None:
@@ -130,7 +243,7 @@ def _check_listeners(config: NodeConfig, sources: dict[str, str]) -> None:
 
 def _check_s3(config: NodeConfig, sources: dict[str, str]) -> None:
     for name, other in (("s3_key_id", "NUN_S3_SECRET_KEY"), ("s3_secret_key", "NUN_S3_KEY_ID")):
-        if name in sources and other not in sources.values():
+        if name in sources and not (config.s3_key_id and config.s3_secret_key):
             raise ConfigError(f"{sources[name]} is set but {other} is not: give both or neither.")
     for name in ("read_strategy", "write_strategy"):
         if getattr(config, name) == "s3" and not config.s3_bucket:

@@ -1,7 +1,7 @@
-"""The settings of a node: each field of :class:`NodeConfig` is declared once, as a setting.
+"""The settings of a node: each one is declared once, as a field of :class:`Settings`.
 
-A reader gives the value of a text that an operator wrote, or raises ValueError with the second half
-of a sentence.
+A reader converts the text that an operator wrote to a value. If the text is invalid, it raises
+ValueError with the reason, which becomes the second half of the error message.
 
 Only values that differ from site to site are settings. All others are constants in the module that
 uses them, or in :mod:`nuntwist.database.limits`.
@@ -227,14 +227,10 @@ _LEVELS_ELSEWHERE = {
 
 
 @dataclass(frozen=True, slots=True)
-class NodeConfig:
-    """The configuration of a node. ``make docs`` writes the reference from these fields.
+class Settings:
+    """The fields of :class:`nuntwist.config.NodeConfig`, which checks them.
 
-    Its ``repr`` shows no secrets.
-
-    :ivar credentials_configured: whether user and password were given; otherwise they are the
-        defaults.
-    :ivar warnings: sentences that the node logs when it starts.
+    ``make docs`` writes the reference from these declarations. The ``repr`` shows no secrets.
     """
 
     # fmt: off
@@ -397,9 +393,6 @@ class NodeConfig:
     s3_retry: int = setting(
         "NUN_S3_RETRY", whole(0, 100), "3", "How often a request that failed is tried again"
     )
-
-    credentials_configured: bool = False
-    warnings: tuple[str, ...] = ()
     # fmt: on
 
     @property
@@ -450,6 +443,6 @@ class NodeConfig:
 
 SETTINGS: tuple[Setting, ...] = tuple(
     field.metadata["setting"]._replace(field=field.name)
-    for field in dataclasses.fields(NodeConfig)
+    for field in dataclasses.fields(Settings)
     if field.metadata
 )

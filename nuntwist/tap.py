@@ -1,7 +1,7 @@
 """Runs a node under twistd: the options of ``twistd nundb``, logging, and errors at the start.
 
-``makeService`` reads options and environment into a NodeConfig, lets
-:func:`nuntwist.server.service.make_node_service` build the node, and puts it into a
+``makeService`` reads options and environment into a NodeConfig, builds a
+:class:`nuntwist.server.service.NodeProgram` from it, and puts that into a
 :class:`TwistdNode`, which handles what is special about twistd:
 
 - Logging. twistd uses the ILogObserver of the application, if there is one. The service sets it
@@ -177,9 +177,9 @@ def _make(options: Mapping[str, str | None], twistd: TwistdSettings) -> IService
     try:
         config = make_config(options, os.environ)
         # Imported late, because --help and the error about a setting need no node.
-        from nuntwist.server.service import make_node_service
+        from nuntwist.server.service import NodeProgram
 
-        node = make_node_service(config)
+        node = NodeProgram(config)
     except StartError as error:
         raise SystemExit(str(error)) from None
     return TwistdNode(node, config, log_stream(twistd))

@@ -12,7 +12,7 @@ Life cycle of a node (:class:`~nuntwist.server.service.NodeService`):
 4. Listen for clients, and connect to the other members.
 5. Run: take snapshots, flush the log, check that no files were deleted
    (:mod:`nuntwist.server.deleted_files`).
-6. On SIGTERM: hand over to another member, close the listeners, finish the answers, take a last
+6. Stop: hand over to another member, close the listeners, finish the answers, take a last
    snapshot, close the log.
 
 Whatever prevents a start is one sentence in a StartError. ``notify`` tells systemd that the node is

@@ -1,14 +1,15 @@
 """Builds a node from its configuration, and runs it as a service.
 
-``twistd nundb``, .tac files, the command line and the integration tests all use
-:func:`make_node_service`. The service has these steps:
+:class:`NodeService` is a node that may share its process with other services and other nodes. It
+has these steps:
 
 - ``privilegedStartService`` opens the data directory, recovers, takes part in its replica set,
-  and listens. Whatever prevents that is one sentence in a StartError.
-- ``startService`` starts the timers, and handles SIGTERM and SIGINT, so that the process ends with
-  status 0 after an orderly stop.
+  and listens. If that fails, it raises a StartError with one sentence for the operator.
+- ``startService`` starts the timers.
 - ``stopService`` hands over to another member, stops listening, finishes the answers, closes
   WebSockets with a close frame, takes a snapshot and closes the log.
+
+:class:`NodeProgram` adds what only the owner of a process may do, for ``twistd nundb``.
 """
 
 from __future__ import annotations
@@ -61,7 +62,7 @@ from nuntwist.server.replicas import Replicas, real_world
 from nuntwist.sessions.audit import Audit
 from nuntwist.snapshots.schedule import Schedule
 from nuntwist.snapshots.storage.kinds import StorageSetup, make_storage
-from nuntwist.values import NO_EPOCH, Epoch, tune_heap
+from nuntwist.values import NO_EPOCH, Epoch, freeze_heap, tune_heap
 
 THREADS = 2
 """Threads for each kind of work: hashing, writing snapshots, flushing the log."""
@@ -73,20 +74,16 @@ GRACE_SECONDS = 5.0
 """How long a stop waits for clients to read their last answers."""
 
 
-def make_node_service(config: NodeConfig, reactor: Any = None) -> IService:
-    """Build a node; nothing is opened before it is started.
-
-    :param reactor: the reactor to run on; None for the global one.
-    """
-    if reactor is None:
-        from twisted.internet import reactor
-    return NodeService(config, reactor)
-
-
 @implementer(IService)
 class NodeService(Service):
-    """A node on a reactor, with its files, threads and listeners.
+    """A node as a Twisted service, with its files, threads and listeners.
 
+    Nothing is opened before the service is started. Give it a parent with ``setServiceParent``, or
+    call :meth:`startService` and :meth:`stopService` yourself. It installs no signal handlers and
+    no log observer for its messages, and does not notify systemd.
+
+    :param config: the configuration. Each node needs its own data directory and addresses.
+    :param reactor: the reactor to run on; None for the global one.
     :ivar node: the node, after the start.
     """
 
@@ -94,20 +91,21 @@ class NodeService(Service):
     node: Node
     _closing: contextlib.ExitStack
 
-    def __init__(self, config: NodeConfig, reactor: Any) -> None:
+    def __init__(self, config: NodeConfig, reactor: Any = None) -> None:
+        if reactor is None:
+            from twisted.internet import reactor
         self.config = config
         self._reactor = reactor
         self._clock = MonotonicClock(reactor)
         self._fast_loop = fast_loop(reactor, self._clock.callLater)
-        self._started = False
-        self._stopping = False
+        self._is_open = self._started = False
 
     # -- starting ----------------------------------------------------------------------------
 
     def privilegedStartService(self) -> None:
         """Open the data directory, recover and listen.
 
-        :raise StartError: the node cannot start.
+        :raise StartError: if the node cannot start.
         """
         for warning in self.config.warnings:
             self._log.warn("{warning}", warning=warning)
@@ -122,6 +120,7 @@ class NodeService(Service):
             self._replicas.connect()
             # The start has succeeded, so everything stays open until the stop.
             self._closing = self._closing.pop_all()
+        self._is_open = True
         super().privilegedStartService()
 
     def _allowed_connections(self) -> int:
@@ -240,7 +239,7 @@ class NodeService(Service):
             replayed = self.node.recover(self._files)
         except CorruptData as error:
             raise damaged_file(error, self.config.dbs_dir) from None
-        tune_heap()
+        freeze_heap()
         catalogue = self.node.catalogue
         databases = [d for d in catalogue.by_id.values() if d is not catalogue.admin]
         if not databases and not self._oplog.last.index:
@@ -332,7 +331,12 @@ class NodeService(Service):
                         self._log.info("open http://127.0.0.1:{port}/", port=number)
 
     def startService(self) -> None:
-        """Start the timers, and handle signals."""
+        """Start the node; it listens on return. A member of a set may still be catching up.
+
+        :raise StartError: if the node cannot start. Nothing is left open then.
+        """
+        if not self._is_open:
+            self.privilegedStartService()
         super().startService()
         self._started = True
         if self._fast_loop is not None:
@@ -353,47 +357,28 @@ class NodeService(Service):
         self._log_timer = LoopingCall(self._oplog.tick)
         self._log_timer.clock = self._clock
         self._log_timer.start(TICK_SECONDS, now=False)
-        self._reactor.callWhenRunning(self._take_signals)
+        self._reactor.callWhenRunning(self._ready)
 
-    def _take_signals(self) -> None:
-        # With Twisted's own handlers twistd ends by the signal itself, which service managers
-        # count as a failure.
-        for number in (signal.SIGTERM, signal.SIGINT):
-            signal.signal(number, self._stop_on_signal)
-        signal.signal(signal.SIGHUP, self._reload_on_signal)
+    def _ready(self) -> None:
         self._log.info("nuntwist {version} is ready", version=__version__)
-        notify.notify(notify.READY, os.environ)
 
-    def _stop_on_signal(self, number: int, frame: object) -> None:
-        self._reactor.callFromThread(self._stop_reactor, signal.Signals(number).name)
-
-    def _reload_on_signal(self, number: int, frame: object) -> None:
-        self._reactor.callFromThread(self._certificates.reload)
-
-    def _stop_reactor(self, name: str) -> None:
-        if self._stopping:
-            # The reactor runs until the stop is complete, and cannot be stopped twice.
-            self._log.info("already stopping, {name} changes nothing", name=name)
-            return
-        self._stopping = True
-        self._log.info("stopping on {name}", name=name)
-        if self._reactor.running:
-            self._reactor.stop()
+    def reload_certificates(self) -> None:
+        """Read the TLS keys and certificates of a running node again, for new connections."""
+        self._certificates.reload()
 
     # -- stopping ----------------------------------------------------------------------------
 
     @inlineCallbacks
     def stopService(self) -> Generator[Deferred[Any], Any, None]:
-        """Stop in order.
+        """Stop the node gracefully, and release its ports, files and threads.
 
         :return: fires with None when everything is on the disk.
         """
         super().stopService()
         if not self._started:
             return
-        self._started = False
+        self._is_open = self._started = False
         self._monitoring.stopping = True
-        notify.notify(notify.STOPPING, os.environ)
         self._log_timer.stop()
         self._deleted_files.stop()
         self._decided.stop()
@@ -431,6 +416,49 @@ class NodeService(Service):
                 count=counters.connections,
                 seconds=GRACE_SECONDS,
             )
+
+
+class NodeProgram(NodeService):
+    """A node that is the whole program: it also handles signals, notifies systemd, and tunes the
+    garbage collector."""
+
+    _stopping = False
+
+    def privilegedStartService(self) -> None:
+        """Start the node, then tune the garbage collector."""
+        super().privilegedStartService()
+        tune_heap()
+
+    def stopService(self) -> Deferred[None]:
+        """Notify systemd, then stop the node."""
+        if self._started:
+            notify.notify(notify.STOPPING, os.environ)
+        return super().stopService()
+
+    def _ready(self) -> None:
+        # With Twisted's own handlers twistd ends by the signal itself, which service managers
+        # count as a failure.
+        for number in (signal.SIGTERM, signal.SIGINT):
+            signal.signal(number, self._stop_on_signal)
+        signal.signal(signal.SIGHUP, self._reload_on_signal)
+        super()._ready()
+        notify.notify(notify.READY, os.environ)
+
+    def _stop_on_signal(self, number: int, frame: object) -> None:
+        self._reactor.callFromThread(self._stop_reactor, signal.Signals(number).name)
+
+    def _reload_on_signal(self, number: int, frame: object) -> None:
+        self._reactor.callFromThread(self.reload_certificates)
+
+    def _stop_reactor(self, name: str) -> None:
+        if self._stopping:
+            # The reactor runs until the stop is complete, and cannot be stopped twice.
+            self._log.info("already stopping, {name} changes nothing", name=name)
+            return
+        self._stopping = True
+        self._log.info("stopping on {name}", name=name)
+        if self._reactor.running:
+            self._reactor.stop()
 
 
 def _limits(config: NodeConfig) -> Limits:

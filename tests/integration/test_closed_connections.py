@@ -239,7 +239,7 @@ class Program:
 
     def __init__(self, reactor: Any) -> None:
         from nuntwist.config import make_config
-        from nuntwist.server.service import make_node_service
+        from nuntwist.server.service import NodeService
 
         self.reactor = reactor
         here = Path.cwd()
@@ -271,7 +271,7 @@ class Program:
                     variables[f"NUN_{name}_ADDR"] = (
                         f"tcp:{plain}:interface=127.0.0.1,ssl:{tls}{secured}"
                     )
-            service: Any = make_node_service(make_config({}, variables), reactor)
+            service: Any = NodeService(make_config({}, variables), reactor)
             service.privilegedStartService()
             service.startService()
             self.services.append(service)

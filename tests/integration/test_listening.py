@@ -392,11 +392,11 @@ from twisted.internet import task
 from twisted.internet.defer import ensureDeferred
 from nuntwist.config import make_config
 from nuntwist.errors import StartError
-from nuntwist.server.service import make_node_service
+from nuntwist.server.service import NodeService
 
 def made(address, reactor):
     listeners = {"ws-address": "off", "http-address": "off", "tcp-address": address}
-    return make_node_service(make_config({**listeners, "dbs-dir": sys.argv[1]}, {}), reactor)
+    return NodeService(make_config({**listeners, "dbs-dir": sys.argv[1]}, {}), reactor)
 
 def refused(service):
     try:

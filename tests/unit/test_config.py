@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -27,11 +29,48 @@ def refused(options: Mapping[str, str | None], environment: Mapping[str, str]) -
 
 def test_nothing_given() -> None:
     config = make_config({}, {})
-    assert dataclasses.replace(config, warnings=()) == NodeConfig()
+    assert config == NodeConfig()
     assert (config.user, config.password) == ("nun", "nun-pwd")
     assert not config.credentials_configured
     assert config.tcp_endpoints == ("tcp:3014:interface=127.0.0.1",)
     assert config.node_address == "127.0.0.1:3014"
+
+
+def test_python_values_give_the_configuration_of_the_environment() -> None:
+    variables = {"NUN_DBS_DIR": "d", "NUN_TCP_ADDR": "[::1]:2,:3", "NUN_WS_ADDR": "off"}
+    expected = make_config({}, {**CREDENTIALS, **variables, "NUN_MAX_LINE": "2k"})
+    loose: dict[str, Any] = {"dbs_dir": Path("d"), "max_line": "2k", "websocket_endpoints": []}
+    config = NodeConfig(user="ada", password="lovelace", tcp_endpoints=("[::1]:2", ":3"), **loose)
+    assert config == expected == dataclasses.replace(expected)
+    assert "lovelace" not in repr(config)
+
+
+@pytest.mark.parametrize(
+    ("fields", "sentence"),
+    [
+        ({"durability": "x"}, "durability is 'x': it must be os or interval or disk."),
+        ({"s3_retry": -1}, "s3_retry is '-1': it must be a whole number from 0 to 100."),
+        ({"user": "ada"}, "user is set but no password is: give both or neither."),
+        ({"password": b"hush"}, "password has the type bytes: it must be a text, a number"),
+        ({"tcp_endpoints": (":1",)}, "configured: set user and password, or listen on 127.0.0.1."),
+        ({"storage_strategy": "s3"}, "is 's3' but no bucket is named: set s3_bucket."),
+    ],
+)
+def test_python_values_are_refused_by_field(fields: dict[str, Any], sentence: str) -> None:
+    with pytest.raises(ConfigError) as caught:
+        NodeConfig(**fields)
+    assert sentence in str(caught.value)
+
+
+def test_fields_override_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(
+        "os.environ", {"NUN_USER": "ada", "NUN_DURABILITY": "x", "NUN_S3_RETRY": "7"}
+    )
+    config = NodeConfig.from_environment(password="lovelace", durability="disk")
+    assert config == NodeConfig(user="ada", password="lovelace", durability="disk", s3_retry=7)
+    assert NodeConfig.from_environment({}) == NodeConfig()
+    with pytest.raises(TypeError, match="'dbs'"):
+        NodeConfig.from_environment({}, dbs="d")
 
 
 def test_with_credentials_it_listens_everywhere() -> None:

@@ -42,11 +42,11 @@ def made(monkeypatch: pytest.MonkeyPatch) -> list[FakeNode]:
     nodes: list[FakeNode] = []
     module = ModuleType("nuntwist.server.service")
 
-    def make_node_service(config: NodeConfig, reactor: object = None) -> IService:
+    def make(config: NodeConfig, reactor: object = None) -> IService:
         nodes.append(FakeNode(config))
         return nodes[-1]
 
-    module.make_node_service = make_node_service  # type: ignore[attr-defined]
+    module.NodeProgram = make  # type: ignore[attr-defined]
     monkeypatch.setitem(sys.modules, "nuntwist.server.service", module)
     for setting in SETTINGS:
         monkeypatch.delenv(setting.variable, raising=False)
