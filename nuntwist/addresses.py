@@ -31,10 +31,10 @@ _FORMS = (
 
 
 def parse_listeners(text: str) -> tuple[str, ...]:
-    """Give the endpoint string of each address in a comma list; none for ``off``, ``none`` or
+    """Return the endpoint string of each address in a comma list; none for ``off``, ``none`` or
     nothing. ``\\,`` is a comma inside an address.
 
-    :raise ValueError: one of them is not an address.
+    :raise ValueError: if one of them is not an address.
     """
     if text.strip().lower() in _OFF:
         return ()
@@ -61,11 +61,11 @@ def _endpoint(address: str) -> str:
 
 
 def client_endpoint(address: str, seconds: int) -> str:
-    """Give the endpoint string that connects to the address of a node.
+    """Return the endpoint string that connects to the address of a node.
 
     :param address: ``host:port``, or ``tls:host:port`` and what Twisted takes after it.
     :param seconds: how long an attempt may take, where the address does not say.
-    :raise ValueError: it is no such address.
+    :raise ValueError: if the address has neither form.
     """
     match = _HOST_PORT.fullmatch(address)
     if match is not None and match["host"] not in ("", "tls"):
@@ -86,7 +86,7 @@ def parse_peer(text: str) -> str:
     """Check the address of a node of the set, and give it trimmed.
 
     :param text: see :func:`client_endpoint`.
-    :raise ValueError: it is no such address, or nodes could not tell it each other.
+    :raise ValueError: if the address is invalid, or cannot be sent in a handshake.
     """
     address = text.strip()
     client_endpoint(address, 1)
@@ -143,7 +143,7 @@ def host_and_port(endpoint: str) -> str | None:
 def split_endpoint(endpoint: str) -> tuple[list[str], dict[str, str]]:
     """Split an endpoint string as Twisted does: arguments by place, arguments by name.
 
-    :raise ValueError: it ends in a single backslash.
+    :raise ValueError: if it ends in a single backslash.
     """
     if not re.fullmatch(r"(?:\\.|[^\\])*", endpoint, re.DOTALL):
         raise ValueError("it ends in a backslash")
@@ -174,7 +174,7 @@ def _port(text: str) -> int:
 
 
 def _host(text: str) -> str:
-    """Give a host without brackets, checked without a resolver."""
+    """Return a host without brackets, checked without a resolver."""
     try:
         if text.startswith("["):
             return str(ipaddress.IPv6Address(text[1:-1]))
@@ -188,7 +188,8 @@ def _host(text: str) -> str:
 
 
 def ip_address(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
-    """Parse an IP address without a port; IPv4 written as IPv6 becomes IPv4. None if it is none."""
+    """Parse an IP address without a port; IPv4 written as IPv6 becomes IPv4. Return None if the
+    text is not an address."""
     try:
         address = ipaddress.ip_address(host.partition("%")[0] if ":" in host else host)
     except ValueError:
@@ -197,7 +198,7 @@ def ip_address(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | Non
 
 
 def is_loopback(host: str) -> bool:
-    """Whether a name or an address is this machine's own, whatever a resolver says."""
+    """Whether a name or an address is a loopback one. No resolver is asked."""
     address = ip_address(host)
     return host.lower() == "localhost" if address is None else address.is_loopback
 
@@ -208,7 +209,7 @@ def is_loopback(host: str) -> bool:
 def peer_name(transport: Any) -> str:
     """The address and port of the other side of a connection."""
     address = transport.getPeer()
-    # The path that a client may have bound its socket to says nothing.
+    # A client may have bound its socket to a path, but that does not identify it.
     return UNIX if hasattr(address, "name") else _name_of(address)
 
 

@@ -20,7 +20,7 @@ class Histogram:
 
     :ivar buckets: how many durations were above the bound before, and at most the bound at the same
         place in ``BOUNDS``; the last one counts those above all bounds.
-    :ivar sum: of all durations, in seconds.
+    :ivar sum: the sum of all durations, in seconds.
     """
 
     __slots__ = ("buckets", "sum")
@@ -112,7 +112,7 @@ EVENTS: Final = {one.name: one.metadata for one in fields(Counters) if one.metad
 class NodeInfo:
     """The identity of this node.
 
-    :ivar address: of its TCP port, for clients and other nodes.
+    :ivar address: the address of its TCP port, for clients and other nodes.
     :ivar role: ``StartingUp``, ``Primary`` or ``Secoundary``, as on the wire.
     :ivar process_id: when it started, in milliseconds since 1970; NunDB ranks nodes by it.
     :ivar user: the name of the admin.

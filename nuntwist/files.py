@@ -25,9 +25,9 @@ SPARE_NAME: Final = "spare"
 """The file that takes one block, for :meth:`DiskFiles.spare_block`."""
 
 RESERVE: Final = 64 << 20
-"""Bytes of disk space that the log reserves; at most what a sixteenth of the disk holds."""
+"""Bytes of disk space that the log reserves, but at most a sixteenth of the disk."""
 IN_MEMORY_RESERVE: Final = 1 << 16
-"""The same in a :class:`MemoryFiles`."""
+"""The size of the reserve in a :class:`MemoryFiles`."""
 NEW: Final = ".new"
 """The end of the name of a file that is being written, before it replaces the old one."""
 WRITE_BACK_EVERY = 4 << 20
@@ -109,7 +109,7 @@ class DiskFiles:
     """The files of a directory. All methods raise OSError.
 
     :param create: whether to create the directory if it is missing.
-    :raise StartError: it cannot be used.
+    :raise StartError: if it cannot be used.
     """
 
     def __init__(self, directory: str, *, create: bool = True) -> None:
@@ -203,12 +203,13 @@ class DiskFiles:
     def lock(self) -> None:
         """Lock the directory until ``unlock`` or the end of this process.
 
-        :raise StartError: another process has locked it.
+        :raise StartError: if another process has locked it.
         """
         try:
             with DiskHandle(self._path(LOCK_NAME)) as file:
                 fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                # A bare descriptor, because a file object releases the lock when it is collected.
+                # Keep a bare descriptor, because a file object releases the lock when it is
+                # collected.
                 self._lock = os.dup(file.fileno())
         except BlockingIOError:
             raise StartError(IN_USE.format(self._directory)) from None
@@ -281,7 +282,7 @@ def write_durably(files: Files, name: str, pieces: Iterable[bytes]) -> None:
     """Replace the content of a file in one step: after a crash it is either the old or the new
     content. It is on the disk on return.
 
-    :raise OSError: it failed; the file has not changed.
+    :raise OSError: if it failed; the file has not changed.
     """
     temporary = name + NEW
     try:
@@ -300,7 +301,7 @@ def write_durably(files: Files, name: str, pieces: Iterable[bytes]) -> None:
 def replace_durably(files: Files, name: str, data: bytes) -> None:
     """As :func:`write_durably`, with the content in one piece.
 
-    :raise OSError: it failed; the file has not changed.
+    :raise OSError: if it failed; the file has not changed.
     """
     write_durably(files, name, (data,))
 
@@ -309,7 +310,7 @@ def pieces_of(files: Files, name: str, offset: int, end: int | None = None) -> I
     """Read a file from an offset on, in pieces.
 
     :param end: the offset to stop at; None for the end of the file.
-    :raise OSError: it cannot be read.
+    :raise OSError: if it cannot be read.
     """
     with files.open_read(name) as file:
         file.seek(offset)
@@ -328,7 +329,7 @@ def write_all(handle: Handle, data: bytes) -> None:
     After a short write the next one either writes the rest or fails with the reason, such as a full
     disk.
 
-    :raise OSError: not everything was written.
+    :raise OSError: if not everything was written.
     """
     while data:
         written = handle.write(data)

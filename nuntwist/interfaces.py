@@ -32,7 +32,7 @@ class SnapshotHeader:
     :ivar index: the last index of the log when the snapshot began. Some entries are later, because
         writes went on while they were read. Replaying all operations after ``index`` corrects that,
         because operations hold outcomes.
-    :ivar epoch: of the node that took the snapshot.
+    :ivar epoch: the epoch of the node that took the snapshot.
     :ivar stamp: when it began, by the hybrid clock; 0 if that is not known.
     :ivar partitions: the number of partitions; a hash of the key selects one.
     :ivar databases: only for ``$admin``: id and name of every other database that existed at
@@ -95,24 +95,24 @@ class IOplog(Interface):
 
         An incomplete last record, which was never acknowledged, is cut off and logged.
 
-        :raise CorruptData: anything else is damaged.
-        :raise StartError: the log cannot be opened.
+        :raise CorruptData: if anything else is damaged.
+        :raise StartError: if the log cannot be opened.
         """
 
     def begin_after(position: Position) -> None:
         """Let an empty log continue after a position: the end of the snapshots.
 
-        :raise StartError: it could not be written.
+        :raise StartError: if it could not be written.
         """
 
     def read(after: int) -> Iterator[Sequence[Op]]:
-        """Give the operations with an index above ``after``, in order, a record at a time."""
+        """Return the operations with an index above ``after``, in order, a record at a time."""
 
     def append(epoch: Epoch, ops: Sequence[Op], committed: int = 0) -> None:
         """Append operations as one record: after a crash all of them are there, or none.
 
-        This cannot fail: a log that cannot be written ends the process. ``durable`` tells how far
-        it is, now or later.
+        This cannot fail: a log that cannot be written ends the process. ``durable`` advances when
+        the record is safe, which may be later.
 
         :param epoch: in which they were decided.
         :param ops: one or more; the first has the index ``last.index + 1``, and there is no gap.
@@ -125,23 +125,23 @@ class IOplog(Interface):
 
         :param records: one or more; their operations continue the log without a gap, and no epoch
             is lower than the one before it.
-        :raise ValueError: there is a gap, or an epoch is lower.
+        :raise ValueError: if there is a gap, or an epoch is lower.
         """
 
     def refuse(reason: str) -> None:
         """Refuse new writes until a restart: set ``failed`` and ``refusal``."""
 
     def tick() -> None:
-        """A second has passed; called every second."""
+        """Do periodic work. The node calls this every second."""
 
     def records(after: int, limit: int) -> bytes:
-        """Give complete records as they were appended, at least one if there is one.
+        """Return complete records as they were appended, at least one if there is one.
 
         :param after: the last index of a record, or the index before the first operation.
         :param limit: in bytes; a longer first record is given alone.
         :return: nothing at the end of the log.
-        :raise ValueError: no record begins there.
-        :raise CorruptData: the log was damaged after it was checked.
+        :raise ValueError: if no record begins there.
+        :raise CorruptData: if the log was damaged after it was checked.
         """
 
     def epoch_at(index: int) -> Epoch | None:
@@ -181,10 +181,10 @@ class IOplog(Interface):
         :param index: the last of a record, or the index before the first operation.
         :param kept_as: the name of the file; no file is made if there is nothing to remove.
         :return: how many operations were removed.
-        :raise ValueError: no record ends there, or the file exists and was not made by an earlier
-            attempt of the same cut. Nothing was removed.
-        :raise CorruptData: the log was damaged after it was checked. Nothing was removed.
-        :raise StorageUnavailable: the operations could not be copied. Nothing was removed.
+        :raise ValueError: if no record ends there, or the file exists and was not made by an
+            earlier attempt of the same cut. Nothing was removed.
+        :raise CorruptData: if the log was damaged after it was checked. Nothing was removed.
+        :raise StorageUnavailable: if the operations could not be copied. Nothing was removed.
         """
 
     def keep(index: int, kept_as: str) -> Deferred[int]:
@@ -192,7 +192,7 @@ class IOplog(Interface):
 
         Nothing may be appended or removed meanwhile.
 
-        :param index: as of ``cut``.
+        :param index: as for ``cut``.
         :return: fires with the number of operations (no file is made for 0); fails with ValueError,
             CorruptData or StorageUnavailable, as ``cut`` does.
         """
@@ -204,7 +204,7 @@ class IOplog(Interface):
 
         :param commit: called before the first change. It must make sure that the next start does
             not use the old log; an OSError of it ends the process.
-        :raise StorageUnavailable: nothing has changed.
+        :raise StorageUnavailable: if the log cannot be replaced now; nothing has changed.
         """
 
     def close() -> None:
@@ -219,7 +219,7 @@ class ISnapshotWriter(Interface):
 
         :param partition: a partition that is to be written.
         :param entries: SET operations of this database.
-        :raise StorageUnavailable: it failed; abort the snapshot.
+        :raise StorageUnavailable: if it failed; abort the snapshot.
         """
 
     def commit() -> Deferred[None]:
@@ -241,8 +241,8 @@ class IStorage(Interface):
     def open() -> None:
         """Open the storage; after that ``held`` is complete.
 
-        :raise StartError: it cannot be used.
-        :raise CorruptData: it is damaged; nothing was changed.
+        :raise StartError: if it cannot be used.
+        :raise CorruptData: if it is damaged; nothing was changed.
         """
 
     def load(
@@ -269,7 +269,7 @@ class IStorage(Interface):
         :param changed: the partitions that will be written; the others are reused from the previous
             snapshot, which has the same number of partitions. None: all partitions are written, and
             all other files of the database are removed.
-        :raise StorageUnavailable: it failed.
+        :raise StorageUnavailable: if it failed.
         """
 
     def finish_round() -> Deferred[None]:
@@ -302,7 +302,7 @@ class IStorageKind(Interface):
         with the snapshots in it.
 
         :param setup: a :class:`nuntwist.snapshots.storage.kinds.StorageSetup`.
-        :raise StartError: the configuration does not allow it.
+        :raise StartError: if the configuration does not allow it.
         """
 
 
@@ -322,7 +322,7 @@ class IElection(Interface):
         """Take part in elections."""
 
     def stop() -> None:
-        """Take part no longer, and release everything."""
+        """Stop taking part in elections, and release everything."""
 
     def step_down(successor: int = 0) -> None:
         """Let another node be primary. On a node that is not primary, ask for an election.
@@ -358,7 +358,7 @@ class IElectionEvents(Interface):
 
 
 class IElectionKind(Interface):
-    """Makes elections of one kind. It is a Twisted plugin, found by its name, as of
+    """Makes elections of one kind. It is a Twisted plugin, found by its name like
     :class:`IStorageKind`.
     """
 
@@ -370,17 +370,17 @@ class IElectionKind(Interface):
 
         :param voter: a :class:`nuntwist.cluster.election.voter.Voter`. It has the members, the end
             of the log, the clock and the connections, and keeps epochs on disk.
-        :raise StartError: it cannot be made as it is configured.
+        :raise StartError: if it cannot be made as it is configured.
         """
 
 
 def find_plugin(kind: Any, built_in: Mapping[str, Any], name: str, asked: str) -> Any:
     """Find an implementation by name.
 
-    :param kind: the interface of plugins; it has a ``name``.
+    :param kind: the interface of the plugins, which must have the attribute ``name``.
     :param built_in: built-in implementations, by name; a plugin cannot replace them.
     :param asked: what is looked for and which setting names it, for the error.
-    :raise StartError: there is none.
+    :raise StartError: if there is none.
     """
     found = built_in.get(name)
     if found is not None:

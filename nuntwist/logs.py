@@ -102,7 +102,7 @@ class LineWriter:
     are dropped; the next line is preceded by one that tells how many.
 
     :param put: writes a line; it may block, or raise OSError.
-    :param render: renders that line.
+    :param render: renders the line that reports dropped lines.
     :ivar lost: how many lines were dropped so far.
     :ivar reason: why the last one was dropped.
     """
@@ -146,7 +146,7 @@ class LineWriter:
         return not self._thread.is_alive()
 
     def write_waiting(self) -> None:
-        """Write lines until the end of the queue that ``close`` makes."""
+        """Write queued lines until ``close`` is called."""
         while (next_one := self._queue.get()) is not None:
             dropped, item = next_one
             self._missing += dropped
@@ -186,10 +186,10 @@ class AuditFile:
     logrotate). It may be a FIFO. If it is full or blocked the node goes on, and both the log and
     the file report how many events are missing.
 
-    :param path: of the file; it is created with mode 600.
+    :param path: the path of the file; it is created with mode 600.
     :param seconds: gives monotonic time, in seconds.
     :ivar writer: writes the lines, once it was started.
-    :raise OSError: the file cannot be opened.
+    :raise OSError: if the file cannot be opened.
     """
 
     _log = Logger()
@@ -262,7 +262,7 @@ def render_text(event: LogEvent) -> str:
     record = _record(event)
     if not record:
         return ""
-    # Without classes and private modules.
+    # Leave classes and private modules out of the logger's name.
     parts = [part for part in record["logger"].split(".") if part[:1].islower()]
     name = ".".join(parts) or record["logger"]
     message, failure, below = record["message"], record.get("failure", ""), ""
@@ -277,7 +277,7 @@ def render_text(event: LogEvent) -> str:
 def render_json(event: LogEvent) -> str:
     """Render an event as one JSON object on one line; nothing without a message."""
     record = _record(event)
-    # ASCII only, because some programs take U+2028 for the end of a line.
+    # Write ASCII only, because some programs take U+2028 for the end of a line.
     return json.dumps(record) + "\n" if record else ""
 
 
@@ -294,7 +294,7 @@ def _record(event: LogEvent) -> dict[str, Any]:
     if older and isinstance(failure, Failure):
         message = str(event.get("why") or "Unhandled error")
     else:
-        # Without values, too: Twisted shows all fields if it cannot format the message.
+        # Hide the values too, because Twisted shows all fields if it cannot format the message.
         safe = {key: HIDDEN if _SECRET_NAME.search(key) else event[key] for key in event}
         if isinstance(event.get("log_format"), str):
             safe["log_format"] = _SECRET_FIELD.sub(HIDDEN, event["log_format"])

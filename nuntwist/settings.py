@@ -215,7 +215,8 @@ def prefix(text: str) -> str:
 WELL_KNOWN = "nun-pwd"
 """The default password, the same as NunDB's."""
 BYTES_A_KEY = 32
-"""Of the quota of a database. Each key takes 300 bytes of memory, however short it is."""
+"""The size quota of a database allows one key for this many bytes. The number of keys needs a limit
+too, because each takes 300 bytes of memory, however short it is."""
 _LEVELS = ("debug", "info", "warn", "error", "critical")
 _LEVELS_ELSEWHERE = {
     "trace": "debug",

@@ -76,7 +76,8 @@ class Options(usage.Options):
     def parseOptions(self, options: Sequence[str] | None = None) -> None:
         """Parse the command line.
 
-        :raise SystemExit: it is wrong; the text is one sentence instead of twistd's page of help.
+        :raise SystemExit: if it is wrong; the text is one sentence instead of twistd's page of
+            help.
         """
         try:
             super().parseOptions(options)
@@ -106,8 +107,8 @@ class TwistdNode(MultiService):
 
     :param node: the node.
     :param config: says how to log.
-    :param output: of the log, from :func:`log_stream`. A file is rotated on SIGUSR1, as twistd does
-        with its own.
+    :param output: where the log is written, from :func:`log_stream`. A file is rotated on SIGUSR1,
+        as twistd does with its own.
     """
 
     _log = Logger()
@@ -159,7 +160,7 @@ class TwistdNode(MultiService):
 def makeService(options: Options) -> IService:
     """Build the node for ``twistd nundb``, which expects this name.
 
-    :raise SystemExit: a setting is wrong; the text is the sentence for the operator.
+    :raise SystemExit: if a setting is wrong; the text is the sentence for the operator.
     """
     return _make(dict(options), options.parent or {})
 
@@ -168,7 +169,7 @@ def make_tac_service(arguments: Sequence[str]) -> IService:
     """Build the node for a .tac file; all settings come from the environment.
 
     :param arguments: the command line of twistd, without its name.
-    :raise SystemExit: a setting is wrong.
+    :raise SystemExit: if a setting is wrong.
     """
     return _make({}, twistd_settings(arguments))
 
@@ -176,7 +177,7 @@ def make_tac_service(arguments: Sequence[str]) -> IService:
 def _make(options: Mapping[str, str | None], twistd: TwistdSettings) -> IService:
     try:
         config = make_config(options, os.environ)
-        # Imported late, because --help and the error about a setting need no node.
+        # Import late, because --help and errors about settings do not need the node.
         from nuntwist.server.service import NodeProgram
 
         node = NodeProgram(config)
@@ -188,7 +189,7 @@ def _make(options: Mapping[str, str | None], twistd: TwistdSettings) -> IService
 def log_stream(twistd: TwistdSettings) -> TextIO | LogFile | None:
     """Open the output of the log; None if twistd itself handles it.
 
-    :raise SystemExit: the log file cannot be opened.
+    :raise SystemExit: if the log file cannot be opened.
     """
     name = twistd.get("logfile") or ""
     foreground = bool(twistd.get("nodaemon"))
@@ -207,7 +208,7 @@ def log_stream(twistd: TwistdSettings) -> TextIO | LogFile | None:
 
 def twistd_settings(arguments: Sequence[str]) -> dict[str, Any]:
     """Parse the options of twistd from its command line."""
-    # This module is its public place, but has no __all__.
+    # The class is public in this module, but the module has no __all__.
     from twisted.scripts.twistd import ServerOptions  # type: ignore[attr-defined]
 
     table = ServerOptions()

@@ -59,7 +59,7 @@ KIND_NAMES: Final = {
     CHECK_STATE: "check-state",
     PUBLISH: "publish",
 }
-"""The kinds of operations, as operators are shown them."""
+"""The names of the kinds of operations, for operators."""
 
 ADMIN_ID: Final = 0
 """The id of the database ``$admin``, which always exists."""
@@ -67,7 +67,7 @@ ADMIN_ID: Final = 0
 IN_RESOLUTION: Final = -2
 """The version of a key with a conflict that waits for the arbiter."""
 EXPIRED: Final = -3
-"""The version of a REMOVE by which a key ends whose time is over."""
+"""The version of a REMOVE that deletes an expired key."""
 
 
 class Epoch(NamedTuple):
@@ -122,7 +122,7 @@ class StampClock:
         return int(self._wall() * 1000.0) << _COUNTER_BITS
 
     def catch_up(self) -> int:
-        """Move to wall time if that is ahead; give the last stamp."""
+        """Move to wall time if that is ahead; return the last stamp."""
         now = int(self._wall() * 1000.0) << _COUNTER_BITS
         if now > self.last:
             self.last = now
@@ -134,18 +134,18 @@ class StampClock:
         return self.last
 
     def observe(self, stamp: int) -> None:
-        """See a stamp that was made elsewhere: read from the log, or sent by another node."""
+        """Advance to a stamp that was read from the log or sent by another node."""
         if stamp > self.last:
             self.last = stamp
 
 
 # -- the cyclic garbage collector ------------------------------------------------------------------
 #
-# It visits every entry of every dictionary that it tracks. With a million keys that takes 100 ms,
-# during which the node does nothing else, and it happens again and again. The data has no reference
-# cycles, so the dictionaries that hold it are moved to the permanent generation (gc.freeze) once,
-# while they are empty. Frozen objects are still freed when nothing refers to them. Only cycles
-# among them stay, so the objects of a connection must not leave one.
+# The collector visits every entry of every dictionary that it tracks. With a million keys that
+# takes 100 ms, during which the node does nothing else, and it happens again and again. The data
+# has no reference cycles, so the dictionaries that hold it are moved to the permanent generation
+# (gc.freeze) once, while they are empty. Frozen objects are still freed when nothing refers to
+# them. Only cycles among them stay, so the objects of a connection must not leave one.
 
 
 def permanent_dicts(count: int) -> list[dict[Any, Any]]:

@@ -59,7 +59,8 @@ class _Record:
 class LoginThrottle:
     """The failed logins of a node, by address.
 
-    :param limit: failures from which the logins of an address are delayed; 0 for never.
+    :param limit: the number of failures after which the logins of an address are delayed; 0 for
+        never.
     :param seconds: monotonic time, in seconds.
     """
 
@@ -72,7 +73,7 @@ class LoginThrottle:
         self._wrong = Recent[bytes, None](REMEMBERED)
 
     def passed(self, peer: str, login: Login = ()) -> None:
-        """A login was correct: from that address it is not delayed again.
+        """Record a correct login, so that it is not delayed again from that address.
 
         :param peer: as for :meth:`wait`.
         :param login: the command and its arguments.
@@ -80,7 +81,7 @@ class LoginThrottle:
         self._right[self._digest(peer, login)] = None
 
     def forget(self, peer: str, login: Login) -> None:
-        """A login was wrong; it may have been correct before."""
+        """Forget that a login was correct before, because it is wrong now."""
         self._right.pop(self._digest(peer, login), None)
 
     def failures(self, peer: str) -> float:
@@ -108,7 +109,7 @@ class LoginThrottle:
         wait = max(0.0, record.free - record.now)
         if wait > longest:
             return None
-        # Now, not when the outcome is known, because other logins arrive meanwhile.
+        # Set the pause before the outcome is known, because other logins arrive meanwhile.
         record.free = record.now + wait + min(FIRST_PAUSE * 2.0 ** min(over, 60.0), LONGEST_PAUSE)
         return wait
 
@@ -117,7 +118,7 @@ class LoginThrottle:
         return self.wait(peer, longest=0.0) is not None
 
     def failed(self, peer: str) -> bool:
-        """A login has failed.
+        """Record a failed login.
 
         :return: whether logins of the address are delayed from now on, and were not before.
         """
@@ -142,8 +143,8 @@ class LoginThrottle:
 
 
 def address_of(peer: str) -> str:
-    """The address that failures are counted for: the host, or for IPv6 its network of 64 bits,
-    which one customer has."""
+    """The address that failures are counted for: the host, or for IPv6 its /64 network, because a
+    customer usually has all of it."""
     host = peer
     if peer.startswith("["):
         host = peer[1:].partition("]")[0]

@@ -35,7 +35,7 @@ def matches(pattern: bytes, key: bytes) -> bool:
 
 
 def matching(pattern: bytes, keys: Iterable[bytes]) -> list[bytes]:
-    """The keys that match a pattern (see :func:`matches`), in a third of the time."""
+    """The keys that match a pattern. This is three times as fast as :func:`matches`."""
     if pattern.endswith(b"*"):
         begin = pattern[:-1]
         return [key for key in keys if key.startswith(begin)]
@@ -64,8 +64,8 @@ def _covers_any(pattern: bytes, prefix: bytes) -> bool:
 def check_list(text: bytes) -> None:
     """Check a permission list that is about to be set. (A list that is stored may be longer.)
 
-    :raise CommandError: it is none, has too many patterns, or a pattern has a space in it: no key
-        has one.
+    :raise CommandError: if the list is invalid, has too many patterns, or has a pattern with a
+        space, which no key can match.
     """
     if text.count(b",") + text.count(b"|") >= MOST_PATTERNS:
         raise CommandError(b"permission list too long: the limit is %d patterns" % MOST_PATTERNS)
@@ -80,7 +80,7 @@ class Permissions:
     """A parsed permission list.
 
     :param text: the list as stored; an empty one allows nothing.
-    :raise CommandError: it is invalid.
+    :raise CommandError: if it is invalid.
     """
 
     __slots__ = ("_groups", "_listing", "text")

@@ -4,8 +4,8 @@ A *token* (of a database or a user) is only compared, so the node stores a hash 
 key* for JWT must be readable, so it is *sealed*: encrypted with AES-256-GCM (NIST SP 800-38D) and a
 key made from the secret of the node or its set. Both use scrypt (RFC 7914), which takes tens of
 milliseconds and 16 MiB on purpose, so that a copy of the stored strings is of little use. They are
-stored as ``$NAME$ln=14,r=8,p=1$SALT$RESULT`` (base64 without padding). Because the costs stand
-there, they can be raised later.
+stored as ``$NAME$ln=14,r=8,p=1$SALT$RESULT`` (base64 without padding). Because each string includes
+its costs, they can be raised later.
 
 A check runs in a thread, and each wrong token costs a full one. So a client that sends wrong tokens
 could keep all threads busy: :class:`HashQueue` decides which check is next. A right pair of token
@@ -42,11 +42,11 @@ from an archive, whose author must not decide how much a login costs here.
 REMEMBERED = 20_000
 """How many right pairs are remembered; the least recently used one is dropped first."""
 PER_ADDRESS: Final = 100
-"""Waiting checks of one address, about three seconds of them: the clients behind it may all
-reconnect at the same time.
+"""How many checks of one address may wait. That is about three seconds of work, because the clients
+behind an address may all reconnect at the same time.
 """
 TOTAL: Final = 1_000
-"""Waiting checks of all addresses."""
+"""How many checks may wait in total."""
 TOO_MANY: Final = b"too many logins are waiting: try again in a few seconds"
 
 K = TypeVar("K")
@@ -74,7 +74,7 @@ def _parse(name: bytes, secret: bytes, text: bytes) -> tuple[bytes, bytes]:
     """Parse a stored string, and derive the key that a secret gives with its salt and costs.
 
     :return: that key, and the stored result.
-    :raise ValueError: it has another name or format, or its cost is too high.
+    :raise ValueError: if it has another name or format, or its cost is too high.
     """
     begin, found, costs, *encoded = text.split(b"$")
     match = _COSTS.fullmatch(costs)
@@ -196,7 +196,7 @@ class HashQueue:
     ) -> Deferred[Any]:
         """Add a check.
 
-        :param address: of the client.
+        :param address: the address of the client.
         :param failures: recent failed logins from that address.
         :param work: starts the check in a thread.
         :return: fires with its result; fails with CommandError if it is refused.
@@ -240,8 +240,8 @@ class ScryptSecrets:
     :param log_n: the cost: 2 to this power blocks of 1 KiB.
     :param sealing: the secret for :meth:`seal`.
     :param threads: how many checks run at the same time.
-    :ivar hash_of_no_token: the hash of no token. To check a token against it takes as long as any
-        other check, so that the time does not tell whether a user exists.
+    :ivar hash_of_no_token: a hash that no token matches. To check a token against it takes as long
+        as any other check, so that the time does not tell whether a user exists.
     """
 
     def __init__(
@@ -280,7 +280,7 @@ class ScryptSecrets:
         """Check a secret; fires with whether ``stored`` is its hash. Fails with CommandError if too
         many checks wait.
 
-        :param address: of the client that sent the secret.
+        :param address: the address of the client that sent the secret.
         :param failures: recent failed logins from that address; addresses with few go first.
         """
         text = len(stored).to_bytes(4, "big") + stored + secret

@@ -55,9 +55,9 @@ MOST_KEYS: Final = 16
 """The number of keys that a database may have."""
 LONGEST_SECRET: Final = 4 << 10
 SHORTEST_SECRET: Final = 32
-"""As many bytes as the hash of HS256 (RFC 7518, 3.2)."""
+"""A secret must have at least as many bytes as the hash of HS256 (RFC 7518, 3.2)."""
 SMALLEST_RSA: Final = 2048
-"""Bits (RFC 7518, 3.3)."""
+"""The smallest size of an RSA key, in bits (RFC 7518, 3.3)."""
 LEEWAY_SECONDS: Final = 5.0
 """How far the clock of the token's issuer may be ahead of this one, for ``nbf``."""
 REMEMBERED: Final = 1_000
@@ -67,7 +67,7 @@ _ALGORITHMS: Final = {"oct": "HS256", "RSA": "RS256", "EC": "ES256"}
 _NAME: Final = re.compile(r"[^\s;|,]{1,256}")
 _PRIVATE: Final = frozenset("dpq")
 _SIGNATURES: Final = jwt.PyJWS(algorithms=list(_ALGORITHMS.values()))
-# What the parsers of PyJWT and JSON raise for an invalid text.
+# The parsers of PyJWT and JSON raise these for an invalid text.
 _UNREADABLE: Final = (
     *(jwt.PyJWTError, UnsupportedAlgorithm),
     *(ValueError, TypeError, KeyError, RecursionError),
@@ -117,7 +117,7 @@ class Claims(NamedTuple):
 def keys_from(text: bytes) -> Keys:
     """Parse keys as an admin enters them: a JWK set, one JWK, or any other text as a secret.
 
-    :raise CommandError: the text is none of these.
+    :raise CommandError: if the text is none of these.
     """
     if text.startswith(b"-----"):
         raise CommandError(b"a key in PEM has to be made a JWK: nun-db signing-keys does that")
@@ -187,7 +187,7 @@ def check(token: bytes, keys: Keys, database: bytes, now: float) -> Claims | Non
 
     :param now: seconds since 1970.
     :return: its claims; None if no key has signed it.
-    :raise CommandError: the signature is right, but the token is not valid here or now.
+    :raise CommandError: if the signature is right, but the token is not valid here or now.
     """
     payload = _signed(token, keys)
     if payload is None:
@@ -283,7 +283,7 @@ class SigningKeys:
     def keys(self, kept: bytes, name: bytes) -> Deferred[Keys | None]:
         """Fires with the keys of a stored text; with None if this node cannot unseal it.
 
-        :param name: of the database, for the log.
+        :param name: the name of the database, for the log.
         """
         read: Any = succeed if kept.startswith(_PLAIN) else self._secrets.unseal
         return self._known.get(kept, lambda: read(kept).addCallback(self._parse, kept, name))
@@ -292,7 +292,8 @@ class SigningKeys:
         # A later version may have written them.
         with contextlib.suppress(CommandError):
             keys = keys_from(text or b"")
-            # A secret in clear did not come by set-signing-keys, and a backup would reveal it.
+            # Reject an unencrypted secret: set-signing-keys never stores one, and a backup would
+            # reveal it.
             if not (keys.secret and kept.startswith(_PLAIN)):
                 return keys
         self._log.error(

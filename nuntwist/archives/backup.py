@@ -30,9 +30,9 @@ class Backup:
     The current batch must be empty when it begins.
 
     :param catalogue: all databases of the node.
-    :param databases: those to back up.
+    :param databases: the databases to back up.
     :param for_member: whether to include what only this set understands, for a full sync.
-    :ivar index: of the last operation in it.
+    :ivar index: the index of the last operation in it.
     :ivar entries: the approximate number of entries.
     """
 
@@ -47,7 +47,7 @@ class Backup:
         self._for_member = for_member
         self._views = [(database, View(database, self.index)) for database in databases]
         wall = stamp_milliseconds(journal.stamps.wall()) / 1000.0
-        # Copied now, because names and strategies may change meanwhile.
+        # Copy the head now, because names and strategies may change meanwhile.
         head = Head(
             datetime.fromtimestamp(wall, UTC).isoformat(timespec="seconds"),
             self.index,
@@ -69,9 +69,9 @@ class Backup:
         return self._journal.when_visible(self.index)
 
     def read(self, limit: int = PIECE) -> bytes:
-        """Give the next piece. Only the last one is shorter than the limit; it may be empty.
+        """Return the next piece. Only the last one is shorter than the limit; it may be empty.
 
-        :param limit: bytes.
+        :param limit: the size of a piece, in bytes.
         """
         while len(self._left) < limit and (block := next(self._blocks, None)):
             self._left += block
@@ -86,8 +86,8 @@ class Backup:
             view.close()
 
     def _entries(self, database: Database, view: View) -> Iterator[Op]:
-        # Of $admin, leave out keys that the server derives from existing databases, and those of
-        # forwarded writes, which only this set understands.
+        # Leave out the keys of $admin that the server derives from existing databases, and the
+        # records of forwarded writes, which only this set understands.
         whole = database.name != ADMIN_NAME or self._for_member
         for shard in range(SHARDS):
             for op in view.read(shard):

@@ -38,7 +38,7 @@ def check(key: bytes, value: bytes, version: int) -> None:
     """Check that a client could have set an entry.
 
     :param version: 0 or more, or IN_RESOLUTION.
-    :raise WrongEntry: no client could have.
+    :raise WrongEntry: if no client could have set it.
     """
     if not key:
         raise WrongEntry("the key is empty")
@@ -68,7 +68,7 @@ def check(key: bytes, value: bytes, version: int) -> None:
 def entry(key: bytes, value: bytes, version: int) -> Op:
     """Make an entry.
 
-    :raise WrongEntry: no client could have set it.
+    :raise WrongEntry: if no client could have set it.
     """
     check(key, value, version)
     if len(key) + len(value) > LARGEST:
@@ -84,7 +84,7 @@ def is_name(name: bytes) -> bool:
 def check_entry(op: Op) -> None:
     """Check an entry of an archive.
 
-    :raise CommandError: no client could have set it.
+    :raise CommandError: if no client could have set it.
     """
     try:
         check(op[KEY], op[VALUE] or b"", op[VERSION])
@@ -97,7 +97,7 @@ def conflict_in(name: bytes, key: bytes, message: bytes) -> bytes | None:
     """Adapt the message of an open conflict to the database that it is restored into. The message
     names the original database, and an arbiter answers with that name.
 
-    :param name: of the new database.
+    :param name: the name of the new database.
     :return: None if the message does not belong to its key: no answer could resolve it.
     """
     parts = message.split(b" ", 5)
@@ -110,7 +110,7 @@ def conflict_in(name: bytes, key: bytes, message: bytes) -> bytes | None:
 
 
 def printable(text: bytes) -> bytes:
-    """A text of an archive for an answer, which is one line of UTF-8."""
+    """Make a text from an archive safe for an answer, which must be one line of UTF-8."""
     letters = text[: 2 * SHOWN].decode("utf-8", "replace")
     return shorten("".join(one if one.isprintable() else "?" for one in letters).encode())
 

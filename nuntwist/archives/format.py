@@ -26,7 +26,7 @@ from nuntwist.values import KEY, SET, VALUE, Op
 MAGIC: Final = b"NUNDATA\n"
 FORMAT: Final = 2
 LARGEST_BLOCK: Final = 1 << 27
-"""A greater length of a block can only be damage."""
+"""A block that claims to be longer than this is damaged."""
 
 BLOCK_ENTRIES, BLOCK_BYTES = 1_000, 256 << 10
 """The limits of a block that is written; one large value may exceed them."""
@@ -41,8 +41,8 @@ _START = struct.Struct("<BI")
 _HEAD_SIZE: Final = 9
 """The head of a block: kind, length, and the CRC-32 of both and the body."""
 _COLUMNS: Final = "<{0}I{0}I{0}q{0}Q{0}Q"
-"""Of some entries: the lengths of their keys and of their values, their versions, indexes and
-stamps. Columns are written and read without a loop in Python."""
+"""The columns of a block of entries: key lengths, value lengths, versions, indexes and stamps.
+Columns are written and read without a loop in Python."""
 _ENTRY_SIZE: Final = struct.calcsize(_COLUMNS.format(1))
 _END = struct.Struct("<QI")
 """The number of entries, and the checksum of the archive."""
@@ -65,7 +65,7 @@ class Head:
     """The head of an archive.
 
     :ivar made: when it was made, as ISO 8601 with time zone; empty in a snapshot.
-    :ivar index: of the last operation in it; 0 if it was not made from a log.
+    :ivar index: the index of the last operation in it; 0 if it was not made from a log.
     :ivar release: the program that wrote it.
     :ivar databases: the databases, in order.
     """
@@ -90,8 +90,8 @@ class Writer:
     """Writes one archive. Call ``begin``; for each database ``database`` and then ``entries``; at
     last ``end``.
 
-    :ivar checksum: of the archive: CRC-32 of the heads of its blocks. These hold the checksums of
-        the bodies, so it covers every byte and costs next to nothing.
+    :ivar checksum: the checksum of the archive: CRC-32 of the heads of its blocks. These hold the
+        checksums of the bodies, so it covers every byte and costs next to nothing.
     """
 
     def __init__(self) -> None:
@@ -180,9 +180,9 @@ class Reader:
         self.ended = False
 
     def feed(self, data: bytes) -> Iterator[Piece]:
-        """Read the next bytes; give the parts that are complete. The iterator must be exhausted.
+        """Read the next bytes; return the parts that are complete. The iterator must be exhausted.
 
-        :raise CorruptData: they are damaged, or no archive.
+        :raise CorruptData: if the bytes are damaged, or are not an archive.
         """
         for kind, body in self.blocks(data):
             if kind == HEAD_BLOCK and self._head is None:
@@ -206,8 +206,8 @@ class Reader:
     def finish(self, checksum: int | None = None) -> None:
         """Check that the archive is complete.
 
-        :param checksum: that of its :class:`Writer`, if a manifest has it.
-        :raise CorruptData: it is cut short, or another one.
+        :param checksum: the checksum that its :class:`Writer` computed, if a manifest has it.
+        :raise CorruptData: if the archive is truncated, or has another checksum.
         """
         if not self.ended or self._unread:
             raise self._damaged("it is cut short")

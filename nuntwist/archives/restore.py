@@ -101,7 +101,7 @@ class Restore:
         self._staged: dict[bytes, Database] = {}
         self._in_resolution: list[tuple[Database, bytes]] = []
         self._lifetimes: list[tuple[Database, Op]] = []
-        # For each merged key that got another version: the one in the archive, and the new one.
+        # This maps each merged key that got another version to its archived and its new version.
         self._renumbered: dict[Database, dict[bytes, tuple[int, int]]] = {}
         self._left_out = 0
         self._target: Database | None = None
@@ -117,7 +117,7 @@ class Restore:
     async def write(self, data: bytes) -> None:
         """Write the next piece, and wait until it is in the log.
 
-        :raise CommandError: it failed; the restore must be closed.
+        :raise CommandError: if it failed; the restore must be closed.
         """
         with self._step():
             # Otherwise a large restore would exceed the limit of the log.
@@ -172,7 +172,7 @@ class Restore:
     def _check_free(self, name: bytes) -> None:
         """Refuse to replace an existing database.
 
-        :raise CommandError: it exists.
+        :raise CommandError: if it exists.
         """
         catalogue = self._catalogue
         if name == ADMIN_NAME:
@@ -199,7 +199,7 @@ class Restore:
             self._mark_restored(there)
             return there
         if database.name == ADMIN_NAME:
-            # It cannot be staged, so its entries wait for the commit.
+            # $admin cannot be staged, so its entries wait for the commit.
             self._admin = {}
             return there
         name, value = STAGED + database.name, database.strategy + b" "
@@ -278,13 +278,14 @@ class Restore:
     # -- commit ------------------------------------------------------------------------------
 
     async def commit(self) -> tuple[int, int]:
-        """Let all databases appear; give the numbers of databases and entries.
+        """Let all databases appear; return the numbers of databases and entries.
 
-        :raise CommandError: it failed; no database appears.
+        :raise CommandError: if it failed; no database appears.
         """
         with self._step():
             self._reader.finish()
-            # After their keys: a time that is over would end before its key has come.
+            # Restore lifetimes after their keys; an expired one would otherwise end before its key
+            # exists.
             if self._lifetimes:
                 await self._pipeline.streams.work(self._set_lifetimes())
             self._check_conflicts()
@@ -325,7 +326,7 @@ class Restore:
     def _commit_all(self) -> None:
         """Make all databases appear, with one batch.
 
-        :raise CommandError: one cannot; then nothing has changed.
+        :raise CommandError: if one of them cannot appear; nothing has changed then.
         """
         catalogue = self._catalogue
         for name, database in self._staged.items():

@@ -64,7 +64,7 @@ def secured(
 def with_token(name: bytes, entries: Iterable[Op]) -> Iterator[Op]:
     """Pass on entries, and check at the end that there was a token.
 
-    :raise NoToken: there was none.
+    :raise NoToken: if there was none.
     """
     found = name == ADMIN_NAME
     for op in entries:
@@ -104,7 +104,7 @@ def read_lines(lines: Iterable[bytes]) -> Iterator[Op]:
     """Read entries from lines.
 
     :param lines: each at most LONGEST + 1 bytes long.
-    :raise WrongLine: a line is invalid.
+    :raise WrongLine: if a line is invalid.
     """
     for number, line in enumerate(lines, 1):
         try:
@@ -139,7 +139,7 @@ def strategy_in(file: str, content: bytes) -> bytes:
     """Read the strategy from a file of metadata.
 
     :param file: its name, for the error.
-    :raise CorruptData: it is damaged.
+    :raise CorruptData: if it is damaged.
     """
     if len(content) != _META.size:
         raise CorruptData(file, 0, f"it has {len(content)} bytes, not {_META.size}")
@@ -152,8 +152,8 @@ def strategy_in(file: str, content: bytes) -> bytes:
 def entries_in(name: str, keys: bytes, values: bytes) -> Iterator[Op]:
     """Read the entries of a database.
 
-    :param name: of the database.
-    :raise CorruptData: a file is cut short, or damaged.
+    :param name: the name of the database.
+    :raise CorruptData: if a file is cut short, or damaged.
     """
     # The last occurrence of a key counts.
     places: dict[bytes, tuple[int, int, int]] = {}
@@ -172,7 +172,7 @@ def entries_in(name: str, keys: bytes, values: bytes) -> Iterator[Op]:
 
 
 def _text_at(file: str, content: bytes, at: int, followed_by: int) -> tuple[bytes, int]:
-    """A text that stands after its length, and where it ends."""
+    """Read a length-prefixed text; return it and the offset of its end."""
     start = at + _LENGTH_SIZE
     end = start + int.from_bytes(content[at:start], "little")
     if end + followed_by > len(content):

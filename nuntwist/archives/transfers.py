@@ -20,7 +20,7 @@ from nuntwist.errors import CommandError
 IDLE_SECONDS = 60.0
 """A transfer without a command for this long is ended."""
 AT_ONCE = 4
-"""The limit of backups, and that of restores."""
+"""How many backups may run at the same time. The same limit applies to restores."""
 
 
 _T = TypeVar("_T", bound=Backup | Restore)
@@ -44,13 +44,13 @@ class Transfers(Generic[_T]):
     def check_room(self) -> None:
         """Check that another one may begin.
 
-        :raise CommandError: there are too many.
+        :raise CommandError: if there are too many.
         """
         if len(self._under_way) >= AT_ONCE:
             raise CommandError(f"too many {self._kind}s at once".encode())
 
     def add(self, transfer: _T) -> int:
-        """Add a transfer; give its number."""
+        """Add a transfer; return its number."""
         self._last += 1
         timer = self._call_later(IDLE_SECONDS, self._expire, self._last)
         self._under_way[self._last] = (transfer, timer)
@@ -59,7 +59,7 @@ class Transfers(Generic[_T]):
     def find(self, number: int) -> _T:
         """Find a transfer, and restart its timeout.
 
-        :raise CommandError: there is none with this number.
+        :raise CommandError: if there is none with this number.
         """
         found = self._under_way.get(number)
         if found is None:

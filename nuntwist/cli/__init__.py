@@ -100,7 +100,7 @@ def nun_db(
         host,
         user or os.environ.get("NUN_USER") or "nun",
         pwd or os.environ.get("NUN_PWD") or "nun-pwd",
-        # A shell does not do so behind "--ca-file=".
+        # A shell does not expand "~" after "--ca-file=".
         ca_file and os.path.expanduser(ca_file),
         timeout,
     )
@@ -127,7 +127,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         # Otherwise Python tries to write the rest at its end, and complains.
         with open(os.devnull, "w") as nowhere:
             os.dup2(nowhere.fileno(), sys.stdout.fileno())
-        # A reader such as head may have what it wanted.
+        # A closed pipe is no error: a reader such as head may have read enough.
         if not isinstance(error, BrokenPipeError):
             status = complain(f"Cannot write the answer: {error.strerror}.")
     return status
@@ -136,7 +136,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def _run(arguments: list[str]) -> int:
     """As :func:`main`; raises OSError if standard output cannot be written."""
     try:
-        # Not click's own main(): its statuses are others, and it prints more than a sentence.
+        # Avoid click's main(), which uses other exit statuses and prints more than a sentence.
         with nun_db.make_context("nun-db", arguments) as context:
             return nun_db.invoke(context) or 0
     except click.exceptions.Exit as ended:

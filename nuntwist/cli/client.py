@@ -1,6 +1,6 @@
 """Speaks with a node: commands over HTTP, one POST at a time.
 
-Whatever is in the way becomes one sentence in a :class:`CliError`. What HTTP cannot carry is
+Every failure becomes one sentence in a :class:`CliError`. What HTTP cannot carry is
 refused before anything is sent, because the node would take it for another command.
 
 The command line has nothing to do while it waits for an answer, so it blocks, without a reactor.
@@ -47,9 +47,9 @@ class Refused(CliError):
 
 
 def word(text: str, option: str | None = None) -> str:
-    """Check a text that stands as one word in a command; as the type of an option, too.
+    """Check that a text can be sent as one word of a command. This also serves as a click type.
 
-    :param option: that the text is from, where click does not know it.
+    :param option: the name of the option, for the error, if click does not know it.
     """
     if not text or re.search(r"[\s;]", text):
         reason = "it must be one word without spaces, line breaks or semicolons"
@@ -60,7 +60,7 @@ def word(text: str, option: str | None = None) -> str:
 def exchange(
     url: SplitResult, tls: ssl.SSLContext | None, body: bytes, timeout: float
 ) -> tuple[int, bytes]:
-    """Send one POST; gives the status and the content of the answer.
+    """Send one POST; return the status and the content of the answer.
 
     :param timeout: seconds without any data.
     """
@@ -82,7 +82,7 @@ class RemoteNode:
     """A node that is reached over HTTP, and the credentials for it. All methods raise CliError.
 
     :ivar host: its URL.
-    :ivar user: of the admin; empty for no login.
+    :ivar user: the name of the admin; empty for no login.
     :ivar ca_file: a PEM file of the certificates to trust; None for those of the system.
     :ivar timeout: seconds to wait for an answer.
     """
@@ -95,7 +95,7 @@ class RemoteNode:
 
     @property
     def login(self) -> str:
-        """The command that authenticates, perhaps empty."""
+        """The ``auth`` command; empty if there is no user."""
         if not self.user:
             return ""
         word(self.user, "--user")
@@ -107,7 +107,7 @@ class RemoteNode:
         return f"auth {self.user} {self.password}"
 
     def post(self, commands: str, timeout: float) -> str:
-        """Post commands; gives the answer."""
+        """Post commands; return the answer."""
         url, host = self._url(), self.host
         tls = self._tls() if url.scheme == "https" else None
         try:
@@ -133,7 +133,7 @@ class RemoteNode:
         return text
 
     def send(self, commands: str) -> str:
-        """Send commands as the admin; gives the answer without the part of ``auth``."""
+        """Send commands as the admin; return the answer without the part of ``auth``."""
         login, timeout = self.login, max(self.timeout, LEAST_SECONDS)
         answer = self.post(f"{login};{commands}" if login else commands, timeout)
         if login and answer.startswith(INVALID):
@@ -141,7 +141,7 @@ class RemoteNode:
         return answer.removeprefix("valid auth\n;") if login else answer
 
     def expect(self, command: str, form: re.Pattern[str]) -> re.Match[str]:
-        """Send a command whose answer has a form."""
+        """Send a command, and match its answer against ``form``."""
         answer = self.send(command)
         found = form.match(answer)
         if found is None:
@@ -149,12 +149,12 @@ class RemoteNode:
         return found
 
     def refusal(self, answer: str) -> Refused:
-        """The error for an answer that is one."""
+        """Make the exception for an error answer."""
         reason = first_line(answer.removeprefix("error ")) or "an empty answer"
         return Refused(f"{self.host} refused: {reason}.")
 
     def drop(self, command: str) -> None:
-        """Tell the node to give something up, if it can be told."""
+        """Send a command that abandons a transfer, and ignore a failure."""
         with suppress(CliError):
             self.post(f"{self.login};{command}", DROP_SECONDS)
 
@@ -205,7 +205,7 @@ def _tls_problem(host: str, error: ssl.SSLError) -> str:
 def batches(texts: Iterable[str], size: int) -> Iterator[list[str]]:
     """Divide texts among requests.
 
-    :param size: characters in one request, but for a text that is longer.
+    :param size: the most characters in one request; a longer text is sent alone.
     """
     batch: list[str] = []
     length = 0
@@ -220,6 +220,6 @@ def batches(texts: Iterable[str], size: int) -> Iterator[list[str]]:
 
 
 def first_line(text: str) -> str:
-    """What a refusal says, fit for a terminal and for the middle of a sentence."""
+    """Shorten an error answer, so that it can be printed inside a sentence."""
     line = next(iter(text.strip().splitlines()), "")
     return "".join(c for c in line if c.isprintable())[:_SHOWN].rstrip(".")

@@ -1,5 +1,5 @@
-"""``nun-db create-db``, ``exec`` and ``signing-keys``: commands for a node, and its answer as
-scripts know it.
+"""``nun-db create-db``, ``exec`` and ``signing-keys``: send commands to a node, and print its
+answer in the format that scripts expect.
 
 A session keeps the rights of the admin whatever database it selects. So each ``use-db DB USER
 TOKEN`` begins a session of its own, without ``auth``: a request over HTTP.
@@ -23,7 +23,7 @@ from nuntwist.errors import CommandError
 
 STRATEGIES = click.Choice(["none", "newer", "arbiter"])
 LARGEST_KEYS: Final = 1 << 20
-"""Bytes of a file with keys: a command cannot be longer."""
+"""The largest file of keys, in bytes. A command cannot be longer."""
 _DATA: Final = re.compile(
     r"(?:\A|(?<=;))(?:value|value-version|keys|changed|changed-version|removed|resolve|pending-ops"
     r"|conflitcts-list|signing-keys|dbs-list|cluster-state|metrics-state|commands-list) "
@@ -61,7 +61,7 @@ def run_and_print(node: RemoteNode, as_admin: str, *as_users: str) -> int:
     """Send commands, and print the answers as one.
 
     :param as_admin: commands of the admin.
-    :param as_users: of further sessions, each a request without login.
+    :param as_users: the commands of further sessions; each is sent as a request without login.
     :return: the exit status.
     """
     bodies = (f"{node.login}; {as_admin}", *as_users)
@@ -77,7 +77,7 @@ def run_and_print(node: RemoteNode, as_admin: str, *as_users: str) -> int:
 def split_sessions(commands: str, password: str) -> list[str]:
     """Split commands before each one that selects a database as a user.
 
-    :param password: of the admin, which may hold spaces and opens every database.
+    :param password: the password of the admin, which may hold spaces and opens every database.
     :return: the commands of the admin, perhaps none, then those of each session of a user.
     """
     sessions: list[list[bytes]] = [[]]
@@ -107,7 +107,7 @@ def _names_user(text: bytes, password: bytes) -> bool:
 
 
 def parts_of(answer: str) -> Iterator[str]:
-    """Split an answer into one part a command."""
+    """Split an answer into one part for each command."""
     for piece in re.split(r"(?<=\n);", answer):
         data = _DATA.search(piece) if piece.endswith("\n") else None
         end = len(piece) if data is None else data.start()
@@ -116,7 +116,7 @@ def parts_of(answer: str) -> Iterator[str]:
 
 
 def is_error(part: str) -> bool:
-    """Whether a command was refused: errors have no newline, save for a few."""
+    """Whether a command was refused: with a few exceptions, errors have no newline."""
     if part in (INVALID, "permission denied\n") or part.startswith("error "):
         return True
     return part != "empty" and not part.endswith("\n")
@@ -127,8 +127,8 @@ _SHORT = {"\0": r"\0", "\t": r"\t", "\n": r"\n", "\r": r"\r", '"': r"\"", "\\": 
 
 
 def quoted(text: str) -> str:
-    """Quote and escape a text as Rust's ``{:?}`` does: quotes, backslashes, what cannot be seen,
-    and what would join the letter before it."""
+    """Quote and escape a text as Rust's ``{:?}`` does: quotes, backslashes, invisible characters
+    and combining characters are escaped."""
     return f'"{_ODD.sub(_escaped, text)}"'
 
 
@@ -183,7 +183,7 @@ def _keys_in(path: str) -> str:
     except CommandError as error:
         raise CliError(f"{path} cannot be used: {error}.") from None
     if text.startswith("{"):
-        # A semicolon would end the command; in JSON it stands in strings alone.
+        # A semicolon would end the command. JSON has them only in strings, so escape them.
         return keys.text.decode().replace(";", "\\u003b")
     if re.search(r"[;\r\n]", text):
         raise CliError(

@@ -1,6 +1,6 @@
 """Where archives and lines come from and go to: a file, ``-``, or an object in S3.
 
-A file is written beside its place and renamed when it is complete, so an older one stays if
+A file is written under a temporary name and renamed when it is complete, so an older one stays if
 anything goes wrong. Backups hold all data and the hashes of all tokens: only their owner may read
 them. What is read from standard input or S3 goes to a temporary file first, because it is read
 twice: to be checked, and to be sent.
@@ -30,12 +30,12 @@ Write = Callable[[bytes], object]
 
 @contextlib.contextmanager
 def writing(name: str, force: bool) -> Iterator[Write]:
-    """Open what is to be written; it is there when the block ends well, and only then.
+    """Open a target for writing. It appears only if the ``with`` block ends without an error.
 
     :param name: a file, ``-`` or an object in S3.
-    :param force: whether to replace what is there.
+    :param force: whether to replace an existing target.
     :return: a function that takes the next bytes.
-    :raise CliError: it cannot be written.
+    :raise CliError: if it cannot be written.
     """
     if name == STANDARD:
         if sys.stdout is not None and sys.stdout.isatty():
@@ -80,10 +80,10 @@ def _check_free(path: str, name: str, force: bool) -> None:
 
 @contextlib.contextmanager
 def reading(name: str) -> Iterator[IO[bytes]]:
-    """Open what is to be read, so that it can be read again.
+    """Open a source for reading, as a file that can be read more than once.
 
     :param name: a file, ``-`` or an object in S3.
-    :raise CliError: it cannot be read.
+    :raise CliError: if it cannot be read.
     """
     if name != STANDARD and not name.startswith(S3):
         with file_errors(name), open(name, "rb") as file:
@@ -105,7 +105,7 @@ def reading(name: str) -> Iterator[IO[bytes]]:
 
 @contextlib.contextmanager
 def file_errors(name: str) -> Iterator[None]:
-    """Say what is wrong with a file in one sentence."""
+    """Turn an error about a file into a CliError of one sentence."""
     try:
         yield
     except OSError as error:
@@ -118,7 +118,7 @@ def file_errors(name: str) -> Iterator[None]:
 
 @contextlib.contextmanager
 def _object(name: str) -> Iterator[tuple[Any, tuple[str, str]]]:
-    """Give a client of boto3, and bucket and key; an error becomes one sentence."""
+    """Return a client of boto3, and bucket and key; an error becomes one sentence."""
     bucket, _, key = name.removeprefix(S3).partition("/")
     if not bucket or not key or key.endswith("/"):
         raise CliError(f"{name!r} is not the name of an object, as in s3://bucket/key.")

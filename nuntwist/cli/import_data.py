@@ -6,7 +6,7 @@ So an import is all or nothing as a restore is, and nothing is sent before all w
 Another server, a NunDB or a nuntwist, is copied live over its text protocol. Each POST begins
 with ``use-db`` (and ``auth``, where there is an admin), then lists the keys or reads a batch of
 them. Messages end with a newline and no value holds one, so an answer is split at ``\\n;``,
-whatever semicolons the values have. Where that does not give one value a key, or the answer is
+whatever semicolons the values have. If that does not give one value for each key, or the answer is
 too large for the server, the batch is halved, down to one key.
 """
 
@@ -47,7 +47,7 @@ from nuntwist.errors import counted
 from nuntwist.values import Op
 
 COST: Final = 14
-"""As a node hashes."""
+"""The cost of scrypt for tokens, the same as a node uses."""
 BATCH_SIZE: Final = 60_000
 """Characters of the keys that one request asks for."""
 EMPTY, HIDDEN = "<Empty>", "<hidden>"
@@ -130,7 +130,7 @@ def _named(name: str, strategy: str | None, entries: Iterable[Op]) -> Database:
 def _restore(node: RemoteNode, mode: str, databases: list[Database], token: str | None) -> None:
     """Make an archive in a temporary file, with hashed tokens, and restore it.
 
-    :param token: of a new database; None if the entries hold it.
+    :param token: the token of a new database; None if the entries hold it.
     """
 
     def prepared(name: bytes, entries: Iterable[Op]) -> Iterable[Op]:
@@ -176,7 +176,7 @@ def _of_directory(directory: str, names: list[str], strategy: str | None) -> lis
             " start a NunDB of today on it once, which rewrites it."
         )
     read = [_database(directory, name, strategy) for name in names or found]
-    # An $admin that holds nothing of its own need not be there.
+    # Leave out $admin if it has no entries of its own.
     return [one for one in read if one[0].name != ADMIN_NAME or one[1]]
 
 
@@ -201,7 +201,7 @@ class _Copy:
     """A copy of a database of another server.
 
     :ivar source: the server; with a login if there is an admin.
-    :ivar token: of the database there.
+    :ivar token: the token of the database there.
     :ivar missing: how many keys were listed and could not be read.
     :ivar hidden: keys whose values the server does not show.
     """
@@ -230,7 +230,7 @@ class _Copy:
         return _named(self.name, strategy, sources.of_admin(entries) if is_admin else entries)
 
     def report(self) -> int:
-        """Report what did not come; gives the exit status."""
+        """Report the keys that could not be copied; return the exit status."""
         if self.missing:
             complain(
                 f"{counted(self.missing, 'listed key')} could not be read: removed meanwhile, or"
@@ -279,7 +279,7 @@ class _Copy:
             yield from self._values(keys[middle:])
 
     def _entry(self, key: str, version: int, value: str) -> list[Op]:
-        """The entry of a key; nothing if it did not come."""
+        """Make the entry of a key; the list is empty if its value could not be read."""
         name = key.encode()
         if value == EMPTY:
             self.missing += 1

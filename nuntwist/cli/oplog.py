@@ -89,9 +89,9 @@ def _directory() -> str:
 def _files(name: str | None = None, repairing: bool = False) -> Iterator[DiskFiles]:
     """Open the data directory for reading.
 
-    :param name: of a file that is read in place of the log; it may name another directory.
+    :param name: the name of a file that is read in place of the log; it may name another directory.
     :param repairing: whether the log may be missing.
-    :raise CliError: there is no log, or something cannot be read.
+    :raise CliError: if there is no log, or something cannot be read.
     """
     directory = os.path.dirname(name or "") or _directory()
     if not os.path.isdir(directory):
@@ -105,7 +105,7 @@ def _files(name: str | None = None, repairing: bool = False) -> Iterator[DiskFil
                 raise CliError(f"The operation log in {directory} is missing: {ASK_REPAIR}")
         yield files
     except BrokenPipeError:
-        # The reader of the output has gone.
+        # The pipe of standard output was closed.
         raise
     except OSError as error:
         path = os.path.basename(error.filename or "") or directory
@@ -128,7 +128,7 @@ def stat(as_json: bool) -> int:
             reports.append(report)
             if not as_json:
                 say(f"{report.name}: {_in_words(report)}")
-                # A large segment takes a while.
+                # Print now, because checking the next segment may take a while.
                 flush()
     whole = [report for report in reports if report.operations]
     size, count = sum(one.file_size for one in reports), sum(one.operations for one in reports)
@@ -194,7 +194,7 @@ def repair(yes: bool) -> int:
     """
     with _files(repairing=True) as files:
         if os.geteuid() == 0 != (owner := os.stat(_directory()).st_uid):
-            # The node could not read what root has written.
+            # The node would be unable to read files that root has written.
             raise CliError(f"Run this as the owner of the directory: sudo -u '#{owner}' nun-db …")
         files.lock()
         try:
@@ -261,8 +261,8 @@ def _snapshot_files(files: Files) -> tuple[str, ...]:
 def _held(files: Files) -> Held:
     """Read all snapshots.
 
-    :raise CorruptData: one is damaged.
-    :raise StartError: they cannot be read.
+    :raise CorruptData: if one is damaged.
+    :raise StartError: if they cannot be read.
     """
     covered, last = 0, 0
 
@@ -322,7 +322,7 @@ def _repair(files: Files, yes: bool) -> int:
 
 
 def _consequences(todo: Plan, alone: bool, in_set: bool) -> Iterator[str]:
-    """What comes of a repair, and what can be done about it.
+    """Describe the consequences of a repair, and what the operator can do about them.
 
     :param alone: whether there are no snapshots beside the log.
     :param in_set: whether the node is a member of a replica set.
@@ -419,7 +419,7 @@ def _fields(logged: Logged) -> dict[str, bytes | str | int | None]:
 
 
 def text_line(logged: Logged) -> str:
-    """An operation as fields parted by tabs."""
+    """Format an operation as tab-separated fields."""
     return "\t".join(
         "-" if field is None else _escaped(field) if isinstance(field, bytes) else str(field)
         for field in _fields(logged).values()
@@ -440,8 +440,8 @@ def json_line(logged: Logged) -> str:
 
 
 def _escaped(text: bytes) -> str:
-    """Bytes as text in one piece of a line: what is not UTF-8, and what would spoil the line, is
-    escaped as Python does it."""
+    """Decode bytes for one field of a line. Invalid UTF-8 and control characters are escaped as in
+    Python."""
     decoded = text.replace(b"\\", b"\\\\").decode("utf-8", "backslashreplace")
     if decoded.isprintable():
         return decoded
@@ -451,7 +451,7 @@ def _escaped(text: bytes) -> str:
 
 
 def _time(stamp: int) -> str:
-    """The time in a stamp, UTC, to the millisecond; ``-`` for one that no calendar has."""
+    """The time in a stamp, UTC, to the millisecond; ``-`` if it is out of range."""
     try:
         moment = _1970 + timedelta(milliseconds=stamp >> 16)
     except OverflowError:

@@ -39,9 +39,9 @@ def flush() -> None:
 
 
 def complain(sentence: str) -> int:
-    """Print a sentence on standard error, after all output so far; gives the exit status."""
+    """Print a sentence on standard error, after all output so far; return the exit status."""
     for act in (flush, lambda: print(sentence, file=sys.stderr, flush=True)):
-        # If nothing can be printed, the status has to do.
+        # If printing fails, the exit status still reports the error.
         with contextlib.suppress(OSError):
             act()
     return 1

@@ -1,4 +1,4 @@
-"""``nun-db start``: this very process runs what ``twistd -n nundb`` runs."""
+"""``nun-db start``: runs ``twistd -n nundb`` in this process."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def start(context: click.Context, /, **options: str | None) -> None:
     """
     before = context.find_root().params
     for name, variable in (("user", "NUN_USER"), ("pwd", "NUN_PWD")):
-        # Not as options: what twistd is given it may show.
+        # Pass credentials in the environment; twistd may print its arguments.
         if before[name] is not None:
             os.environ[variable] = before[name]
     given = [f"--{name.replace('_', '-')}={t}" for name, t in options.items() if t is not None]

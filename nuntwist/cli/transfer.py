@@ -1,8 +1,8 @@
 """``nun-db backup``, ``restore`` and ``export``: archives between a node and files.
 
-What needs no node is done before one is asked: files are opened and checked. Then an archive
-moves in pieces, several in one POST. Whatever ends that early, an error or Ctrl-C, the node is
-told to give up what it holds.
+Files are opened and checked before the node is contacted. Then an archive
+moves in pieces, several in one POST. After an error or Ctrl-C, the node is told to abandon the
+transfer.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ class Contents:
     """What an archive holds, checked as it is read.
 
     :ivar counts: entries of each database, by name.
-    :ivar size: bytes.
+    :ivar size: its size in bytes.
     """
 
     def __init__(self, name: str) -> None:
@@ -76,13 +76,13 @@ class Contents:
 
     @property
     def entries(self) -> str:
-        """How many there are, in words."""
+        """The number of entries, as text for the summary."""
         return counted(sum(self.counts.values()), "entry", "entries")
 
     def feed(self, data: bytes) -> list[Op]:
-        """Take the next bytes; gives the entries in them.
+        """Take the next bytes; return the entries in them.
 
-        :raise CorruptData: they are damaged.
+        :raise CorruptData: if they are damaged.
         """
         self.size += len(data)
         found: list[Op] = []
@@ -163,7 +163,7 @@ def _is_exported(key: bytes, secure: bool) -> bool:
 
 
 def _print_summary(file: str, what: str, size: int, began: float) -> None:
-    """Print it on standard error where standard output is the file."""
+    """Print the summary; use standard error if the data goes to standard output."""
     (complain if file == STANDARD else say)(f"{what}, {counted(size, 'byte')} {_since(began)}")
 
 
@@ -174,9 +174,9 @@ def _since(began: float) -> str:
 def _fetch(
     node: RemoteNode, names: list[str], take: Callable[[bytes, list[Op]], object]
 ) -> Contents:
-    """Make a backup; gives what it holds when it is whole.
+    """Make a backup; return its contents when it is complete.
 
-    :param names: of databases; none for all.
+    :param names: the databases to back up; empty for all.
     :param take: called with each piece of the archive, and the entries in it.
     """
     contents = Contents("the backup")
@@ -258,9 +258,9 @@ def _describe(contents: Contents) -> None:
 
 
 def chosen_mode(force: bool, merge: bool) -> str:
-    """The word for it in the command ``restore-begin``.
+    """Return the mode that ``restore-begin`` expects for these options.
 
-    :raise UsageError: both were given.
+    :raise UsageError: if both were given.
     """
     if force and merge:
         raise click.UsageError("--force and --merge exclude each other")
@@ -271,8 +271,8 @@ def send(node: RemoteNode, mode: str, file: IO[bytes], names: Iterable[str] = ()
     """Restore an archive, and print the result.
 
     :param mode: ``new``, ``force`` or ``merge``.
-    :param names: which databases of it; none for all.
-    :raise CliError: it failed.
+    :param names: the databases to restore; empty for all.
+    :raise CliError: if it failed.
     """
     began = time.monotonic()
     partly = "Interrupted; the entries that were sent before are set."
@@ -298,7 +298,7 @@ def _send_pieces(node: RemoteNode, number: str, data: bytes) -> None:
     answer = node.send(";".join(f"restore-write {number} {text}" for text in texts))
     parts = answer.split(";")
     if parts != ["empty"] * len(pieces):
-        # Commands after the first error are answered with another one.
+        # Report the first error; the commands after it fail only because of it.
         refusal = next((part for part in parts if part != "empty"), "")
         hint = "; --force replaces databases" if "already exists" in refusal else ""
         raise node.refusal(refusal + hint)

@@ -48,7 +48,7 @@ class HandOver:
         voter, peers, primary = self._voter, self._voter.peers, self._primary
         if primary.successor() is None:
             return
-        # Its log is complete, and it may be the senior node: it would win again.
+        # This node has a complete log and may be the senior one, so it would win again.
         voter.reluctant |= for_good
         peers.set_in_sync_with(None)
         self._replica.pause()

@@ -34,7 +34,8 @@ class SetLog:
 
     def append(self, epoch: Epoch, ops: Sequence[Op], committed: int) -> int:
         if self.peers.is_alone:
-            # A record is committed by being there. To count that would cost a set 3 to 7 %.
+            # On a node alone, a record is committed as soon as it is written. Counting
+            # acknowledgements would make a set 3 to 7 % slower.
             self.oplog.append(epoch, ops, ops[-1][INDEX])
             committed = self.oplog.durable
         else:

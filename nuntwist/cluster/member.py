@@ -130,7 +130,7 @@ class Member:
             self._loop.start(self.peers.options.timing.round / 4)
 
     def stop(self) -> None:
-        """Take part no longer. The connections stay open; their owner closes them."""
+        """Stop taking part in the set. The connections stay open; their owner closes them."""
         if self._loop.running:
             self._loop.stop()
         if self.running:
@@ -178,7 +178,7 @@ class Member:
             self.primary.change_members,
             self.discovery.update,
             self._update_election,
-            # Before a stream begins: the primary must know whether this log is complete.
+            # The primary must know whether this log is complete before a stream begins.
             self.discovery.send_hello,
             self.secondary.update,
         ):
@@ -234,7 +234,7 @@ class Member:
         self.peers.progress.clear()
         self.replica.reset()
         self._currency.start()
-        # The first messages to nodes of that set count only after this.
+        # Nodes of the new set ignore this node's messages until they have its Hello.
         self.discovery.send_hello()
         voter.election.start()
         for node, hello in tuple(self.peers.hellos.items()):
@@ -245,7 +245,7 @@ class Member:
         if self.secondary.stream is not None:
             self.secondary.stream.flushed(self.replica.durable)
         if self.running and self.discovery.has_new_members:
-            # In a later reactor turn, because this may append to the log.
+            # Update in a later reactor turn, because an update may append to the log.
             self.peers.clock.callLater(0.0, self.update)
 
     # -- connections -------------------------------------------------------------------------
@@ -285,7 +285,7 @@ class Member:
             self._lost(node)
 
     def _lost(self, node: int) -> None:
-        """A node is disconnected, or is of this set no longer."""
+        """Forget a node that is disconnected, or no longer belongs to this set."""
         self.secondary.unlinked(node)
         self.sync_sender.end(node)
         self.primary.unlinked(node)

@@ -227,7 +227,8 @@ class ClusterStatus:
         if node is None:
             raise CommandError(b"no member has that address: " + address.encode())
         if node == self.voter.peers.me and len(changes.membership.members) > 1:
-            # If the others missed that entry, they might need the vote of a node that has none.
+            # If the others missed that entry, they might need the vote of a node that may no longer
+            # vote.
             raise CommandError(
                 b"the primary cannot remove itself: send it set-secoundary, then repeat this"
                 b" command on the next primary"

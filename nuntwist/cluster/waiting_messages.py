@@ -1,4 +1,4 @@
-"""Tells the operator, in the log, what a node waits for that has no primary or is not in sync.
+"""Logs what a node is waiting for while it has no primary or is not in sync.
 
 An election takes a second and needs no message. A longer wait is logged once, with what is missing
 and what to do, again every ten minutes, and once more when it is over.
@@ -22,7 +22,7 @@ AGAIN_SECONDS: Final = 600.0
 
 
 class WaitingMessages:
-    """The messages of one node."""
+    """Logs what one node is waiting for."""
 
     _log = Logger()
 

@@ -8,7 +8,7 @@ listeners          opens the ports of a node; proxies name their clients here (P
 tls                certificates and their expiry; the reasons of failed handshakes
 tcp                clients that send lines; hands connections of other nodes over to ``peer``
 websocket          clients that send text frames
-web                HTTP: commands, REST, files for browsers, monitoring
+http               HTTP: commands, REST, files for browsers, monitoring
 connection         what TCP and WebSocket have in common
 limits             what all connections share: limits, timeouts, the log of refusals
 timeouts           one timer for many connections; how connections are closed

@@ -23,7 +23,7 @@ from nuntwist.net.limits import ConnectionPolicy
 from nuntwist.sessions.session import Session
 
 SHORTEST_WAIT: Final = 0.001
-"""Seconds; a shorter wait is not worth a timer."""
+"""A wait of fewer seconds than this is not worth a timer."""
 
 
 class RateLimiter:
@@ -50,7 +50,7 @@ class RateLimiter:
             return pipeline.receive
 
         def receive(client: Session, chunk: Chunk) -> None:
-            # The end of the time that all commands so far may take.
+            # Compute when the commands received so far will be within the rate.
             self._until = max(self._until, self._policy.seconds() - 1.0) + len(chunk[0]) / rate
             if not self.is_waiting and self._seconds_left() > SHORTEST_WAIT:
                 self.is_waiting = True
@@ -67,12 +67,12 @@ class RateLimiter:
     def _wait(self, pipeline: Pipeline, client: Session) -> None:
         left = self._seconds_left()
         if left > SHORTEST_WAIT and not client.closed:
-            # In short steps, so that a client that is gone is not kept for long.
+            # Wait in short steps, so that a disconnected client is released soon.
             self._policy.call_later(min(left, 1.0), self._wait, pipeline, client)
             return
         self.is_waiting = False
         if not client.closed:
-            # The pipeline lets it be read again, when nothing else is in the way.
+            # The pipeline resumes reading unless it has another reason to pause.
             pipeline.enqueue(client)
 
 
@@ -121,7 +121,7 @@ class ClientConnection:
             self._set_paused(self.client, False)
 
     def stopProducing(self) -> None:
-        """The connection is lost; ``connectionLost`` tells the same."""
+        """The connection is lost; ``connectionLost`` handles that."""
 
     # -- timeouts ------------------------------------------------------------------------------
 
@@ -152,7 +152,8 @@ class ClientConnection:
         """Deliver input again, unless the client has to wait because of its rate."""
         if not self._limiter.is_waiting:
             if self._has_partial:
-                # The client could not end it meanwhile.
+                # Restart the timeout: the client could not finish its command while it was not
+                # read.
                 self._policy.commands.start(self)
             self.transport.resumeProducing()
 

@@ -44,9 +44,9 @@ ACCEPTS = 8
 """Connections that a port accepts in one iteration. Each brings a handshake and a login; if
 thousands came at once after a restart, all other clients would wait for seconds."""
 BULK_READS = 8
-"""Connections that send much, of which one iteration reads: some 3 ms of it. Thousands of them,
-each with a piece of a large message, would make an iteration last half a second, and every client
-waits for its end; so they take turns, after all that send little."""
+"""How many connections with much input one iteration reads, which takes about 3 ms. Reading
+thousands of them would take half a second and delay every client. So they take turns, after the
+connections with little input."""
 
 
 class CountedTransport:
@@ -82,7 +82,7 @@ class CountedTransport:
 class FastTransport(CountedTransport, tcp.Server):
     """The server side of a TCP connection, which sends at once.
 
-    :ivar expected: bytes that are read next; ``LARGE_READ`` where the last time there were more.
+    :ivar expected: the size of the next read; ``LARGE_READ`` if the last read filled its buffer.
     """
 
     expected = SMALL_READ
@@ -91,12 +91,12 @@ class FastTransport(CountedTransport, tcp.Server):
 
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)
-        # Looked up once a connection, not once a call.
+        # Look these methods up once for each connection, not for each call.
         self._recv = self.socket.recv
         self._send = self.socket.send
 
     def attach_sender(self, sender: Session) -> None:
-        """Let an object send without this one: one call less for each of many watchers."""
+        """Let a session write directly to the socket, which saves a call for each watcher."""
         self._sender = sender
         sender.send = takes_nothing if self._queued else self._send
 
@@ -106,7 +106,7 @@ class FastTransport(CountedTransport, tcp.Server):
             self._sender = None
 
     def startWriting(self) -> None:
-        """There is something for the reactor to send, or to find out."""
+        """Stop direct writes while the reactor has queued output, or an error to detect."""
         self._queued = True
         if self._sender is not None:
             self._sender.send = takes_nothing
@@ -128,7 +128,7 @@ class FastTransport(CountedTransport, tcp.Server):
     def connectionLost(self, reason: Any) -> None:
         self.detach_sender()
         super().connectionLost(reason)
-        # Nothing of it is sent any more.
+        # Free the queued output, which can no longer be sent.
         self.dataBuffer, self._tempDataBuffer, self._tempDataLen = b"", [], 0
 
     def pauseProducing(self) -> None:
@@ -176,8 +176,8 @@ class FastTransport(CountedTransport, tcp.Server):
         try:
             sent = self._send(data)
         except OSError:
-            # Full, broken, or closed by us: Twisted's own way finds out which, and tells the
-            # protocol as usual.
+            # The socket is full, broken or closed. Twisted's own write finds out which, and tells
+            # the protocol as usual.
             sent = 0
         if sent < len(data):
             tcp.Server.write(self, data[sent:])
@@ -243,7 +243,7 @@ class FastLoop:
             for _ in range(ITERATIONS):
                 is_busy = self._read_ready(delay)
                 if self._calls:
-                    # What they ask to be called is called at the end of the next iteration.
+                    # Calls that these calls add run at the end of the next iteration.
                     calls, self._calls = self._calls, []
                     for call in calls:
                         call()
@@ -280,14 +280,14 @@ class FastLoop:
         return bool(events)
 
     def _read_bulk(self, descriptors: list[int]) -> None:
-        """Read some of those that send much: others than the last time, where there are many."""
+        """Read some of the connections with much input. If there are many, they take turns."""
         reactor, count = self._reactor, len(descriptors)
         if count > BULK_READS:
             self._next_bulk = start = (self._next_bulk + BULK_READS) % count
             descriptors = (descriptors + descriptors)[start : start + BULK_READS]
         for descriptor in descriptors:
             selectable = reactor._selectables.get(descriptor)
-            # It may have been closed meanwhile, and its number be that of another one.
+            # The connection may have closed meanwhile, and another one may have its descriptor.
             if type(selectable) is FastTransport and selectable.expected == LARGE_READ:
                 reason = selectable.read_ready()
                 if reason is not None:

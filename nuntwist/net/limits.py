@@ -5,8 +5,8 @@ and logs it. Any client can cause such log lines, so the first event is logged a
 ones once a minute with their number (:class:`LogThrottle`).
 
 A connection is the protocol of a client. Besides its ``transport`` it has two methods: ``abort``
-closes it at once, and ``timed_out`` closes it because a handshake or a command takes too long. That
-one gives the address of the client for the log, or None if the connection stays.
+closes it at once, and ``timed_out`` closes it because a handshake or a command takes too long.
+``timed_out`` returns the address of the client for the log, or None if the connection stays.
 """
 
 from __future__ import annotations
@@ -99,8 +99,8 @@ class ConnectionLimit:
     A connection of a trusted proxy counts towards the total, and towards the limit of an address
     once its client is known (:meth:`add_client`). A unix socket has no address.
 
-    :param total: connections in all; 0 for any number.
-    :param per_address: from one address; 0 for any number.
+    :param total: the limit of all connections; 0 for any number.
+    :param per_address: the limit for one address; 0 for any number.
     :param refused: is told of each connection that was refused.
     :param trusted: the proxies, whose own address has no limit.
     """
@@ -133,7 +133,7 @@ class ConnectionLimit:
         return True
 
     def remove(self, host: str | None) -> None:
-        """A connection that was counted is gone."""
+        """Stop counting a closed connection."""
         self._count -= 1
         self.remove_client(host)
 
@@ -149,7 +149,7 @@ class ConnectionLimit:
         return True
 
     def remove_client(self, host: str | None) -> None:
-        """A client that was counted is gone."""
+        """Stop counting a client that has disconnected."""
         if host is None or self._trusted.includes(host):
             return
         address = address_of(host)
@@ -174,7 +174,7 @@ class InputMemory:
     Where the sum is over the limit, the connections that hold most are closed: only a few at once,
     as closing hundreds holds up all others. Connections that send whole commands are not counted.
 
-    :param limit: bytes.
+    :param limit: the most bytes that all connections may hold together.
     :param closed: is told of each connection that was closed.
     """
 
@@ -197,7 +197,7 @@ class InputMemory:
         for connection in sorted(self._sizes, key=self._sizes.__getitem__, reverse=True):
             size = self._sizes[connection]
             self.set_size(connection, 0)
-            # That of the session is not the address of a proxy.
+            # Prefer the session's address; the transport's may be a proxy's.
             client = getattr(connection, "client", None)
             address = peer_name(connection.transport) if client is None else client.peer
             self._closed(f"{address}, which had sent {size} bytes")
@@ -210,7 +210,7 @@ class InputMemory:
 class PolicySettings:
     """The settings of a :class:`ConnectionPolicy`; see docs/reference/settings.md.
 
-    :ivar connections: in total; 0 for any number.
+    :ivar connections: the limit of all connections; 0 for any number.
     :ivar per_address: connections from one address; 0 for any number.
     :ivar handshake: seconds for a handshake, or for the head of an HTTP request; 0 for any time.
     :ivar command: seconds for a command, message or body that has begun; 0 for any time.
@@ -272,8 +272,8 @@ class ConnectionPolicy:
         """Count an event, and log it now and then.
 
         :param event: one of ``EVENTS``.
-        :param address: of the client, with what else the log is to tell of it.
-        :param reason: is logged separately; there have to be few different ones.
+        :param address: the address of the client, and any details for the log.
+        :param reason: each reason is logged separately, so use only a few different ones.
         """
         setattr(self._counters, event, getattr(self._counters, event) + 1)
         self._throttles[event].add(address, reason)
@@ -295,7 +295,7 @@ class ConnectionPolicy:
     def connection_lost(self, connection: Any, reason: Failure, port: str) -> None:
         """A connection is gone; report it if its TLS handshake has failed.
 
-        :param reason: of its ``connectionLost``.
+        :param reason: the argument of its ``connectionLost``.
         :param port: the kind of the port: TCP, WebSocket or HTTP.
         """
         self.forget(connection)
@@ -307,7 +307,7 @@ class ConnectionPolicy:
             self.report(event, f"{peer_name(connection.transport)} ({port})", why)
 
     def forget(self, connection: Any) -> None:
-        """Nothing more is expected from a connection."""
+        """Cancel the timeouts of a connection from which no more input is expected."""
         for timeout in (self.handshakes, self.commands, self.pings, self.pongs):
             timeout.cancel(connection)
         self.input_memory.set_size(connection, 0)

@@ -70,7 +70,7 @@ class PortFactory:
         return getattr(self._factory, name)
 
     def buildProtocol(self, addr: IAddress) -> IProtocol | None:
-        """Make one, or None: then the port closes the connection."""
+        """Make a protocol, or return None so that the port closes the connection."""
         host: str | None = getattr(addr, "host", None)
         if self._proxied and not self._policy.trusted.includes(host):
             untrusted = f"{host or UNIX}, which is not in NUN_TRUSTED_PROXIES"
@@ -138,7 +138,7 @@ class ProxyHeaderProtocol(Protocol):
 
 
 class ListeningReactor:
-    """A reactor whose ports are those of this module; for everything else, the one it wraps.
+    """Wraps a reactor, so that endpoints listen with the ports of this module.
 
     :param proxied: as for :class:`PortFactory`; so is ``spare``.
     :param peer_ca: as for :class:`ReloadableContext`.
@@ -185,7 +185,8 @@ class ListeningReactor:
     def adoptStreamPort(self, fileDescriptor: int, addressFamily: int, factory: Any) -> Any:
         """Listen on a socket that systemd has opened; see IReactorSocket.
 
-        :raise ValueError: it is one of another domain: each connection would fail.
+        :raise ValueError: if the socket has another address family, so that each connection would
+            fail.
         """
         with socket.socket(fileno=os.dup(fileDescriptor)) as handed:
             if handed.family != addressFamily:
@@ -202,7 +203,7 @@ class ListeningReactor:
 class Listeners:
     """The listeners of a node.
 
-    :param certificates: is given those of the listeners.
+    :param certificates: collects the certificates of the listeners.
     :param peer_ca: the path of the certificates of the authority for nodes; empty where nodes need
         no certificate.
     """
@@ -221,11 +222,11 @@ class Listeners:
     ) -> IListeningPort:
         """Listen on an endpoint.
 
-        :param variable: of the environment, which sets the endpoint; for error messages.
+        :param variable: the environment variable that sets the endpoint, for error messages.
         :param spare: how many connections beyond the limits there may be.
         :param nodes: whether other nodes connect there; they may be asked for their certificates.
             A browser would show its user such a request.
-        :raise StartError: it cannot be listened on.
+        :raise StartError: if it cannot be listened on.
         """
         below = endpoint.removeprefix(PROXIED)
         peer_ca = self._peer_ca if nodes else ""

@@ -33,21 +33,21 @@ _AUTHORITY: Final = re.compile(r"(?:[a-z][a-z0-9+.-]*://)?(?:\[([0-9a-f:.]+)]|([
 
 
 def _host_name(text: str) -> str:
-    """Give the name or the address in an origin or a ``Host`` header; empty if it is invalid."""
+    """Return the name or the address in an origin or a ``Host`` header; empty if it is invalid."""
     match = _AUTHORITY.fullmatch(text.lower())
     return "" if match is None else match[1] or match[2]
 
 
 def _is_fixed(name: str) -> bool:
-    """Whether no DNS server decides which machine a name stands for."""
+    """Whether a name always means the same machine, regardless of DNS."""
     return name == "localhost" or parse_address(name) is not None
 
 
 def full_origin(origin: str) -> str:
-    """An origin with its port; what has no scheme is given as it is, in lower case.
+    """Add the default port to an origin. A text without a scheme is only converted to lower case.
 
     :param origin: as in a setting, or in a header.
-    :raise ValueError: it is none.
+    :raise ValueError: if the text is not a valid origin.
     """
     if "://" not in origin:
         return origin.lower()
@@ -117,8 +117,8 @@ class Origins:
     def admit_page(self, origin: str | None, host: str | None, has_tls: bool = False) -> bool:
         """Whether a page of an origin may use the JSON dialect.
 
-        Without a list these are the pages of this node, and of the machine of the browser: no other
-        page is to use a token that its visitor does not know of.
+        Without a list these are the pages of this node, and of the machine of the browser: other
+        sites must not use a token without their visitor's knowledge.
         """
         if self.local_only or not self._any or origin is None:
             return self.admit(origin, host, has_tls)

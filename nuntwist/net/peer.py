@@ -6,7 +6,7 @@ Its life::
                     │ refused, malformed or too slow: closed, with the reason in the log
 
 While it is linked, each side sends something at least every heartbeat, ``Idle`` if there is nothing
-else: a partition that drops everything shows in no socket, only in silence. A connection that is
+else: a partition that drops all packets causes no socket error, only silence. A connection that is
 silent for too long is closed, so that the next one begins with fresh timers of TCP.
 
 Messages go to the transport at once. A stream has a window, and votes are small and few. The system
@@ -49,7 +49,8 @@ silence that ends a link. A proxy or a firewall may have accepted the connection
 CLOSING_SECONDS: Final = 1.0
 """How long a connection may take to close, before it is aborted."""
 VANISHED_MS: Final = 2000
-"""As for clients, but a partition that drops everything must not go unnoticed for a minute."""
+"""Milliseconds until unacknowledged data closes a link. Clients get a minute, but a network
+partition must be noticed sooner."""
 GREETING: Final = b"ok "
 """The first line of every TCP connection, for clients."""
 TOO_MANY_FAILURES: Final = (
@@ -58,7 +59,7 @@ TOO_MANY_FAILURES: Final = (
 SILENT: Final = "it does not answer"
 """Why a connection was closed over which nothing came."""
 CLOSED: Final = "the connection was closed"
-"""The other side has closed it."""
+"""The reason given when the other side has closed the connection."""
 _IDLE = encode(Idle())
 _log = Logger()
 
@@ -80,7 +81,7 @@ class PeerHandler(Interface):
 class PeerProtocol(Protocol):
     """One connection.
 
-    :ivar handshake: of this side, not begun.
+    :ivar handshake: this side's handshake, which has not begun yet.
     :ivar handler: is told of the link and its messages.
     :ivar clock: IReactorTime.
     :ivar beat: seconds between two heartbeats on an idle link.
@@ -155,7 +156,7 @@ class PeerProtocol(Protocol):
     # -- the handshake -----------------------------------------------------------------------
 
     def _read_handshake(self, data: bytes) -> bytes:
-        """Read lines of the handshake; gives the bytes after its end."""
+        """Read lines of the handshake; return the bytes after its end."""
         self._has_answered = True
         data = self._line + data
         while self.peer is None and not self._has_ended:
@@ -247,7 +248,7 @@ class PeerProtocol(Protocol):
             return
         if self.peer is None:
             self._settle(why)
-            # In order: the other side is to receive the reason.
+            # Close gracefully, so that the other side receives the reason.
             self.close()
             return
         _log.warn(
@@ -260,7 +261,7 @@ class PeerProtocol(Protocol):
         self.transport.abortConnection()
 
     def close(self) -> None:
-        """Close it after everything was sent."""
+        """Close the connection when all output has been sent."""
         if not self._has_ended:
             self._has_ended = True
             self._set_timer(CLOSING_SECONDS, self.transport.abortConnection)

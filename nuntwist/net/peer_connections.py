@@ -5,10 +5,10 @@ Every node connects to all others, and accepts their connections on its TCP port
 (:mod:`nuntwist.cluster.member`). So that it is not made again, an address is left alone while its
 node is linked, whichever side has made that connection.
 
-An address without a link is tried again at once after a link that had lasted, for the silence of a
-partition has cost some time already; otherwise after a delay that grows and is jittered. The time
-of an attempt that was not answered counts towards it: behind a firewall that drops everything that
-is all of it, so the end of a partition is noticed with the next attempt.
+When a stable link is lost, the node reconnects at once, because detecting the loss has taken time
+already. Otherwise it retries with exponential backoff and jitter. The duration of an unanswered
+attempt counts towards the delay. So behind a firewall that drops all packets, the attempts follow
+each other without a pause, and the end of a partition is noticed quickly.
 
 Any client can begin the handshake of a node, so the number of open ones is limited. Wrong secrets
 are throttled by address as wrong logins are (:mod:`nuntwist.access.login_throttle`), but
@@ -60,9 +60,9 @@ GROWTH: Final = 1.5
 LONGEST_DELAY: Final = 2.0
 """The longest delay: a node that is back may go unnoticed for this time."""
 LONGEST_REFUSED: Final = 10.0
-"""The same where one of the two nodes refuses the other."""
+"""The longest delay if one of the two nodes refuses the other."""
 LASTING_SECONDS: Final = 1.0
-"""A link that has lasted so long is made again at once."""
+"""A link that has lasted this many seconds is reconnected without a delay."""
 CHECK_SECONDS: Final = 0.1
 """How often it is checked which addresses have to be connected to."""
 MAX_HANDSHAKES: Final = 64
@@ -105,7 +105,7 @@ def peer_endpoint(reactor: Any, address: str, seconds: int) -> IStreamClientEndp
 
     :param address: see :func:`nuntwist.addresses.client_endpoint`.
     :param seconds: how long an attempt may take.
-    :raise ValueError: it is no such address, or its certificates cannot be used.
+    :raise ValueError: if the address is invalid, or its certificates cannot be used.
     """
     try:
         endpoint: IStreamClientEndpoint
@@ -165,7 +165,7 @@ class PeerConnections:
     :ivar links: the nodes that are linked.
     :ivar endpoint_for: gives an IStreamClientEndpoint for an address, or raises ValueError.
     :ivar clock: IReactorTime.
-    :ivar chance: for nonces and delays; in a node from the operating system.
+    :ivar chance: random numbers for nonces and delays; a real node takes them from the system.
     :ivar beat: as for :class:`~nuntwist.net.peer.PeerProtocol`; so are ``silence`` and ``secrets``.
     """
 
@@ -246,7 +246,7 @@ class PeerConnections:
     def _accepted(self, link: PeerProtocol, why: str | None) -> None:
         del self._handshakes[link]
         if why is not None and not why.startswith(CLOSED) and link.refusal != ITSELF:
-            # Any client can cause these.
+            # Throttle these lines, because any client can cause them.
             self._throttle.add(peer_name(link.transport), why)
 
     def _gone(self, link: PeerProtocol) -> None:
@@ -379,7 +379,8 @@ class PeerConnections:
         )
 
     def _delay(self, address: _Address) -> None:
-        """Set when it is tried again; with jitter, as the other node may try at the same time."""
+        """Schedule the next attempt, with jitter because the other node may try at the same
+        time."""
         longest = LONGEST_DELAY if address.refusal is None else LONGEST_REFUSED
         # The exponent has a limit, or the float would overflow.
         delay = min(longest, FIRST_DELAY * GROWTH ** min(address.failures, 32))

@@ -34,7 +34,7 @@ _FORMS = re.compile(
 
 
 def parse_address(text: str) -> Address | None:
-    """Parse an address in one of the forms that proxies write; None if it is none."""
+    """Parse an address in one of the forms that proxies write; return None if it is invalid."""
     match = _FORMS.fullmatch(text)
     return None if match is None else ip_address(match[1] or match[2] or match[3])
 
@@ -50,7 +50,7 @@ class TrustedProxies:
         self._unix = UNIX in networks
 
     def includes(self, host: str | None) -> bool:
-        """Whether an address is one of them.
+        """Whether an address belongs to a trusted proxy.
 
         :param host: None for a unix socket.
         """
@@ -107,7 +107,7 @@ Client = IPv4Address | IPv6Address
 
 
 class BadHeader(Exception):
-    """It is not a header; the text says why."""
+    """The data is not a valid PROXY header; the message says why."""
 
 
 def read_header(data: bytes) -> tuple[Client | None, int] | None:
@@ -116,7 +116,7 @@ def read_header(data: bytes) -> tuple[Client | None, int] | None:
 
     :return: the client (None if the proxy connects for itself, or names none) and the length of the
         header; None if it is incomplete.
-    :raise BadHeader: it is not a header.
+    :raise BadHeader: if it is not a header.
     """
     if data.startswith(_WORD) or _WORD.startswith(data):
         return _line(data)
@@ -149,7 +149,7 @@ def _binary(data: bytes) -> tuple[Client | None, int] | None:
     wide = _ADDRESS_BYTES.get(family)
     if wide is None or size < 2 * wide + 4:
         raise BadHeader("its addresses are wrong")
-    # The addresses of the client and of the proxy, then their ports.
+    # The header holds the addresses of the client and the proxy, and then their ports.
     address, port = data[_HEAD : _HEAD + wide], data[_HEAD + 2 * wide : _HEAD + 2 * wide + 2]
     return _client(str(ipaddress.ip_address(address)), int.from_bytes(port, "big")), end
 

@@ -38,9 +38,9 @@ from nuntwist.net.tls import HTTP_REQUESTS, NO_TLS, TLS_RECORD, TLS_SPOKEN, has_
 from nuntwist.sessions.session import Session
 
 PEER: Final = b"peer "
-"""What another node begins with."""
+"""The first bytes that another node sends."""
 HELLO: Final = (b"hello v1\n", b"hello v1\r\n")
-"""What a client of the JSON dialect begins with."""
+"""The first line that a client of the JSON dialect sends."""
 GREETING: Final = b"ok \n"
 ERROR: Final = b"error %b \n"
 """The last line of a connection that the node closes for a reason."""
@@ -94,7 +94,7 @@ class TcpProtocol(ClientConnection, Protocol):
         host = getattr(self.transport.getPeer(), "host", None)
         self._is_excess = self._policy.connections.is_over(host)
         if self._is_excess:
-            # It may be another node, which has some time to show it.
+            # This may be another node, so give it time to identify itself.
             self._policy.handshakes.start(self)
 
     def dataReceived(self, data: bytes) -> None:
@@ -109,11 +109,11 @@ class TcpProtocol(ClientConnection, Protocol):
             self._receive(self.client, chunk)
         framer = self._framer
         if (framer.begun or self._has_partial) and not self._is_ending:
-            # Of a line that is too long nothing is held, but it has to end too.
+            # A line that is too long takes no memory, but the timeout still applies to it.
             self._track_input(framer.pending or framer.begun, chunk is not None)
 
     def _check_first_bytes(self, data: bytes) -> bytes:
-        """Give what has come if it is commands; ignore input on a connection that is closing."""
+        """Return the input if it consists of commands; ignore input on a closing connection."""
         if self._is_ending:
             return b""
         data = self._first_bytes + data
@@ -159,7 +159,7 @@ class TcpProtocol(ClientConnection, Protocol):
         """Let the protocol for nodes take over the connection."""
         transport = self.transport
         self._policy.forget(self)
-        # Nothing of the client may send here any more.
+        # The session must no longer write to this socket.
         if isinstance(transport, FastTransport):
             transport.detach_sender()
         transport.unregisterProducer()

@@ -30,11 +30,11 @@ from twisted.protocols.tls import TLSMemoryBIOProtocol
 from nuntwist.addresses import peer_name
 
 CHECKS: Final = 20
-"""Checks at most within the time of a timeout: some connections have that much more."""
+"""The most checks within one timeout period. A connection may expire one check late."""
 EXPIRED_AT_ONCE: Final = 64
 """Connections that expire in one turn: thousands that came together would hold up all others."""
 PING_SECONDS: Final = 25.0
-"""The time between two pings to a WebSocket. Proxies close what is silent for 60 s."""
+"""The time between two pings to a WebSocket. Proxies close connections that are idle for 60 s."""
 PONG_SECONDS: Final = 10.0
 """The time in which a client of the JSON dialect has to answer a ping."""
 LINGER_SECONDS: Final = 1.0
@@ -45,15 +45,15 @@ KEEP_ALIVE: Final = (("TCP_KEEPIDLE", 30), ("TCP_KEEPINTVL", 10), ("TCP_KEEPCNT"
 """When the system probes a silent client (seconds), the time between probes (seconds), and their
 number. Its own defaults take over two hours."""
 VANISHED_MS: Final = 60_000
-"""After what time the system gives up a client that does not acknowledge what it was sent, or takes
-none of it: while something is on its way there are no probes."""
+"""Milliseconds after which the system drops a client that does not acknowledge or read its data.
+Keep-alive probes do not cover this, because none are sent while data is in flight."""
 
 
 class Timeout:
     """Calls a function for each connection that is not done in time.
 
-    All connections have the same time, so they stand in the order in which it runs out, and one
-    delayed call for the first of them is enough.
+    All connections have the same time limit, so they expire in the order in which they were
+    started. One delayed call for the first of them is enough.
 
     :param limit: in seconds; 0 for no timeout.
     :param call_later: IReactorTime.callLater.
@@ -87,11 +87,11 @@ class Timeout:
                 self._call = self._call_later(self.limit, self._check)
 
     def cancel(self, connection: object) -> None:
-        """The connection is in time, or gone."""
+        """Cancel the timeout of a connection that has finished in time or is closed."""
         self._since.pop(connection, None)
 
     def stop(self) -> None:
-        """Cancel all, and start none any more."""
+        """Cancel all timeouts, and ignore further calls of ``start``."""
         self.limit = 0.0
         self._since.clear()
         if self._call is not None:
@@ -105,7 +105,8 @@ class Timeout:
                 connection, since = next(iter(self._since.items()), (None, now))
                 if connection is None or since + self.limit > now:
                     return
-                # This may expire or start others. They need no call: there is one at the end.
+                # Expiring may cancel or start other timeouts. The delayed call is set after the
+                # loop.
                 del self._since[connection]
                 self._expire(connection)
         finally:
@@ -122,8 +123,8 @@ class Closing:
     A socket that is closed with unread input sends a reset, and the last answer is lost. So the
     node closes its own side first, and reads on for a moment; the protocol ignores what comes.
 
-    Nor does every client take what is left for it, or answer the end of TLS, for which Twisted
-    waits without a limit.
+    Some clients never read their remaining output, or never answer the TLS shutdown. Twisted would
+    wait for them forever, so they are aborted after a time.
 
     :param aborted: is given the address of each client that was not waited for any longer.
     """
@@ -151,7 +152,7 @@ class Closing:
         self.watch(transport)
 
     def watch(self, transport: Any) -> None:
-        """Close a connection that was told of its end, if it does not end by itself."""
+        """Abort a closing connection later, unless it has ended by then."""
         if transport not in self._progress:
             self._progress[transport] = unsent_bytes(transport), 0
             self._timeout.start(transport)
@@ -162,7 +163,7 @@ class Closing:
             self._timeout.cancel(transport)
 
     def stop(self) -> None:
-        """Wait for none any longer."""
+        """Stop waiting for connections to close."""
         self._timeout.stop()
 
     def _check(self, transport: Any) -> None:
@@ -174,7 +175,7 @@ class Closing:
             self._aborted(peer_name(transport))
             transport.abortConnection()
             return
-        # It closes when everything was sent.
+        # The transport closes when all output has been sent.
         below_tls(transport).loseConnection()
         self._progress[transport] = left, stalled
         self._timeout.start(transport)
@@ -207,6 +208,6 @@ def set_socket_options(transport: Any, vanished_ms: int = VANISHED_MS) -> None:
     transport.setTcpKeepAlive(True)
     with contextlib.suppress(OSError):
         for name, value in (*KEEP_ALIVE, ("TCP_USER_TIMEOUT", vanished_ms)):
-            # Each system has some of these.
+            # Not every system has all of these options.
             if hasattr(socket, name):
                 handle.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)

@@ -84,8 +84,8 @@ BAD_CERTIFICATE: Final = (
 def failed_tls(transport: Any, reason: Failure) -> tuple[str, bool] | None:
     """Find out why the handshake of a lost connection has failed.
 
-    :param reason: of its ``connectionLost``.
-    :return: half a sentence, of which there are few different ones, and whether it failed because
+    :param reason: the argument of its ``connectionLost``.
+    :return: the reason (one of a few fixed phrases), and whether it failed because
         of the client's certificate; None if there was no handshake, it was done, or the client has
         closed the connection.
     """
@@ -105,7 +105,8 @@ def error_text(reason: Failure) -> str:
     """The message of a failure for an operator, without names of functions."""
     error = reason.value
     if isinstance(error, SSL.Error):
-        # A list of (library, function, reason), the functions being empty by now.
+        # OpenSSL gives a list of (library, function, reason); current versions leave the function
+        # empty.
         errors = error.args[0] if error.args and isinstance(error.args[0], list) else []
         return ", ".join(str(one[-1]) for one in errors) or "TLS failed"
     if isinstance(error, VerificationError):
@@ -187,8 +188,8 @@ def read_authorities(path: str) -> list[Certificate]:
     """Read certificates of authorities.
 
     :param path: a PEM file, or a directory of ``.pem`` files, which may hold keys too.
-    :raise OSError: they cannot be read.
-    :raise ValueError: there are none.
+    :raise OSError: if they cannot be read.
+    :raise ValueError: if there are none.
     """
     place = Path(path)
     files = sorted(place.glob("*.pem")) if place.is_dir() else [place]
@@ -216,7 +217,7 @@ def read_context(endpoint: str) -> Any:
     :raise Exception: whatever Twisted and OpenSSL raise for what cannot be used.
     """
     found: list[Any] = []
-    # It stands in for the reactor, and does not listen.
+    # This object replaces the reactor, so that the endpoint is parsed but no port is opened.
     reader: Any = SimpleNamespace(
         listenSSL=lambda *_, contextFactory, **options: found.append(contextFactory)
     )
@@ -254,7 +255,7 @@ class Certificates:
     def check_authority(self) -> None:
         """Check the certificates of the authority for nodes.
 
-        :raise StartError: they cannot be used.
+        :raise StartError: if they cannot be used.
         """
         try:
             self._check_authority()
@@ -315,7 +316,8 @@ class Certificates:
             self._check(certificate.to_cryptography(), endpoint, "replace it and send SIGHUP")
 
     def _check_authority(self) -> None:
-        """Warn if none of its certificates stays valid: an old one may stand beside a new one."""
+        """Warn only if all certificates of the authority expire soon; an old one may have a
+        successor."""
         if self._peer_ca:
             roots = [one.original.to_cryptography() for one in read_authorities(self._peer_ca)]
             last = max(roots, key=lambda one: one.not_valid_after_utc)

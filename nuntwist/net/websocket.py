@@ -46,7 +46,7 @@ HEAD: Final = 6
 _FINAL_TEXT = 0x81
 _MASKED = 0x80
 LONGEST_SMALL: Final = 125
-"""Bytes of the longest frame that says its length in its second byte."""
+"""The longest payload whose length fits in the second byte of a frame."""
 LONGEST_TAKEN: Final = 1 << 10
 """Bytes of the longest frame that is parsed here."""
 AT_ONCE: Final = 16 << 10
@@ -61,7 +61,7 @@ def read_small_frames(data: bytes, limit: int = LONGEST_TAKEN) -> tuple[list[byt
     """
     size = len(data) - HEAD
     if 0 <= size <= LONGEST_SMALL and data[1] == _MASKED + size and data[0] == _FINAL_TEXT:
-        # One frame, of a client that waits for each answer.
+        # Take a shortcut for a single frame, as a client sends that waits for each answer.
         mask = int.from_bytes((data[2:HEAD] * 32)[:size])
         return [(int.from_bytes(data[HEAD:]) ^ mask).to_bytes(size)], HEAD + size
     at, end = 0, len(data) if len(data) < AT_ONCE else AT_ONCE
@@ -78,7 +78,7 @@ def read_small_frames(data: bytes, limit: int = LONGEST_TAKEN) -> tuple[list[byt
         stop = start + size
         if stop > end:
             break
-        # Over the head, too, so that one operation unmasks all frames.
+        # Extend the mask across the header, so that one XOR unmasks every frame.
         masks.append((data[start - 4 : start] * (size // 4 + 3))[8 + at - start : 8 + size])
         places.append((start, stop))
         at = stop
@@ -113,8 +113,8 @@ LONGEST_HANDSHAKE: Final = 16 << 10
 ORIGIN_HEADERS: Final = (b"origin", b"sec-websocket-origin")
 """The headers that name the origin of a page; the second one in drafts before RFC 6455."""
 UNREAD_HEADERS: Final = (*ORIGIN_HEADERS, b"sec-websocket-extensions")
-"""What Autobahn does not get to see, because it refuses forms that clients may send. Extensions are
-only offers, and the node accepts none."""
+"""The headers that are hidden from Autobahn, because it refuses forms that clients may send.
+Extensions are only offers, and the node accepts none."""
 NORMAL: Final = 1000
 GOING_AWAY: Final = 1001
 UNSUPPORTED_DATA: Final = 1003
@@ -125,7 +125,7 @@ MESSAGE_TOO_SLOW: Final = b"a message that has begun must end within %d s"
 JSON_PROTOCOL: Final = "nuntwist.v1"
 """The subprotocol of the JSON dialect."""
 JSON_PATH: Final = "/v1/ws"
-"""The path of the JSON dialect, also under others."""
+"""The path of the JSON dialect; a proxy may add a prefix."""
 (_SEMICOLON,) = b";"
 
 
@@ -144,8 +144,9 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
     inside_message: bool
     message_data_total_length: int
     CONFIG_ATTRS: list[str] = []  # noqa: RUF012  # as Autobahn declares it
-    """What Autobahn copies from the factory for each connection, and writes a text about for a log
-    that is off: half of what a connection costs. See ``_configured_protocol``."""
+    """Autobahn copies these options from the factory for each connection, and formats them for a
+    debug log. That is half the cost of a connection, so ``_configured_protocol`` sets them
+    instead."""
 
     def connectionMade(self) -> None:
         self._policy = self.factory.policy
@@ -243,7 +244,7 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
     # -- input ---------------------------------------------------------------------------------
 
     def dataReceived(self, data: bytes) -> None:
-        """Take small text frames in one go; give the rest to Autobahn."""
+        """Take small text frames in one go; return the rest to Autobahn."""
         self._is_alive = True
         if self.client is None:
             data = self._read_handshake(data)
@@ -264,7 +265,7 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
             return
         size = len(self._pending)
         if self.inside_message:
-            # At least 1: a fragment may be empty.
+            # Count at least 1 byte, because a fragment may be empty.
             size += 1 + int(self.message_data_total_length)
             if self.current_frame is not None:
                 # Autobahn counts a frame as soon as it begins.
@@ -311,7 +312,7 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
             # The answer to our close frame is still to be read.
             self._policy.call_later(0.0, self._feed_more)
         else:
-            # It is told to read on (resume_reading) when it is its turn.
+            # The pipeline calls resume_reading when it is this session's turn.
             self.factory.pipeline.enqueue(self.client)
 
     def _feed_more(self) -> None:
@@ -367,12 +368,12 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
     def _run_split(self, texts: list[bytes]) -> None:
         lines = [line for text in texts for line in split_commands(text)]
         if lines:
-            # The commands are looked at as they are after line ends were taken out of them:
-            # before, a line end may stand between a space and the "$" of a secure key.
+            # Check the commands after their line ends were removed. Before that, a line end could
+            # hide a secure key by separating its "$" from the space.
             self._receive(self.client, (lines, is_plain(b"\n".join(lines))))
 
     def onMessage(self, payload: bytes, isBinary: bool) -> None:
-        """A message that came through Autobahn."""
+        """Handle a message that Autobahn has parsed."""
         if isBinary:
             self._fail_connection(UNSUPPORTED_DATA, "binary messages are not supported")
         elif self._json is not None:
@@ -398,7 +399,7 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
     def ping(self) -> None:
         """Send a ping, unless nothing has come since the last one; then close the connection."""
         if self.client is None or self._is_feeding or self._is_busy() or self.client.streaming:
-            # It is not read now, or in the middle of an answer.
+            # The connection is paused or in the middle of an answer, so silence means nothing.
             self._is_alive = True
         elif self._is_alive:
             self._is_alive = False
@@ -412,14 +413,15 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
         self._policy.pings.start(self)
 
     def pong_is_due(self) -> None:
-        """Close a page that has not answered: its ephemeral keys wait for that."""
+        """Close a session that has not answered a ping, so that its ephemeral keys are removed."""
         if not self._is_alive:
             self.ping()
 
     # -- closing -------------------------------------------------------------------------------
 
     def onCloseFrame(self, code: int, reasonRaw: bytes) -> bool | None:
-        """The other side closes: what it sent before is still done, and answered."""
+        """Handle the client's close frame. Commands that came before it are still run and
+        answered."""
         if self.client is None or self.client.closed:
             closed: bool | None = super().onCloseFrame(code, reasonRaw)
             return closed
@@ -450,7 +452,7 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
         self._policy.connection_lost(self, reason, "WebSocket")
         # Autobahn would log each of these as an error without a reason.
         super().connectionLost(Failure(ConnectionLost()) if reason.check(SSL.Error) else reason)
-        # Its result is this object, which would keep itself: see nuntwist.values.
+        # ``is_closed`` holds this protocol; clear it to break the cycle (see nuntwist.values).
         self.is_closed.addCallback(lambda _: None)
         self._pending = self.data = b""
         self.message_data = []
@@ -492,11 +494,11 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
 
 @cache
 def _configured_protocol(longest: int) -> type:
-    """The protocol with Autobahn's options. In a class they save 2 KB of each connection.
+    """Make a protocol class with Autobahn's options, which saves 2 KB for each connection.
 
     :param longest: bytes of a message.
     """
-    # It only holds options; without a clock it would install the global reactor.
+    # This factory only holds options. Without a clock it would install the global reactor.
     factory = WebSocketServerFactory(reactor=Clock())
     factory.setProtocolOptions(
         maxFramePayloadSize=longest,
@@ -516,7 +518,8 @@ def _configured_protocol(longest: int) -> type:
 class WebSocketFactory(WebSocketServerFactory):
     """Makes the protocol of each WebSocket connection.
 
-    :param origins: of the pages that may connect, in lower case; empty if there is no list.
+    :param origins: the origins of the pages that may connect, in lower case; empty if there is no
+        list.
     :param local_only: whether the node has no credentials, and takes only pages of this machine.
     :ivar clients: the connections that are past their handshake.
     """
@@ -532,7 +535,7 @@ class WebSocketFactory(WebSocketServerFactory):
         origins: Sequence[str] = (),
         local_only: bool = False,
     ) -> None:
-        # Without versions.
+        # Keep version numbers out of the Server header.
         super().__init__(server="nuntwist", reactor=reactor)
         self.pipeline = pipeline
         self.policy = policy

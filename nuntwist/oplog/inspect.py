@@ -26,7 +26,7 @@ class SegmentReport(Segment):
     """A segment of which every record was decoded, up to its damage.
 
     :ivar file_size: in bytes.
-    :ivar stamps: of the first and the last operation; 0 if there is none.
+    :ivar stamps: the stamps of the first and the last operation; 0 if there is none.
     :ivar damage: what is wrong; None if nothing is.
     """
 
@@ -55,7 +55,7 @@ class Logged(NamedTuple):
 def segment_reports(files: Files) -> Iterator[SegmentReport]:
     """Check all segments, in the order of their indexes.
 
-    :raise OSError: one cannot be read.
+    :raise OSError: if one cannot be read.
     """
     segments, before = segments_in(files), None
     for segment in segments:
@@ -74,14 +74,14 @@ def segment_reports(files: Files) -> Iterator[SegmentReport]:
 def operations(
     files: Files, start: int = 1, database: int | None = None, name: str = ""
 ) -> Iterator[Logged | Segment]:
-    """Give operations in order.
+    """Return operations in order.
 
     :param start: the index of the first one.
     :param database: the id of a database, to give only its operations; None for all.
-    :param name: of a file that ``cut`` has made, to read in place of the log.
+    :param name: the name of a file that ``cut`` has made, to read in place of the log.
     :return: the operations. If they end with an incomplete record, the last item is its segment.
-    :raise CorruptData: the log is damaged; everything before the damage has been given.
-    :raise OSError: it cannot be read, or the node removed a segment meanwhile.
+    :raise CorruptData: if the log is damaged; everything before the damage has been given.
+    :raise OSError: if it cannot be read, or the node removed a segment meanwhile.
     """
     segments, before = [Segment(files, 0, name)] if name else segments_in(files), None
     # Skip the segments that end before the first operation wanted.
@@ -105,7 +105,7 @@ def operations(
 def damage_of_base(files: Files) -> CorruptData | None:
     """The damage of the file ``oplog.base``; None if there is none.
 
-    :raise OSError: it cannot be read.
+    :raise OSError: if it cannot be read.
     """
     try:
         read_base(files)

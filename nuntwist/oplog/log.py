@@ -1,11 +1,11 @@
 """The log of a node in files: a row of segments, the last of which is appended to.
 
-What was decided cannot be refused any more, so ``append`` does not fail. A *reserve* makes that
-possible: blocks that are allocated after the end of the last segment. When the disk is too full to
-extend it, the log sets ``refusal``, so that nothing new is decided, and writes the rest into the
-reserve. It accepts writes again when twice the reserve is free. If a write or a flush fails all the
-same, ``fatal`` ends the process: after a failed flush the system may have dropped data, and only a
-restart reads back what is on the disk.
+A write that was decided cannot be refused any more, so ``append`` does not fail. A *reserve* makes
+that possible: blocks that are allocated after the end of the last segment. When the disk is too
+full to extend it, the log sets ``refusal``, so that nothing new is decided, and writes the rest
+into the reserve. It accepts writes again when twice the reserve is free. If a write or a flush
+fails all the same, ``fatal`` ends the process: after a failed flush the system may have dropped
+data, and only a restart reads back what is on the disk.
 
 What a write has given to the operating system survives the end of the process; what was flushed
 survives a loss of power too. The *durability* says which of them ``durable`` means:
@@ -107,7 +107,7 @@ class FileOplog:
         self._segments: list[Segment] = []
         self._dropping = 0
         self._overfull: Segment | None = None
-        # Each epoch with its first index. One begins with each start and election: they are few.
+        # This lists each epoch with its first index. Only starts and elections add to it.
         self._epochs: list[tuple[Epoch, int]] = []
         self._epoch = NO_EPOCH
         self._reserve_at = 0
@@ -179,8 +179,8 @@ class FileOplog:
         return tuple(self._epochs[-count:])
 
     def records(self, after: int, limit: int) -> bytes:
-        """Give records of one segment; so they may be fewer than the limit allows. Nothing is given
-        of records that wait to be written.
+        """Return records of one segment only, so they may be fewer than the limit allows. Records
+        that wait to be written are left out.
         """
         if self._written <= after <= self._last:
             return b""
@@ -193,7 +193,7 @@ class FileOplog:
         raise ValueError(f"no record begins with index {after + 1}")
 
     def read(self, after: int) -> Iterator[Sequence[Op]]:
-        """Give the written operations after an index, a record at a time."""
+        """Return the written operations after an index, a record at a time."""
         for segment in tuple(self._segments):
             if segment.last > after:
                 yield from segment.read(after)
@@ -217,7 +217,7 @@ class FileOplog:
             active = self._segments[-1]
             torn = active.torn if active.size else 0
             active.activate()
-            # The process before may not have flushed its last records, and they are served from
+            # The previous process may not have flushed its last records, and they are served from
             # now on: a loss of power must not remove them.
             active.sync()
             self._update_end()
@@ -287,8 +287,8 @@ class FileOplog:
     def append(self, epoch: Epoch, ops: Sequence[Op], committed: int = 0) -> None:
         """Append a batch as one record.
 
-        :raise ValueError: the operations do not follow the last one. A log with a gap could not be
-            read back.
+        :raise ValueError: if the operations do not follow the last one. A log with a gap could not
+            be read back.
         """
         first, last = ops[0][INDEX], ops[-1]
         if self._closed:
@@ -302,8 +302,8 @@ class FileOplog:
     def append_records(self, records: Sequence[Received]) -> None:
         """Append records of another node.
 
-        :raise ValueError: the operations do not follow the last one, or an epoch is lower than the
-            one before it.
+        :raise ValueError: if the operations do not follow the last one, or an epoch is lower than
+            the one before it.
         """
         self._check_open()
         check_row(records, self.last)
@@ -452,7 +452,7 @@ class FileOplog:
         before, self._in_call = self._in_call, True
         flushed: Deferred[None] = self._in_thread(self._segments[-1].sync)
         flushed.addCallbacks(self._flush_done, self._flush_failed, (syncs,))
-        # The process has ended then.
+        # LogFailed needs no handling, because ``fatal`` has ended the process.
         flushed.addErrback(lambda reason: reason.trap(LogFailed) and None)
         self._in_call = before
 
@@ -494,7 +494,7 @@ class FileOplog:
     def _finish_segment(self) -> None:
         full = self._segments[-1]
         try:
-            # What was written during the flush: little, so it needs no thread.
+            # Flush what was written during the last flush. That is little, so it needs no thread.
             full.sync()
         except OSError as error:
             self._fail(error)
@@ -517,8 +517,8 @@ class FileOplog:
     def _add_segment(self) -> None:
         """Begin the next segment, and move the reserve there.
 
-        :raise StorageUnavailable: it could not be created, and nothing of it is left: a start would
-            take it for damage, because the operations that follow are in another file.
+        :raise StorageUnavailable: if it could not be created, and nothing of it is left: a start
+            would take it for damage, because the operations that follow are in another file.
         """
         old, segment = self._segments[-1], Segment(self._files, self._written + 1)
         try:
@@ -561,7 +561,7 @@ class FileOplog:
         return self._in_thread(self._remove, going).addCallback(self._removed)
 
     def _remove(self, segments: list[Segment]) -> int:
-        """Remove files up to the first failure, so that there is no gap; give how many."""
+        """Remove files up to the first failure, so that there is no gap; return how many."""
         for number, segment in enumerate(segments):
             try:
                 with suppress(FileNotFoundError):
@@ -602,7 +602,7 @@ class FileOplog:
         except OSError as error:
             raise StorageUnavailable(_reason(error)) from None
         try:
-            # From the end, so that the log has no gap if the process ends here.
+            # Remove from the end, so that the log has no gap if the process ends here.
             while self._segments[-1].first > index + 1:
                 self._files.remove(self._segments[-1].name)
                 self._close_segment(self._segments.pop())

@@ -35,7 +35,7 @@ _WORD = struct.Struct("<I")
 _OP = struct.Struct("<BxxxIIQQq")
 """Kind, flags, reserved, key length, value length, database, stamp, version."""
 _OP_READ = struct.Struct("<IIIQQq")
-"""The same, with kind, flags and reserved as one number, so that one comparison checks all
+"""The same layout, with kind, flags and reserved as one number, so that one comparison checks all
 three.
 """
 _FIELDS = struct.Struct("<H")
@@ -53,9 +53,9 @@ class Newer(CorruptData):
 class Head(NamedTuple):
     """The head of a record; the fields are in the order of the file.
 
-    :ivar checksum: of the rest of the head.
-    :ivar body_checksum: of the body.
-    :ivar length: of the body, in bytes.
+    :ivar checksum: the checksum of the rest of the head.
+    :ivar body_checksum: the checksum of the body.
+    :ivar length: the length of the body, in bytes.
     :ivar operations: the number of operations.
     :ivar first: the index of the first operation.
     :ivar committed: no operation up to this index can be lost.
@@ -121,14 +121,14 @@ def encode(epoch: Epoch, node: int, ops: Sequence[Op], committed: int = 0) -> by
 
 
 def records(file: BinaryIO, name: str, size: int) -> Iterator[Record]:
-    """Give the complete records of a file from its position on, up to a torn tail.
+    """Return the complete records of a file from its position on, up to a torn tail.
 
     A *torn tail* is what a crash leaves at the end of a log: a record that the file ends within, or
     nothing but zeros, which some file systems leave after a loss of power. No client was told that
     such a record was written. Anything else that fails a check is damage.
 
-    :param name: of the file, for errors.
-    :param size: of the file, in bytes; what is appended later is ignored.
+    :param name: the name of the file, for errors.
+    :param size: the size of the file, in bytes; what is appended later is ignored.
     :raise CorruptData: at the first damaged record.
     """
     read, offset = file.read, file.tell()
@@ -160,7 +160,7 @@ def split(data: bytes, name: str) -> list[Received]:
     """Decode records that another node has sent.
 
     :param name: says in the error where they come from.
-    :raise CorruptData: they are damaged, incomplete, or their indexes are not dense.
+    :raise CorruptData: if they are damaged, incomplete, or their indexes are not dense.
     """
     found: list[Received] = []
     end, wanted = 0, None
@@ -177,7 +177,7 @@ def split(data: bytes, name: str) -> list[Received]:
 def check_row(records: Sequence[Received], last: Position) -> None:
     """Check that records continue the log after a position, without a gap.
 
-    :raise ValueError: there is a gap, or an epoch is lower than the one before it.
+    :raise ValueError: if there is a gap, or an epoch is lower than the one before it.
     """
     epoch, before = last.epoch, last.index
     for record in records:
@@ -193,7 +193,7 @@ def check_row(records: Sequence[Received], last: Position) -> None:
 def decode(head: Head, body: bytes, name: str, offset: int) -> list[Op]:
     """Decode the operations of a body whose checksum was checked.
 
-    :raise CorruptData: this release cannot read them.
+    :raise CorruptData: if this release cannot read them.
     """
     ops: list[Op] = []
     add = ops.append

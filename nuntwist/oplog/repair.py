@@ -52,7 +52,7 @@ NOTHING = Held()
 class Cut:
     """One step of a repair.
 
-    :ivar name: of the file.
+    :ivar name: the name of the file.
     :ivar damage: the reason; None if the log ends before the snapshots.
     :ivar offset: where it is cut, in bytes; None if it is renamed.
     """
@@ -90,7 +90,7 @@ def plan(files: Files, held: Held = NOTHING) -> Plan:
     """Plan the repair; nothing is changed.
 
     :param held: what the snapshots hold.
-    :raise OSError: a file cannot be read.
+    :raise OSError: if a file cannot be read.
     """
     reports = list(segment_reports(files))
     cuts = []
@@ -148,7 +148,7 @@ def carry_out(files: Files, todo: Plan, dry_run: bool = False) -> Iterator[str]:
 
     :param files: locked by the caller, so that no node uses them.
     :param dry_run: whether to change nothing.
-    :raise OSError: a step failed; the repair can be planned and carried out again.
+    :raise OSError: if a step failed; the repair can be planned and carried out again.
     """
     for cut in todo.cuts:
         name, offset = cut.name, cut.offset

@@ -31,8 +31,8 @@ first record it needs. An entry takes 16 bytes, so 256 KiB for a log of 1 GiB.
 """
 BASE = "oplog.base"
 """The file with the position that the log begins after, if it continues snapshots from elsewhere.
-It tells that from a log whose first segments are missing. With its epoch an empty log can be
-compared with that of another node.
+It distinguishes such a log from one whose first segments are missing. With its epoch an empty log
+can be compared with that of another node.
 """
 _BASE = re.compile(rb"(([0-9]{1,20}) ([0-9]{1,20}) ([0-9a-f]{16})) ([0-9a-f]{8})\n")
 UNFLUSHED = "oplog.unflushed"
@@ -46,7 +46,7 @@ class Segment:
 
     :param files: the directory of the log.
     :param first: the index of its first operation.
-    :param name: of a file that only has the format of a segment; ``first`` is 0 then.
+    :param name: the name of a file that only has the format of a segment; ``first`` is 0 then.
     :ivar last: the index of the last operation; ``first - 1`` if there is none.
     :ivar size: bytes of complete records, with the head of the file.
     :ivar handle: open for appending while the segment is active.
@@ -66,17 +66,17 @@ class Segment:
         self.handle: Handle | None = None
         self.epochs: list[tuple[Epoch, int]] = []
         self._files = files
-        # The index: first operation and offset of some records, INDEX_EVERY apart. Arrays, because
-        # the garbage collector does not visit their items.
+        # The index holds the first operation and the offset of records INDEX_EVERY bytes apart. It
+        # uses arrays, because the garbage collector does not visit their items.
         self._firsts = array("Q")
         self._offsets = array("Q")
         self.next_indexed = 0
-        # The same of the record read last. Most readers go on from there, hundreds of small records
-        # behind the last entry of the index.
+        # The bookmark is such an entry for the record read last. Most readers continue there, which
+        # may be hundreds of small records past the last entry of the index.
         self._bookmark = (0, 0)
 
     def scan(self, is_last: bool) -> Iterator[Record]:
-        """Check and give every record. The attributes count one when the next is asked for.
+        """Check and yield every record. The attributes include a record once the next is requested.
 
         :param is_last: whether the log ends here, so that a torn tail is no damage.
         """
@@ -139,7 +139,7 @@ class Segment:
                     yield record
 
     def read(self, after: int) -> Iterator[Sequence[Op]]:
-        """Give the operations after an index, a record at a time."""
+        """Return the operations after an index, a record at a time."""
         for head, body, offset in self._records_after(after):
             ops = decode(head, body, self.name, offset)
             yield ops if head.first > after else ops[after + 1 - head.first :]
@@ -148,7 +148,7 @@ class Segment:
         """The offsets at which the records after an index begin and end.
 
         :param limit: in bytes; the first record counts even if it is longer.
-        :raise ValueError: no record begins there.
+        :raise ValueError: if no record begins there.
         """
         begin = end = 0
         for head, _, offset in self._records_after(after):
@@ -196,7 +196,7 @@ class Segment:
         self.sync()
 
     def sync(self) -> None:
-        """Flush the file to the disk, or leave the mark that this has failed."""
+        """Flush the file to the disk, or create ``UNFLUSHED`` if that fails."""
         try:
             if self.handle is not None:
                 self.handle.sync()
@@ -225,7 +225,7 @@ def segments_in(files: Files) -> list[Segment]:
 def remove_log(files: Files) -> None:
     """Remove a whole log, the newest segment first.
 
-    :raise OSError: it could not be removed; what remains is the beginning of the log.
+    :raise OSError: if it could not be removed; what remains is the beginning of the log.
     """
     for segment in reversed(segments_in(files)):
         files.remove(segment.name)
@@ -237,8 +237,8 @@ def copy_tail(files: Files, segments: Sequence[Segment], index: int, name: str) 
     """Copy the operations after an index into a file with the format of a segment, and flush it.
 
     :return: the offset of the first one in its segment.
-    :raise ValueError: no record begins there, or a file with that name holds something else.
-    :raise OSError: they could not be copied; nothing of the file is left.
+    :raise ValueError: if no record begins there, or a file with that name holds something else.
+    :raise OSError: if they could not be copied; nothing of the file is left.
     """
     tail = [segment for segment in segments if segment.last > index]
     if not tail or tail[0].first > index + 1:
@@ -254,7 +254,7 @@ def copy_tail(files: Files, segments: Sequence[Segment], index: int, name: str) 
     if name not in files.names():
         write_durably(files, name, pieces())
         return offset
-    # An interrupted cut has left it.
+    # An interrupted cut has left this file behind.
     with files.open_read(name) as file:
         if any(file.read(len(piece)) != piece for piece in pieces()):
             raise ValueError(f"there is a file {name} already, which holds something else")
@@ -269,7 +269,7 @@ def rewrite_unflushed(files: Files, name: str) -> None:
     others, "Can Applications Recover from fsync Failures?", USENIX ATC 2020). The mark itself need
     not be flushed: a loss of power that removes it removes the unwritten pages too.
 
-    :raise OSError: it could not be written; nothing has changed.
+    :raise OSError: if it could not be written; nothing has changed.
     """
     if UNFLUSHED in files.names():
         write_durably(files, name, pieces_of(files, name, 0))
@@ -284,8 +284,8 @@ def rewrite_unflushed(files: Files, name: str) -> None:
 def read_base(files: Files) -> Position:
     """Read the position that the log begins after; START if there is no such file.
 
-    :raise CorruptData: the file is damaged.
-    :raise OSError: it cannot be read.
+    :raise CorruptData: if the file is damaged.
+    :raise OSError: if it cannot be read.
     """
     try:
         match = _BASE.fullmatch(next(pieces_of(files, BASE, 0), b""))
@@ -302,7 +302,7 @@ def read_base(files: Files) -> Position:
 def write_base(files: Files, position: Position) -> None:
     """Write the position that the log begins after; it is on the disk on return.
 
-    :raise OSError: it could not be written.
+    :raise OSError: if it could not be written.
     """
     text = b"%d %d %016x" % (position.index, *position.epoch)
     write_durably(files, BASE, [b"%b %08x\n" % (text, crc32(text))])

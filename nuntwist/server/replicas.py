@@ -37,7 +37,7 @@ BOOT_ID = "/proc/sys/kernel/random/boot_id"
 class World:
     """The environment of a member, which simulations replace.
 
-    :ivar chance: for nonces, delays and ids.
+    :ivar chance: random numbers for nonces, delays and ids.
     :ivar endpoint: gives the endpoint for connections to an address.
     :ivar boot: the id of the current boot of the machine.
     :ivar key: makes the key from the secret of the set, which takes 50 ms and 16 MiB.
@@ -85,7 +85,7 @@ def installer_of(node: Node, files: Files, in_thread: InThread) -> Installer:
 class Replicas:
     """The life cycle of a member of a replica set, with its connections to the others.
 
-    :param node: recovered.
+    :param node: the node, which has recovered its state.
     :param files: the data directory.
     :ivar accept_peer: makes the protocol for a connection from another node; None to refuse all.
     """
@@ -145,20 +145,20 @@ class Replicas:
             2 * timing.suspicion,
             LoginThrottle(node.limits.failed_logins, reactor.seconds),
         )
-        # A set that has its address by mistake would replace the data of a node alone.
+        # A node alone refuses peers: a set that lists it by mistake would replace its data.
         self.accept_peer = None if is_alone else connections.accept
 
     def start(self) -> None:
-        """Take part in the set; before the node listens.
+        """Take part in the set. Call this before the node listens.
 
-        :raise StartError: its epoch cannot be written.
+        :raise StartError: if its epoch cannot be written.
         """
         self.member.start()
         if self.member.peers.failed is not None:
             raise StartError(f"The epoch cannot be kept: {self.member.peers.failed}.")
 
     def connect(self) -> None:
-        """Connect to the other members; when the node listens."""
+        """Connect to the other members. Call this once the node listens."""
         member = self.member
         self._connections.set_addresses(() if member.withdrawn else member.discovery.addresses())
 
@@ -182,7 +182,7 @@ class Replicas:
         return flushed.addCallback(lambda _: pipeline.journal.log.acknowledge())
 
     def stop(self) -> Deferred[None]:
-        """Take part no longer; fires with None when the connections to other nodes are closed."""
+        """Stop taking part; fires with None when the connections to other nodes are closed."""
         self.member.stop()
         return self._connections.stop()
 

@@ -218,7 +218,7 @@ class NodeService(Service):
             " {reason}",
             reason=reason,
         )
-        # Writes the queued log lines.
+        # Run the exit handlers, which write the queued log lines.
         atexit._run_exitfuncs()
         os._exit(1)
 
@@ -245,7 +245,7 @@ class NodeService(Service):
         if not databases and not self._oplog.last.index:
             self._log.info("there are no databases in {where} yet", where=self.config.dbs_dir)
             return
-        # Without looking at the entries, which takes long: a start leaves no tombstones.
+        # Count keys only. Reading the entries is slow, and there are no tombstones after a start.
         keys = sum(key[:2] != b"$$" for one in databases for shard in one.shards for key in shard)
         self._log.info(
             "recovered {databases} with {keys} from {where} in {seconds:.2f} s, {replayed} of the"
@@ -395,7 +395,7 @@ class NodeService(Service):
         yield self._replicas.flush()
         yield self._replicas.stop()
         yield self._schedule.stop()
-        # A failure is logged there; the log has all data.
+        # The snapshotter logs a failure, and the log still has all data.
         with self._closing, contextlib.suppress(CommandError):
             yield self.node.snapshots.take_changed()
         if self._oplog.failed is None:
@@ -465,7 +465,7 @@ def _limits(config: NodeConfig) -> Limits:
     """The limits of the engine."""
     return Limits(
         line=config.max_line,
-        # A watcher that is a little behind is sent a few of the longest values all the same.
+        # Leave room for a few of the longest values, so that a watcher may lag a little.
         output_limit=max(OUTPUT_LIMIT, 4 * config.max_line),
         output_total=config.client_memory,
         watch_total=config.client_memory,

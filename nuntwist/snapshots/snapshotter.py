@@ -43,7 +43,8 @@ BLOCK = 500
 COMMITTING = 2
 """Snapshots that are taken at the same time: one is flushed while another is written."""
 _FULL_LOG = 8
-"""At how many times ``Limits.replay``, a quarter of NUN_MAX_OP_LOG_SIZE, the log refuses writes."""
+"""The log refuses writes at this multiple of ``Limits.replay``, which is a quarter of
+NUN_MAX_OP_LOG_SIZE."""
 
 
 class NotCommitted(StorageUnavailable):
@@ -201,7 +202,7 @@ class Snapshotter:
         counters.snapshot_at = stamp_milliseconds(self._pipeline.journal.stamps.wall()) / 1000.0
 
     async def _next_turn(self) -> None:
-        """Leave the command or the callback of the log that runs, and log the batch."""
+        """Wait until the running command or log callback has returned, then log the batch."""
         await self._pipeline.streams.work(iter(()))
         self._pipeline.commit()
 
@@ -343,11 +344,11 @@ def _find_changed(database: Database, changed: set[int]) -> Iterator[None]:
 def write_partitions(
     writer: ISnapshotWriter, database: Database, count: int, changed: set[int] | None
 ) -> Iterator[None]:
-    """Write the entries of a database in blocks, a slice a step.
+    """Write the entries of a database in blocks, one slice in each step.
 
     :param count: the number of partitions.
     :param changed: the partitions to write; None for all.
-    :raise StorageUnavailable: a block could not be written.
+    :raise StorageUnavailable: if a block could not be written.
     """
     blocks: list[list[Op]] = [[] for _ in range(count)]
 

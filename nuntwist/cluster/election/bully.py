@@ -83,7 +83,7 @@ class Bully:
     :param at_once: whether it need not wait to hear of other nodes first.
     :param may_be_primary: tells whether a node, given by its id, may be primary.
     :ivar state: see the diagram above.
-    :ivar number: of the epoch that it serves or follows; 0 if there was none.
+    :ivar number: the number of the epoch that it serves or follows; 0 if there was none.
     :ivar primary: the id of the primary, which may be this node; None if there is none.
     :ivar due: when :meth:`tick` must be called next.
     :ivar linked: the members with a connection.
@@ -127,7 +127,7 @@ class Bully:
         self._timing = timing
         self._chance = chance
         self._effects: list[Effect] = []
-        # It may have answered a primary just before it was restarted, so it votes for no other
+        # This node may have answered a primary just before its restart, so it votes for no other
         # until that lease is over.
         self._loyal_until = now + timing.suspicion
         self._known = promised
@@ -164,8 +164,8 @@ class Bully:
         return self.state is State.PRIMARY and now < self.lease()
 
     def confirmed(self) -> float:
-        """When the latest message was sent that a majority has answered: until then there was no
-        other primary."""
+        """The send time of the latest message that a majority has answered. No other node was
+        primary up to that time."""
         needed = self.majority - 1
         return self._lease.until(self._others(), needed) - self._timing.lease
 
@@ -182,7 +182,7 @@ class Bully:
     # -- what happens ------------------------------------------------------------------------
 
     def tick(self, now: float) -> None:
-        """Time has passed."""
+        """Act on the timeouts that are due."""
         if now < self.due:
             return
         if self.state in (State.ELECTED, State.PRIMARY) and self._is_cut_off(now):
@@ -201,11 +201,11 @@ class Bully:
         return self.me in self.members and self.can_write and self._may_be_primary(self.me)
 
     def appended(self, position: Position) -> None:
-        """The log of this node ends at another position."""
+        """Record the new end of this node's log."""
         self._position = position
 
     def reconfigure(self, members: Collection[int], now: float) -> None:
-        """The members have changed."""
+        """Record a new list of members."""
         self.members = frozenset(members)
         if self.members == {self.me}:
             self.due = now
@@ -356,7 +356,7 @@ class Bully:
             self._send(sender, StaleEpoch(self.promised))
             return
         if self.state in (State.ELECTED, State.PRIMARY) and number == self.number:
-            # Only an error in the software could cause that.
+            # Only a bug could cause this.
             return
         if number > self.promised:
             self._promise(number, sender)
@@ -373,17 +373,17 @@ class Bully:
         self.due = now + self._timing.suspicion * self._chance.uniform(1.0, 2.0)
 
     def log_received(self, sender: int, number: int, now: float) -> None:
-        """A node has sent something in an epoch: from the primary, that counts as a heartbeat,
-        because a real one may have to wait behind it."""
+        """Count data from the primary as a heartbeat, because a real one may have to wait behind
+        the data."""
         if self.state is not State.FOLLOWING or (sender, number) != (self.primary, self.number):
             return
-        # Each time, because the acknowledgement extends the lease of the primary.
+        # Renew the promise each time, because the acknowledgement extends the primary's lease.
         self._loyal_until = now + self._timing.suspicion
         if self.due < self._loyal_until:
             self._extend_loyalty(now)
 
     def log_acknowledged(self, sender: int, number: int, sent: float) -> None:
-        """A secondary has acknowledged what was sent at a time."""
+        """Renew the lease, because a secondary has acknowledged data sent at the time ``sent``."""
         if self.state is State.PRIMARY and number == self.number:
             self._lease.renew(sender, sent)
 
@@ -516,7 +516,8 @@ _WAITS: Final = {
     Event.OVERTAKEN: (0.05, 0.3),
     Event.OUTDONE: (1.0, 1.0),
 }
-"""How long to wait before the next round, as a part of a round; random, because others wait too."""
+"""How long to wait before the next round, as a fraction of a round. It is random, so that nodes do
+not begin together."""
 
 _FROM_ANY: Final = frozenset((PreVote, RequestVote, Victory, Heartbeat, StepDown))
 """Messages that are accepted from nodes of the set that are not known as members."""

@@ -68,7 +68,7 @@ class Identity:
 
     :param files: its data directory.
     :param chance: random numbers, for a new id.
-    :raise StartError: the file cannot be read or written.
+    :raise StartError: if the file cannot be read or written.
     :ivar node_id: 64 random bits.
     :ivar epoch: the highest epoch the node has voted in.
     :ivar hard_state: see :class:`HardState`.
@@ -107,7 +107,7 @@ class Identity:
         """Write a higher epoch; it is on disk on return.
 
         :param reached: up to where the log is on disk; 0 if that is not known.
-        :raise OSError: it could not be written, and must not be used.
+        :raise OSError: if it could not be written, and must not be used.
         """
         if epoch > self.epoch:
             self._change(epoch, self._changed(reached=reached) if reached else self.hard_state)
@@ -115,7 +115,7 @@ class Identity:
     def save(self, **changes: int | bool | str) -> None:
         """Change fields of the hard state; they are on disk on return.
 
-        :raise OSError: they could not be written.
+        :raise OSError: if they could not be written.
         """
         changed = self._changed(**changes)
         if changed != self.hard_state:
@@ -135,12 +135,12 @@ class Identity:
             raise
 
     def record_start(self, boot: str, flushed: bool, is_alone: bool) -> None:
-        """The node starts.
+        """Record a start, and mark the log as incomplete if the machine may have lost writes.
 
         :param boot: boot id of the machine; empty if it is not known.
         :param flushed: whether the log is flushed before the node answers.
         :param is_alone: whether it runs without other nodes.
-        :raise OSError: it could not be written.
+        :raise OSError: if it could not be written.
         """
         hard_state = self.hard_state
         lost = not hard_state.clean and bool(boot) and boot != hard_state.boot and not flushed
@@ -166,14 +166,15 @@ class Identity:
     def write(self) -> None:
         """Write the file.
 
-        :raise OSError: it could not be written; the old one stays.
+        :raise OSError: if it could not be written; the old one stays.
         """
         # A node must start, and vote, on a full disk too.
         with self._files.spare_block():
             write_durably(self._files, FILE_NAME, self._content())
 
     def _content(self) -> Iterator[bytes]:
-        """The content of the file; created after the file, because it has the creation time."""
+        """Yield the content of the file. It is made lazily, because it holds the file's creation
+        time."""
         made = self._files.born(FILE_NAME + NEW)
         kept = json.encode(_Stored(self.node_id, self.epoch, made, self.hard_state))
         yield json.encode(_File(crc32(kept), Raw(kept))) + b"\n"

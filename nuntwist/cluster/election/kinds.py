@@ -98,8 +98,8 @@ class BullyElection:
         self._run()
 
     def confirm(self) -> Deferred[None]:
-        """Find out whether this node is still primary. Those who ask share one heartbeat, and the
-        next one is sent when that is answered."""
+        """Find out whether this node is still primary. Concurrent callers share one heartbeat, and
+        the next one is sent when that is answered."""
         done: Deferred[None] = Deferred()
         now = self._peers.clock.seconds()
         self._confirming.append((now, done))
@@ -135,7 +135,7 @@ class BullyElection:
 
     def _run(self) -> None:
         """Execute all effects, and set the timer."""
-        # If an effect has caused this, what follows from it is executed after the others.
+        # A call from within an effect returns at once; the running loop executes the new effects.
         if self._is_running or not self._is_started:
             return
         self._is_running = True
@@ -161,7 +161,7 @@ class BullyElection:
             voter.peers.send(effect.to, effect.message)
             return True
         is_role = not _ROLES.isdisjoint((effect.before, effect.after))
-        # The steps in between repeat for as long as there is no majority.
+        # Log other transitions at debug level: they repeat while there is no majority.
         voter.record(self._describe(effect), LogLevel.info if is_role else LogLevel.debug)
         if is_role:
             self.primary = None
@@ -181,7 +181,7 @@ class BullyElection:
         return f"{line}, {self._peers.names(turned.other.node)} {_words(turned.other)}"
 
     def _answer(self, until: float, is_primary: bool) -> None:
-        """Answer those who asked :meth:`confirm` until a time."""
+        """Answer the calls of :meth:`confirm` that were made up to the time ``until``."""
         answered = [done for asked, done in self._confirming if asked <= until]
         self._confirming = [one for one in self._confirming if one[0] > until]
         if answered and self._confirming:
@@ -243,7 +243,7 @@ class Unopposed:
 class BullyKind:
     """Makes elections of the usual kind.
 
-    :param may_be_primary: whether the node at an address may be primary, in the eyes of a voter.
+    :param may_be_primary: whether the node at an address may be primary, given a voter.
     """
 
     def __init__(self, name: str, may_be_primary: Callable[[Voter, str], bool]) -> None:
@@ -270,7 +270,7 @@ _BUILT_IN: Final[dict[str, IElectionKind]] = {"bully": BULLY, "fixed": FIXED}
 def find_election(name: str) -> IElectionKind:
     """Find a kind of election by name.
 
-    :raise StartError: there is none.
+    :raise StartError: if there is none.
     """
     asked = f"election {name!r}, which NUN_ELECTION asks for"
     found: IElectionKind = find_plugin(IElectionKind, _BUILT_IN, name, asked)

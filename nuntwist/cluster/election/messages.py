@@ -42,7 +42,7 @@ class Rank(Struct, frozen=True, order=True, array_like=True):
 
 class PreVote(Message):
     """:ivar number: the epoch that the sender would stand for.
-    :ivar rank: of the sender.
+    :ivar rank: the rank of the sender.
     :ivar insists: the sender has yielded to a senior node that did not win, so seniority does
         not count in this round.
     :ivar released: the highest epoch whose primary has stepped down. Its secondaries need not
@@ -72,7 +72,7 @@ class Vote(Message):
 
 
 class Alive(Message):
-    """:ivar rank: of the sender."""
+    """:ivar rank: the rank of the sender."""
 
     rank: Rank
 

@@ -77,12 +77,12 @@ class LogPositions:
 class Lease:
     """How long a primary may serve in one epoch.
 
-    Each reply of a secondary returns when the message was *sent* that it answers, by the clock of
-    the primary. The secondary votes for no other node for longer than the lease, counted from its
-    reply, which is later. So until one lease after the sending of what a majority has answered, the
-    primary included, no majority can elect another node.
+    Each reply of a secondary carries the time at which the primary *sent* the message, by the
+    primary's clock. The secondary votes for no other node for longer than the lease, counted from
+    its reply, which is later. So once a majority, the primary included, has answered a message, no
+    other node can be elected until one lease after that message was sent.
 
-    :param seconds: how long it lasts.
+    :param seconds: the duration of the lease.
     """
 
     def __init__(self, seconds: float) -> None:
@@ -90,7 +90,7 @@ class Lease:
         self._answered: dict[int, float] = {}
 
     def renew(self, node: int, sent: float) -> None:
-        """A secondary has answered a message that was sent at that time."""
+        """Record that a secondary has answered a message that was sent at the time ``sent``."""
         self._answered[node] = max(self._answered.get(node, _NEVER), sent)
 
     def until(self, others: Collection[int], needed: int) -> float:

@@ -14,7 +14,7 @@ class Timing:
     """Times of an election, in seconds.
 
     :param round: how long one round of questions or votes may take, five round trips or more.
-    :ivar beat: between two heartbeats.
+    :ivar beat: the time between two heartbeats.
     :ivar suspicion: silence after which a secondary may vote for another node. It waits for 1 to 2
         times that before it stands itself.
     :ivar lease: how long the answers of a majority let a primary serve. It is shorter than

@@ -32,7 +32,7 @@ class Voter:
         and ``primary``.
     :ivar on_failed: called when the hard state cannot be written. The node leaves its set then.
     :ivar reluctant: whether another node should be primary, because this one stops.
-    :ivar election: that of the current set.
+    :ivar election: the election of the current set.
     :ivar transitions: the last changes of the election, for ``debug elections``.
     """
 

@@ -24,8 +24,8 @@ from nuntwist.values import IN_RESOLUTION, INDEX, REMOVE, STAMP, VALUE, VERSION,
 class StateSwap:
     """Exchanges the state of one node.
 
-    :param catalogue: of the node.
-    :param foreign_stamps: of the node.
+    :param catalogue: the catalogue of the node.
+    :param foreign_stamps: the foreign stamps of the node.
     :param access: ends the sessions and subscriptions that the new state no longer allows.
     """
 
@@ -51,7 +51,7 @@ class StateSwap:
         pairs: list[tuple[Database, Database]] = []
 
         def tell() -> int:
-            # First, because some sessions may have lost the permission to read these keys.
+            # Check rights first; some sessions may no longer be allowed to read these keys.
             self._access.recheck_all()
             for database, before in pairs:
                 self._access.apply_missed_sign_outs(database, before)
@@ -127,7 +127,7 @@ def is_same(admin: Database, coming: Database, old: Database, new: Database | No
 def differ(old: Op | None, new: Op | None) -> bool:
     """Whether watchers that know one entry of a key need an event for the other."""
     if old is None or new is None:
-        # A tombstone is no value either.
+        # A tombstone counts as a missing key.
         return old is not new and (old or new or ())[VALUE : VALUE + 1] != (None,)
     # A key in conflict keeps its value; its watchers get an event when the conflict is resolved.
     return old[VALUE] != new[VALUE] or old[VERSION] != new[VERSION] != IN_RESOLUTION

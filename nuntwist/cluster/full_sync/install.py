@@ -56,7 +56,7 @@ class Installer:
     def stage(self, begin: SyncBegin) -> StagedState:
         """Begin a new state.
 
-        :raise OSError: its file cannot be created.
+        :raise OSError: if its file cannot be created.
         """
         catalogue = Catalogue(self._pipeline.limits.quota)
         return StagedState(begin, catalogue, self._files, self._in_thread)
@@ -101,7 +101,7 @@ class Installer:
 
     @inlineCallbacks
     def _keep_end(self, common: int | None) -> Generator[Deferred[Any], Any, int]:
-        """Copy the entries that may exist only in this log to a file; give their number."""
+        """Copy the entries that may exist only in this log to a file; return their number."""
         journal = self._pipeline.journal
         oplog = journal.oplog
         self._pipeline.commit()

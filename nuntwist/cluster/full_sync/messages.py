@@ -20,7 +20,7 @@ class SyncRequest(Message):
 class SyncBegin(Message):
     """Primary: the archive follows.
 
-    :ivar position: of the last entry in it.
+    :ivar position: the position of the last entry in it.
     :ivar stamp: the highest stamp in it.
     :ivar databases: for each database in it, its id and the index of its last entry.
     """
@@ -37,6 +37,6 @@ class SyncData(Message):
 
 
 class SyncAck(Message):
-    """Secondary: so many bytes were taken."""
+    """Secondary: this many more bytes were processed."""
 
     size: int

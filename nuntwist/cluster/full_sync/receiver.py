@@ -80,7 +80,7 @@ class SyncReceiver:
             self.request()
 
     def wanted(self, common: int | None = None) -> None:
-        """This node needs a full sync.
+        """Record that this node needs a full sync.
 
         :param common: the last index at which the log here equals the primary's; None if it is
             not known.
@@ -98,7 +98,7 @@ class SyncReceiver:
             self._send(SyncRequest(self._number))
 
     def end(self) -> None:
-        """This node follows its primary no longer."""
+        """Abandon the full sync, because this node no longer follows its primary."""
         self._forget()
         self.is_wanted, self._common, self._number = False, None, 0
 
@@ -112,7 +112,7 @@ class SyncReceiver:
     def received(self, message: SyncNeeded | SyncBegin | SyncData) -> None:
         """Handle a message of the primary.
 
-        :raise CorruptData: the data is damaged, so the connection must be closed. The next one
+        :raise CorruptData: if the data is damaged, so the connection must be closed. The next one
             starts a new full sync.
         """
         if message.number != self._number or self._installs:

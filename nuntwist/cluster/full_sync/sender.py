@@ -38,8 +38,8 @@ TIMEOUT: Final = 60.0
 """Seconds for which a secondary may be silent. It has as long to install the state and to follow
 the log."""
 LONG_LOG: Final = 6
-"""The log is kept for full syncs until it is so many times as long as ``Limits.replay``: one and a
-half times the configured limit. At twice that limit writes are refused."""
+"""The log is kept for full syncs until it is this many times as long as ``Limits.replay``: one and
+a half times the configured limit. At twice that limit writes are refused."""
 
 
 class _Transfer:
@@ -62,7 +62,7 @@ class _Transfer:
         return self.all_sent and not self.in_flight
 
     def wake(self) -> None:
-        """There is room in the window, or the transfer is over."""
+        """Resume sending, because the window has room or the transfer is over."""
         room, self.room = self.room, None
         if room is not None:
             room.callback(None)
@@ -71,8 +71,8 @@ class _Transfer:
 class SyncSender:
     """The full syncs that one node sends.
 
-    :param catalogue: of the node.
-    :param pipeline: of the node.
+    :param catalogue: the catalogue of the node.
+    :param pipeline: the pipeline of the node.
     :param epoch: gives the number of the epoch in which this node is primary; None if it is not.
     :param send: sends a message to a node.
     :param call_later: IReactorTime.callLater.
@@ -104,7 +104,7 @@ class SyncSender:
         return sum(not transfer.complete for transfer in self._transfers.values())
 
     def offer(self, node: int) -> None:
-        """The log here cannot continue that of a secondary: let it request a full sync."""
+        """Tell a secondary to request a full sync, because this log cannot continue its log."""
         number = self._epoch()
         if number is not None:
             self.end(node)
@@ -129,7 +129,7 @@ class SyncSender:
     def _steps(
         self, node: int, transfer: _Transfer, begin: SyncBegin
     ) -> Iterator[Deferred[Any] | None]:
-        # The secondary must not have what this node can still lose.
+        # Flush first, so that the secondary gets nothing that this node could still lose.
         yield self._pipeline.journal.oplog.sync()
         if self._transfers.get(node) is transfer:
             self._send(node, begin)
@@ -145,7 +145,7 @@ class SyncSender:
             yield None
 
     def acknowledged(self, node: int, message: SyncAck) -> None:
-        """A secondary has taken a piece."""
+        """Make room in the window for a piece that a secondary has processed."""
         transfer = self._transfers.get(node)
         if transfer is None or message.number != self._epoch():
             return
@@ -188,6 +188,6 @@ class SyncSender:
             transfer.wake()
 
     def end_all(self) -> None:
-        """This node is no longer primary, or stops."""
+        """End all transfers, because this node stops or is no longer primary."""
         for node in tuple(self._transfers):
             self.end(node)

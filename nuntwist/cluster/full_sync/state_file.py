@@ -35,7 +35,7 @@ NAME: Final = "full-sync"
 class StateLoader:
     """Loads the archive of a full sync, from the primary or from the file.
 
-    :param catalogue: empty; filled here.
+    :param catalogue: an empty catalogue, which the loader fills.
     :ivar complete: whether the archive has ended.
     """
 
@@ -50,7 +50,7 @@ class StateLoader:
     def feed(self, data: bytes) -> None:
         """Take the next bytes.
 
-        :raise CorruptData: they are damaged.
+        :raise CorruptData: if they are damaged.
         """
         for piece in self._reader.feed(data):
             if isinstance(piece, list):
@@ -78,7 +78,7 @@ class StagedState(StateLoader):
     """A state that is being received: a new file, and a catalogue that no client uses yet.
 
     :param files: the data directory.
-    :raise OSError: the file cannot be created.
+    :raise OSError: if the file cannot be created.
     :ivar discarded: whether it is no longer wanted.
     """
 
@@ -96,8 +96,8 @@ class StagedState(StateLoader):
     def feed(self, data: bytes) -> None:
         """Take the next bytes.
 
-        :raise CorruptData: they are damaged.
-        :raise OSError: they cannot be written.
+        :raise CorruptData: if they are damaged.
+        :raise OSError: if they cannot be written.
         """
         write_all(self._file, self._unwritten + data)
         self._unwritten = b""
@@ -116,12 +116,12 @@ class StagedState(StateLoader):
     def put_in_place(self) -> None:
         """Rename the flushed file.
 
-        :raise OSError: it may have the old name or the new one.
+        :raise OSError: if it failed; the file may have the old name or the new one.
         """
         self._files.rename(NAME + NEW, NAME)
 
     def discard(self) -> Iterator[None]:
-        """Remove the file; the result releases the memory, a slice a step."""
+        """Remove the file. Each step of the returned iterator frees a slice of the memory."""
         self.discarded = True
         with suppress(OSError):
             self._files.remove(NAME + NEW)
@@ -143,7 +143,7 @@ def clean_up(files: Files) -> None:
     """Remove what a crash in a full sync has left: an unfinished file, or the log of the old state.
     Call this before the log is opened.
 
-    :raise StartError: the file cannot be used.
+    :raise StartError: if the file cannot be used.
     """
     with suppress(OSError):
         files.remove(NAME + NEW)
@@ -157,7 +157,7 @@ def load(files: Files, catalogue: Catalogue) -> SyncBegin | None:
     """Load the file into an empty catalogue.
 
     :return: its first line; None if there is no such file.
-    :raise StartError: it cannot be used.
+    :raise StartError: if it cannot be used.
     """
     if NAME not in files.names():
         return None

@@ -119,7 +119,7 @@ class Discovery:
         )
 
     def send_hello(self) -> None:
-        """Tell all nodes, if more has changed here than the end of the log."""
+        """Send ``Hello`` to all nodes if any field but the end of the log has changed."""
         fields = self._hello_fields()
         if fields != self._sent_fields:
             self._sent_fields = fields
@@ -133,11 +133,12 @@ class Discovery:
     # -- other nodes -------------------------------------------------------------------------
 
     def hello_received(self, node: int, hello: Hello) -> None:
-        """A node may be of another set: then one of the two sets is given up."""
+        """If a node belongs to another set, decide which of the two sets is given up."""
         peers = self._peers
         if hello.set_id in (0, peers.set_id, self._voter.identity.hard_state.left):
             return
-        # A node that joins stands below both sets, and would go back and forth between them.
+        # Compare the best node of this set. A joining node ranks below both sets, and would switch
+        # back and forth between them.
         ours = [self.hello(), *(peers.hellos[other] for other in peers.connected)]
         is_given_up = gives_way(max(ours, key=standing), hello)
         formed = self._voter.identity.hard_state.formed
@@ -177,7 +178,7 @@ class Discovery:
         return keeps
 
     def unlinked(self) -> None:
-        """The set that this node wanted to join may have disappeared."""
+        """Return to the previous set if the set that this node wanted to join has disappeared."""
         peers = self._peers
         joins = peers.set_id and not peers.is_logged and peers.me not in peers.members
         if joins and not peers.connected:
@@ -215,7 +216,7 @@ class Discovery:
         peers = self._peers
         changes = self._primary.changes
         if changes is not None or peers.is_member:
-            # It may know only this node, and needs the address of the primary.
+            # The sender may know only this node, and needs the address of the primary.
             peers.send(node, MemberList(peers.number, peers.membership.encode()))
         # A member that asks has lost its log, and with it the list of members.
         is_new = changes is not None and node not in changes.membership.members

@@ -30,7 +30,7 @@ from nuntwist.values import Position
 class LogIntegrity:
     """Whether the log of one node is complete.
 
-    :param identity: keeps it.
+    :param identity: stores the answer in the hard state.
     :param save: changes fields of the hard state. If they cannot be written, the node leaves its
         set.
     """
@@ -46,7 +46,7 @@ class LogIntegrity:
         """At a start, compare the log with the hard state. If entries are missing, the node is
         incomplete.
 
-        :raise OSError: the hard state cannot be written.
+        :raise OSError: if the hard state cannot be written.
         """
         hard_state, last = self._identity.hard_state, self._replica.last.index
         if self._identity.copied and hard_state.formed:

@@ -72,7 +72,7 @@ class MemberChanges:
                 "the members of the replica set will be {members}",
                 members=", ".join(sorted(map(in_short, change.members.values()))),
             )
-            # First, because a majority of the new list must commit the entry.
+            # Set the list first, because a majority of the new list must commit the entry.
             self.membership = change
             self.changed_at = self._configure(change.encode())
 
@@ -90,6 +90,6 @@ class MemberChanges:
         return None
 
     def end(self) -> None:
-        """The epoch is over."""
+        """Fail the waiting removals, because the epoch is over."""
         for done in self.leaving.values():
             done.errback(CommandError(b"outcome unknown: this node is no longer primary"))

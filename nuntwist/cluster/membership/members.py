@@ -76,7 +76,7 @@ class Hello(Message):
 
 
 class JoinRequest(Message):
-    """:ivar set_id: of the set."""
+    """:ivar set_id: the id of the set."""
 
     set_id: int
 
@@ -88,7 +88,7 @@ class MemberList(Message):
 
 
 class LogRecovered(Message):
-    """:ivar number: of the epoch that the primary serves."""
+    """:ivar number: the number of the epoch that the primary serves."""
 
 
 class LogShortened(Message):
@@ -98,7 +98,7 @@ class LogShortened(Message):
 
 
 class Invitation(Message):
-    """:ivar set_id: of the set."""
+    """:ivar set_id: the id of the set."""
 
     set_id: int
 
@@ -169,7 +169,7 @@ class Membership:
 
 
 def decode_members(value: bytes | None) -> Membership:
-    """Decode the value of the key. A missing or invalid value is no set."""
+    """Decode the value of the key. A missing or invalid value means that there is no set."""
     try:
         kept = json.decode(value or b"", type=_Stored)
     except (MsgspecError, RecursionError):
@@ -192,5 +192,5 @@ def gives_way(mine: Hello, theirs: Hello) -> bool | None:
 
 
 def standing(hello: Hello) -> tuple[bool, bool, bool, int, int]:
-    """The order in which sets remain, by what one of their nodes tells."""
+    """Rank a set by the ``Hello`` of one of its nodes. Of two sets, the higher one remains."""
     return hello.formed, hello.eligible, hello.holds_data, -hello.since, hello.set_id

@@ -25,7 +25,7 @@ from nuntwist.cluster.replication.sender import Progress
 from nuntwist.cluster.transport.handshake import Peer
 
 COPY_SECONDS: Final = 5.0
-"""A process that is refused for so long is no restarted node, but a copy."""
+"""A process that is refused for this many seconds is a copy, not a restarted node."""
 
 
 class Link(Protocol):
@@ -76,7 +76,7 @@ class LinkTable(dict[int, Link]):
     def refuse(self, copy: Peer, first: str, seconds: float = 0.0) -> None:
         """Log once that a process uses the id of another one.
 
-        :param first: the address of that one.
+        :param first: the address of the process that had the id first.
         :param seconds: how long the process must have been refused.
         """
         now = self._seconds()
@@ -118,7 +118,7 @@ class Peers:
         not logged it yet.
     :ivar links: the connections, by node id.
     :ivar hellos: the last ``Hello`` of each connected node, which may be of another set.
-    :ivar progress: all that this node knows of each other one as its primary.
+    :ivar progress: what this node, as the primary, knows of each secondary.
     :ivar handlers: functions that take the sender and a message, by the class of the message.
     :ivar number: the current epoch, as the election has reported it.
     :ivar primary: the id of its primary; None if there is none.

@@ -228,8 +228,8 @@ class Primary:
         self.count()
 
     def hello_received(self, node: int, hello: Hello) -> None:
-        """Decide whether the log of a node of the set is complete, by its own word and by what it
-        has acknowledged to this node. A node that does not know that it lost entries is told."""
+        """Decide whether a node's log is complete, from its ``Hello`` and from what it has
+        acknowledged to this node. A node that does not know that it lost entries is told."""
         peers, progress = self._peers, self._peers.progress[node]
         progress.incomplete, had = not hello.complete, progress.acknowledged
         if hello.complete and had is not None and hello.position < had:

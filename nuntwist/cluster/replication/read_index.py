@@ -76,7 +76,7 @@ class ReadIndex:
         return done
 
     def fail_all(self) -> None:
-        """The primary has changed, or is disconnected: no answer will come."""
+        """Fail all waiting requests, because the primary has changed or is disconnected."""
         for number in tuple(self._asked):
             self._answered(number, None)
 

@@ -28,7 +28,7 @@ class LogReceiver:
     """The stream from one primary over one connection.
 
     :param replica: the log and the state of this node.
-    :param number: of its epoch.
+    :param number: the number of its epoch.
     :param send: sends a message to the primary.
     :ivar in_sync: whether the log here is a prefix of the log of the primary.
     """
@@ -52,8 +52,8 @@ class LogReceiver:
     def records(self, message: Append) -> None:
         """Append the records that follow on the log here.
 
-        :raise CorruptData: these are not whole records, so the connection must be closed.
-        :raise StorageUnavailable: the log takes nothing new now.
+        :raise CorruptData: if these are not whole records, so the connection must be closed.
+        :raise StorageUnavailable: if the log takes nothing new now.
         """
         last = self._replica.last
         records = split(message.data, "records of the primary")
@@ -74,7 +74,8 @@ class LogReceiver:
             self._replica.commit(min(message.committed, end))
 
     def flushed(self, durable: int) -> None:
-        """More of the log is on disk here; perhaps entries of an earlier primary."""
+        """Acknowledge that more of the log is on disk. It may include entries of an earlier
+        primary."""
         if self.in_sync and durable > self._acknowledged:
             self._acknowledged = durable
             self._send(AppendReply(self._number, durable, durable))
@@ -82,7 +83,7 @@ class LogReceiver:
     def cut(self, message: Truncate) -> None:
         """Remove the entries that the primary does not have, and send a new summary.
 
-        :raise ValueError: some of them are committed. Other errors are those of ``Replica.cut``.
+        :raise ValueError: if some of them are committed. Other errors are those of ``Replica.cut``.
         """
         if message.index < self._replica.committed:
             raise ValueError(

@@ -35,7 +35,8 @@ class Secondary:
     """What one node does as a secondary.
 
     :param installer: installs a full sync.
-    :param caught_up: called when all is applied that the primary has reported as committed.
+    :param caught_up: called when this node has applied all entries that the primary has reported as
+        committed.
     :ivar stream: receives the log; None while this node follows no primary.
     :ivar full_sync: receives the state.
     :ivar integrity: whether the log here has all that this node has acknowledged.

@@ -62,7 +62,7 @@ def common_index(log: IOplog, summary: LogSummary) -> int | None:
 def last_index(data: bytes) -> int:
     """The index of the last entry in a run of whole records.
 
-    :raise CorruptData: these are no records.
+    :raise CorruptData: if the data does not consist of valid records.
     """
     return max(
         (head.last for head, _, _ in records(BytesIO(data), "records", len(data))), default=0
@@ -72,14 +72,14 @@ def last_index(data: bytes) -> int:
 class LogSender:
     """The stream to one secondary over one connection.
 
-    :param log: of this node, the primary.
-    :param number: of the epoch.
+    :param log: the log of this node, the primary.
+    :param number: the number of the epoch.
     :param send: sends a message to the secondary.
     :param needs_full_sync: called when the secondary needs a full sync.
     :param seconds: monotonic time, in seconds.
     :ivar is_streaming: whether the log of the secondary is a prefix of this one, which reaches back
         to its end.
-    :ivar answered: when the records were sent that were acknowledged last, in seconds.
+    :ivar answered: the send time of the last acknowledged records, in seconds.
     :ivar took: how long their acknowledgement took, in seconds.
     :ivar appended: where the log of the secondary ends.
     :ivar durable: up to where it is on disk there.
@@ -190,7 +190,7 @@ class LogSender:
                 self._stop_for_full_sync()
                 return
             if not data:
-                # Accepted but not written yet: ``written`` is called then.
+                # The log has not written these entries yet; it calls ``written`` when it has.
                 return
             self._send_records(last_index(data), data)
 
@@ -221,13 +221,13 @@ class Progress:
 
     :ivar stream: sends it the log; None until it has sent a summary in this epoch, over this
         connection.
-    :ivar summary: one that came before this node began its epoch.
+    :ivar summary: a summary that came before this node began its epoch.
     :ivar acknowledged: up to where it has acknowledged the log in earlier streams. If it returns
         with less, it has lost data.
     :ivar incomplete: whether it is connected, and may lack entries that it acknowledged.
     :ivar learns: whether it has asked to become a member, and is none yet.
     :ivar arbiters: the ids of the databases with an arbiter there; None until it has told them.
-    :ivar checksum: of its state at the last check, until that is compared.
+    :ivar checksum: the checksum of its state at the last check, until that is compared.
     :ivar agreed: the last index at which its state was equal to that of this node.
     :ivar differs: whether its state was found to differ, and it had no full sync since.
     """

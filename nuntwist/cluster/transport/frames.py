@@ -37,7 +37,7 @@ class FrameError(NuntwistError):
 class Message(Struct, array_like=True, tag=True, forbid_unknown_fields=True):
     """A message between two nodes.
 
-    :ivar number: of the epoch that it belongs to; 0 for none.
+    :ivar number: the number of the epoch that it belongs to; 0 for none.
     """
 
     number: int
@@ -54,7 +54,7 @@ _encode = Encoder().encode
 
 @cache
 def _decoder() -> Decoder[Any]:
-    """Made when the first message comes, because all messages must be defined by then."""
+    """Make the decoder on first use, when all message classes have been defined."""
     return Decoder(Union[tuple(Message.__subclasses__())])  # noqa: UP007  # of a tuple
 
 
@@ -80,12 +80,13 @@ class FrameReader:
     def feed(self, data: bytes) -> list[Message]:
         """The messages that are complete with this data.
 
-        :raise FrameError: the data is invalid, and so is all that follows.
+        :raise FrameError: if the data is invalid, and so is all that follows.
         """
         self._pieces.append(data)
         self._held += len(data)
         if self._held < self._wanted:
-            # Joined only when it is complete, because a large frame comes in thousands of pieces.
+            # Join the pieces only when the frame is complete, because a large frame comes in
+            # thousands of pieces.
             return []
         buffer, at = b"".join(self._pieces), 0
         view = memoryview(buffer)

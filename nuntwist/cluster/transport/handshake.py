@@ -56,7 +56,7 @@ NOT_THE_SAME_SECRET: Final = "the two nodes do not have the same secret"
 SAME_SECRET: Final = (
     "give both the same NUN_CLUSTER_SECRET, or the same NUN_USER and NUN_PWD where that is not set"
 )
-"""The advice for that error."""
+"""What an operator can do if the secrets differ."""
 _NOT_UNDERSTOOD = "that is no line of the handshake"
 
 
@@ -96,7 +96,7 @@ class _Refused(Exception):
 class Handshake:
     """One side of a handshake.
 
-    :param me: what to tell.
+    :param me: what this node tells the other one about itself.
     :param key: see :func:`peer_key`.
     :param chance: random numbers for the nonce; in a node from the operating system.
     :param connecting: whether this side has opened the connection.
@@ -151,7 +151,7 @@ class Handshake:
         return self._prove(b"welcome", self._me.address) if self.connecting else b""
 
     def _read_greeting(self, line: bytes) -> tuple[int, int]:
-        """Check the first line of the other side; give its node id and its run."""
+        """Check the first line of the other side; return its node id and its run."""
         version, match = _VERSION.fullmatch(line), _FIRST.fullmatch(line)
         if version is not None and int(version[1]) != VERSION:
             raise _Refused(f"version {VERSION} is spoken here, not {int(version[1])}")
@@ -170,7 +170,7 @@ class Handshake:
         return b"%b %b\n" % (word, f"{proof} {address}".rstrip().encode())
 
     def _read_proof(self, word: bytes, line: bytes) -> str:
-        """Check a line with a proof; give the address in it."""
+        """Check a line with a proof; return the address in it."""
         match = _PROOF.fullmatch(line)
         if match is None or match[1] != word or (match[3] is None) != (word == b"prove"):
             raise _Refused(_NOT_UNDERSTOOD)

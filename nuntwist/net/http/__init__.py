@@ -1,10 +1,10 @@
 """HTTP: commands and REST for programs, files for browsers, figures for monitoring.
 
-- ``http``        the protocol and its limits; commands in the body of a POST
+- ``site``        the protocol and its limits; commands in the body of a POST
 - ``rest``        the routes below ``/v1``; ``request`` runs one, or streams its events
 - ``public``      the page at ``/``, and the module for pages
 - ``static``      the files of the public directory
 - ``monitoring``  ``/metrics``, ``/healthz``, ``/readyz``
 
-Read ``http`` first: it finds the resource that answers a request.
+Read ``site`` first: it finds the resource that answers a request.
 """

@@ -51,7 +51,7 @@ from nuntwist.net.websocket import WebSocketFactory
 from nuntwist.values import stamp_milliseconds
 
 CONTENT_TYPE: Final = b"text/plain; version=0.0.4; charset=utf-8"
-"""Of the format that every release of Prometheus reads."""
+"""The content type of the text format that every release of Prometheus reads."""
 ROUTES: Final = frozenset((b"/metrics", b"/healthz", b"/readyz"))
 FORWARDING: Final = (
     *(b"x-forwarded-for", b"forwarded", b"x-real-ip", b"via"),
@@ -69,7 +69,7 @@ class Monitoring(Resource):
     """Answers the three paths. As the resource of a site it answers every client.
 
     :param replica_set: gives the set of this node.
-    :param lines: makes the connections over TCP, and ``frames`` those over WebSocket.
+    :param lines: the factory of TCP connections; ``frames`` is that of WebSocket connections.
     :ivar stopping: the node has begun to stop.
     :ivar by_path: what answers each path on the HTTP port.
     """
@@ -99,7 +99,7 @@ class Monitoring(Resource):
         if request.path == b"/healthz":
             return answer(request, 200, b"ok\n")
         if request.path == b"/readyz":
-            # A full or broken disk is no reason on a primary, because reads and watches go on.
+            # A primary with a full or broken disk is still ready, because reads and watches go on.
             reason = "this node is stopping" if self.stopping else self.replica_set().not_serving()
             if reason is None:
                 return answer(request, 200, b"ready\n")
@@ -227,7 +227,7 @@ def is_local_request(request: Request, trusted: TrustedProxies) -> bool:
         client = trusted.client_behind(host, headers.getRawHeaders(b"x-forwarded-for", []))
         return client is not None and is_loopback(client)
     if request.clientproto == b"HTTP/1.0":
-        # nginx speaks it, and with its short configuration adds no header at all.
+        # nginx uses this version, and adds no header in its minimal configuration.
         return False
     try:
         name = urlsplit(

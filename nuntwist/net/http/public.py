@@ -31,7 +31,8 @@ def module_response(path: bytes) -> tuple[bytes, tuple[tuple[bytes, bytes], ...]
     package = "nuntwist.net.http" if path.endswith(b".json") else "nuntwist.web"
     text = files(package).joinpath(path.decode().rpartition("/")[2]).read_bytes()
     if path.endswith(b".js"):
-        # Its documentation is a third of its size, and is in the file of types.
+        # Strip the doc comments: they are a third of the size, and the type declarations have them
+        # too.
         text = re.sub(rb"(?s)/\*\* ?.*?\*/", lambda found: b"\n" * found[0].count(b"\n"), text)
     headers = (
         (b"content-type", MODULES[path].encode()),
@@ -43,7 +44,7 @@ def module_response(path: bytes) -> tuple[bytes, tuple[tuple[bytes, bytes], ...]
 
 
 def inline_blocks(page: bytes, element: bytes) -> list[bytes]:
-    """Give the contents of all ``<element>`` blocks, as a browser hashes them."""
+    """Return the contents of all ``<element>`` blocks, as a browser hashes them."""
     return re.findall(rb"<%b[^>]*>(.*?)</%b>" % (element, element), page, re.DOTALL)
 
 
@@ -53,7 +54,7 @@ def _hashes(blocks: list[bytes]) -> bytes:
 
 @functools.cache
 def page_response() -> tuple[bytes, Headers]:
-    """Give the page, and all its headers but those of the connection (Content-Length, Date)."""
+    """Return the page, and all its headers but those of the connection (Content-Length, Date)."""
     # A browser turns all line ends into \n before it hashes.
     body = files("nuntwist.web").joinpath("page.html").read_bytes().replace(b"\r\n", b"\n")
     policy = b"; ".join(

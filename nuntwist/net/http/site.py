@@ -68,23 +68,24 @@ METHODS: Final = b"GET, HEAD, POST"
 """The methods of the HTTP port."""
 PREFLIGHT: Final = (
     (b"access-control-allow-methods", METHODS),
-    # Not X-Forwarded-For: from a browser on the machine of a trusted proxy it would be believed.
+    # Do not allow X-Forwarded-For: a browser on a trusted proxy's machine could forge addresses.
     (b"access-control-allow-headers", b"content-type"),
-    # In seconds. Each request is checked anyway, so a list of origins that changes counts at once.
+    # Browsers may cache this for two hours. Each request is checked anyway, so a changed list of
+    # origins takes effect at once.
     (b"access-control-max-age", b"7200"),
 )
 """What the answer to a preflight allows a page (https://fetch.spec.whatwg.org/#http-cors-protocol).
 
-Never credentials: the node uses no cookies, and a page has to know the token itself."""
+Credentials are never allowed: the node uses no cookies, and a page has to know the token itself."""
 
 
 def shared_text(request: Request | None, others: Headers = PLAIN_TEXT) -> list[tuple[bytes, bytes]]:
     """The headers of an answer that the page which has sent the request may read (CORS).
 
-    Only for answers to commands, and for errors: a page that is not allowed to send commands is
-    answered with an error before anything is run.
+    Use these only for answers to commands and for errors: a page that is not allowed to send
+    commands is answered with an error before anything is run.
 
-    :param request: as far as it has come; None if nothing of it is known.
+    :param request: the request, which may be incomplete; None if nothing of it is known.
     """
     headers = [*others, (b"vary", b"origin")]
     origins = [] if request is None else request.requestHeaders.getRawHeaders(b"origin", [])
@@ -109,9 +110,9 @@ def plain_response(status: bytes, text: bytes, request: Request | None = None) -
 
 
 def answer(request: Request, code: int, text: bytes, headers: Headers = PLAIN_TEXT) -> int:
-    """Answer a request, one with HEAD without the text.
+    """Answer a request. The answer to HEAD has no body.
 
-    :return: what the ``render`` of a resource gives then.
+    :return: the value that ``render`` must return.
     """
     request.setResponseCode(code)
     for name, value in (*headers, (b"content-length", b"%d" % len(text))):
@@ -160,7 +161,7 @@ class CommandRequest:
                 self._receive(client, (lines, False))
             is_waiting = client.backlog or client.waiting or pipeline.turn_is_over()
             if self._limiter.is_waiting or (parts and is_waiting):
-                # It goes on when these are done (resume_reading).
+                # resume_reading continues when these commands are done.
                 self._is_running = False
                 pipeline.enqueue(client)
                 return
@@ -172,7 +173,7 @@ class CommandRequest:
             answer(self._request, code, text, shared_text(self._request))
 
     def _ended(self, _: object) -> None:
-        """It was answered, perhaps by Twisted after an error, or the connection is lost."""
+        """Clean up after the answer, which Twisted may have sent, or after a lost connection."""
         self._done = True
         self._pipeline.connections.disconnect(self._client)
 
@@ -190,7 +191,7 @@ class CommandRequest:
             self._respond(413, b"the answer has over %d bytes: ask for less at once\n" % limit)
 
     def pause_reading(self) -> None:
-        """The whole body has been read already."""
+        """Do nothing, because the whole body has been read already."""
 
     def resume_reading(self) -> None:
         if not (self._is_running or self._done or self._limiter.is_waiting):
@@ -206,8 +207,8 @@ class CommandRequest:
 _FOR_PAGES: Final = re.compile(rb"GET /(?!v1/db/)(?:[^ ?]*/)?v1/ws[ ?]")
 """A WebSocket connection of the JSON dialect, which may come to this port."""
 PIECE: Final = 2048
-"""Bytes given to Twisted's parser at once: a chunk of a body takes it some 10 µs, and may have six
-bytes."""
+"""Bytes given to Twisted's parser at once. It needs about 10 µs for each chunk of a body, and a
+chunk may be as short as six bytes."""
 HEAD_TOO_LARGE: Final = (
     b"431 Request Header Fields Too Large",
     b"the head of a request may have at most 16 KiB and 500 headers: send fewer cookies\n",
@@ -222,10 +223,10 @@ class HttpRequest(Request):
     _taken = 0
 
     def gotLength(self, length: int | None) -> None:
-        """The headers are there.
+        """Prepare for the body, when all headers have arrived.
 
-        Twisted's own makes a file for a body of over 100,000 bytes, or of no stated length: a
-        second descriptor for a connection, which costs a client no more than a head.
+        Twisted would open a temporary file for a body of over 100,000 bytes or of unknown length. A
+        client could then use up a second descriptor just by sending headers.
         """
         self.content = BytesIO()
         self._check_size(length or 0)
@@ -237,7 +238,7 @@ class HttpRequest(Request):
             self.channel.site.policy.input_memory.set_size(self.channel, self._taken)
 
     def requestReceived(self, command: bytes, path: bytes, version: bytes) -> None:
-        """All of it is there. A refused body was not kept whole, so nothing of it is run."""
+        """Run a complete request, unless its body was refused and so not kept."""
         if not self.channel.is_closing:
             # Twisted splits a query at semicolons too, which would name another key.
             super().requestReceived(command, path.replace(b";", b"%3B"), version)
@@ -260,7 +261,7 @@ class HttpRequest(Request):
 class HttpConnection(HTTPChannel):
     """An HTTP connection with timeouts for its requests.
 
-    :ivar limiter: of the commands of all its requests.
+    :ivar limiter: the rate limiter of the commands of all its requests.
     :ivar is_closing: whether further input is ignored.
     """
 
@@ -335,7 +336,7 @@ class HttpConnection(HTTPChannel):
         try:
             received: bool = super().headerReceived(line)
         except ValueError:
-            # Python makes no number of a length with thousands of digits.
+            # Python refuses to convert a length with thousands of digits to an int.
             self._respondToBadRequestAndDisconnect()
             return False
         return received
@@ -344,7 +345,7 @@ class HttpConnection(HTTPChannel):
         self.refuse(*HEAD_TOO_LARGE)
 
     def _respondToBadRequestAndDisconnect(self) -> None:
-        """Twisted's own answer says nothing of what is wrong."""
+        """Refuse with a reason, which Twisted's own answer lacks."""
         too_large = self._receivedHeaderSize > self.totalHeadersSize
         if too_large or self._receivedHeaderCount > self.maxHeaders:
             self.refuse(*HEAD_TOO_LARGE)
@@ -369,12 +370,12 @@ class HttpConnection(HTTPChannel):
         super().allHeadersReceived()
 
     def allContentReceived(self) -> None:
-        """The request is whole: its commands take as long as they take."""
+        """Cancel the timeout: the request is complete, and its commands have no time limit."""
         self._policy.forget(self)
         super().allContentReceived()
 
     def requestDone(self, request: Request) -> None:
-        """It is answered. Twisted would go on with what came behind it, however much that is."""
+        """Finish a request. Twisted would parse all pipelined input at once, however much it is."""
         self._input = b"".join([*self._dataBuffer, self._buffer, self._input])
         self._dataBuffer, self._buffer = [], b""
         self._policy.commands.start(self)
@@ -392,7 +393,7 @@ class HttpConnection(HTTPChannel):
         elif self.requests or self._buffer.strip(b"\r\n"):
             self.refuse(*TOO_SLOW)
         else:
-            # It was kept alive for another request.
+            # The connection is idle between two requests.
             self.loseConnection()
             return None
         return peer_name(self.transport)
@@ -409,8 +410,8 @@ class HttpConnection(HTTPChannel):
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._policy.connection_lost(self, reason, "HTTP")
         super().connectionLost(reason)
-        # The decoder refers to this object, and a request that is not whole would stay: see
-        # nuntwist.values.
+        # The decoder refers to this object. Break the cycle, or an incomplete request would stay in
+        # memory (see nuntwist.values).
         self._transferDecoder = None
         self._dataBuffer, self._input = [], b""
 
@@ -418,7 +419,8 @@ class HttpConnection(HTTPChannel):
 class HttpResource(Resource):
     """What the HTTP port serves.
 
-    :param origins: of the pages that may send commands, in lower case; empty if there is no list.
+    :param origins: the origins of the pages that may send commands, in lower case; empty if there
+        is no list.
     :param others: what answers other paths than ``/``.
     :param public: the directory whose files are served; None for none.
     :param local_only: whether the node has no credentials, and takes only pages of this machine.
@@ -504,7 +506,7 @@ class HttpResource(Resource):
 
 
 def _client_of(request: Request) -> tuple[str | None, str]:
-    """Give the address that a trusted proxy names, or None, and the address for the log."""
+    """Return the address that a trusted proxy names, or None, and the address for the log."""
     channel: Any = request.channel
     # A unix socket has no host.
     host = getattr(request.getClientAddress(), "host", None)
@@ -536,7 +538,7 @@ class HttpSite(Site):
     """
 
     noisy = False
-    # Twisted's own is a wrapper that can also choose HTTP/2, which is not spoken here.
+    # Twisted's default is a wrapper that can also choose HTTP/2, which the node does not support.
     protocol: Any = HttpConnection
 
     def __init__(
@@ -550,10 +552,10 @@ class HttpSite(Site):
         super().__init__(
             resource,
             requestFactory=HttpRequest,
-            # A body holds commands whatever its type says. Clients send them as a form, too, and to
-            # take such a body of some MiB apart would hold up the node for seconds.
+            # A body holds commands whatever its content type is. Some clients label it as a form,
+            # and parsing a form of several MiB would block the node for seconds.
             parsePOSTFormSubmission=False,
-            # The policy has timeouts.
+            # The connection policy handles timeouts.
             timeout=None,
             reactor=reactor,
         )
@@ -563,4 +565,4 @@ class HttpSite(Site):
         self.body_limit = body_limit
 
     def log(self, request: Any) -> None:
-        """No access log: what matters is logged where it happens."""
+        """Write no access log; important events are logged where they happen."""

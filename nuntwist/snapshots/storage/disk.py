@@ -40,7 +40,7 @@ from nuntwist.snapshots.storage.manifest import (
 from nuntwist.values import ADMIN_ID, Op
 
 if TYPE_CHECKING:
-    # It imports boto3, which takes half a second.
+    # Import this for type checking only; it loads boto3, which takes half a second.
     from nuntwist.snapshots.storage.s3 import BucketCopy
 
 
@@ -50,7 +50,7 @@ class DiskStorage:
 
     :param files: the directory.
     :param in_thread: runs a function in a thread and gives a Deferred of its result.
-    :param copy: a copy in S3; None for none.
+    :param copy: the copy in S3; None if there is none.
     :param chance: makes names of files.
     :ivar snapshots: by the id of the database.
     :ivar dropped: manifests of dropped snapshots that may still exist.
@@ -190,7 +190,7 @@ class DiskStorage:
         """Make a file the manifest of a database; this blocks. Dropped ones must be gone first:
         after a full sync a start could not tell that they are of another state.
 
-        :raise OSError: it failed.
+        :raise OSError: if it failed.
         """
         self._remove_all(sorted(self.dropped))
         self.dropped.clear()
@@ -289,7 +289,7 @@ class _DiskWriter:
     def _replace(self) -> Generator[Deferred[Any], Any, None]:
         storage, number = self._storage, self._new.header.database_id
         if storage.snapshots.get(number) is not self._before:
-            # With the database the partitions went that this snapshot reuses.
+            # Dropping the database deleted the partitions that this snapshot reuses.
             raise StorageUnavailable("the database was dropped meanwhile")
         # From here on the manifest may be replaced even if an error is reported, so the partitions
         # stay. If no manifest names them, the next start removes them.
@@ -303,7 +303,7 @@ class _DiskWriter:
         """Remove the files. If that fails, the next start removes them."""
         written, self._written = self._written, {}
         for file, _, _ in written.values():
-            # It may report an earlier write that failed.
+            # Closing may report an earlier write that failed.
             with suppress(OSError):
                 file.close()
         for name in (self._name + ".new", *map(self._file_name, written)):

@@ -41,7 +41,7 @@ class StorageSetup:
 def make_storage(setup: StorageSetup) -> IStorage:
     """Make the storage of a node; it is not opened yet.
 
-    :raise StartError: there is no storage of that name, or a package it needs is not installed.
+    :raise StartError: if there is no storage of that name, or a package it needs is not installed.
     """
     config = setup.config
     read, write = config.read_strategy, config.write_strategy
@@ -60,7 +60,7 @@ def make_storage(setup: StorageSetup) -> IStorage:
 
 
 def _copy(setup: StorageSetup) -> BucketCopy:
-    # It imports boto3, which takes half a second: only where it is used.
+    # Import this only when it is needed; it loads boto3, which takes half a second.
     from nuntwist.snapshots.storage.s3 import BucketCopy, Prefix, connect
 
     config = setup.config

@@ -40,8 +40,8 @@ def manifest_name(database_id: int) -> str:
 class Part:
     """A partition.
 
-    :ivar name: of its file.
-    :ivar checksum: of the archive in it (:mod:`nuntwist.archives.format`).
+    :ivar name: the name of its file.
+    :ivar checksum: the checksum of the archive in it (:mod:`nuntwist.archives.format`).
     """
 
     name: str
@@ -72,7 +72,7 @@ class Snapshot:
 
         :param partitions: the number of partitions of the next snapshot.
         :param changed: the partitions to write.
-        :raise ValueError: the numbers of partitions differ.
+        :raise ValueError: if the numbers of partitions differ.
         """
         if len(self.parts) != partitions:
             raise ValueError("partitions can be taken over only where there are as many")
@@ -105,7 +105,7 @@ def decode(data: bytes, name: str) -> list[Snapshot]:
     """Decode a manifest.
 
     :param name: for errors.
-    :raise CorruptData: it is damaged, or something else.
+    :raise CorruptData: if it is damaged, or something else.
     """
     first, _, body = data.partition(b"\n")
     match = _FIRST_LINE.fullmatch(first)

@@ -97,11 +97,11 @@ def connect(
 ) -> Any:
     """Make a client for several threads; nothing is sent yet.
 
-    :param url: of a service other than Amazon's; the bucket is then part of the path.
+    :param url: the URL of a service other than Amazon's; the bucket is then part of the path.
     :param key_id: access key id; if empty, boto3 finds credentials in its usual places.
     :param inflight: how many requests may run at the same time.
     :param retries: how often a failed request is repeated.
-    :raise StartError: boto3 refuses a setting.
+    :raise StartError: if boto3 refuses a setting.
     """
     session = boto3.session.Session()
     config = Config(
@@ -145,7 +145,7 @@ class Prefix:
     """The objects of one node.
 
     :param client: from :func:`connect`.
-    :param prefix: of their keys; without slashes at its ends, may be empty.
+    :param prefix: the prefix of their keys; without slashes at its ends, may be empty.
     :param retries: how often a GET is repeated when its answer breaks off.
     :raise StorageUnavailable: from every method: the request has failed, with all its retries.
     """
@@ -241,7 +241,7 @@ class BucketCopy:
 
     :param files: the data directory.
     :param is_new: whether this node has never had data.
-    :param source: whose snapshots a new node begins with; None for a node that begins empty.
+    :param source: where a new node gets its first snapshots; None for a node that begins empty.
     :param target: where the copy is written; None for none.
     :param inflight: how many requests may run at the same time.
     """
@@ -272,8 +272,8 @@ class BucketCopy:
 
         :param empty: whether the data directory has no snapshots: then it gets those of the copy,
             if this node is new or wrote them.
-        :raise StartError: the copy cannot be used.
-        :raise CorruptData: it is damaged.
+        :raise StartError: if the copy cannot be used.
+        :raise CorruptData: if it is damaged.
         """
         with suppress(FileNotFoundError), self._files.open_read(KNOWN) as file:
             self._known = set(file.read().decode("ascii", "replace").split())
@@ -311,7 +311,7 @@ class BucketCopy:
         self._in_threads(download, [part for one in snapshots for part in one.parts if part])
         if source is self._target:
             self._save_known({_hash(found[0])})
-        # With the manifest of $admin the data directory counts as complete.
+        # Write the manifest of $admin last, because it marks the data directory as complete.
         admin = [one for one in snapshots if one.header.database_id == ADMIN_ID]
         self._in_threads(write_manifest, [one for one in snapshots if one not in admin])
         self._in_threads(write_manifest, admin)
@@ -325,7 +325,7 @@ class BucketCopy:
         """Read what is in the bucket.
 
         :return: the partitions.
-        :raise StorageUnavailable: the manifest was written by somebody else.
+        :raise StorageUnavailable: if the manifest was written by somebody else.
         """
         there, found = target.names(), target.get(MANIFEST)
         self._stored, self._tag = "", None
@@ -343,8 +343,8 @@ class BucketCopy:
     def store(self, snapshots: Collection[Snapshot]) -> None:
         """Replace the copy, if it is older.
 
-        :param snapshots: of all databases.
-        :raise StorageUnavailable: it failed; the old copy is complete.
+        :param snapshots: the snapshots of all databases.
+        :raise StorageUnavailable: if it failed; the old copy is complete.
         """
         if self._target is None or not snapshots:
             return
