@@ -34,7 +34,14 @@ from nuntwist.net.connection import ClientConnection
 from nuntwist.net.fast import FastTransport
 from nuntwist.net.limits import ConnectionPolicy
 from nuntwist.net.timeouts import set_socket_options
-from nuntwist.net.tls import HTTP_REQUESTS, NO_TLS, TLS_RECORD, TLS_SPOKEN, has_certificate
+from nuntwist.net.tls import (
+    HTTP_REQUESTS,
+    NO_TLS,
+    TLS_RECORD,
+    TLS_SPOKEN,
+    has_certificate,
+    switch_protocol,
+)
 from nuntwist.sessions.session import Session
 
 PEER: Final = b"peer "
@@ -164,12 +171,7 @@ class TcpProtocol(ClientConnection, Protocol):
             transport.detach_sender()
         transport.unregisterProducer()
         self._disconnect()
-        if isinstance(transport, TLSMemoryBIOProtocol):
-            transport.wrappedProtocol = peer
-        else:
-            transport.protocol = peer
-        peer.makeConnection(transport)
-        peer.dataReceived(data)
+        switch_protocol(transport, peer, data)
 
     def readConnectionLost(self) -> None:
         """The client sends no more; it still gets its answers."""

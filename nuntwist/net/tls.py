@@ -203,6 +203,19 @@ def read_authorities(path: str) -> list[Certificate]:
     return found
 
 
+def switch_protocol(transport: Any, protocol: Any, data: bytes) -> None:
+    """Let another protocol take over a connection, with or without TLS.
+
+    :param data: the input that has been read already, which the new protocol gets first.
+    """
+    if isinstance(transport, TLSMemoryBIOProtocol):
+        transport.wrappedProtocol = protocol
+    else:
+        transport.protocol = protocol
+    protocol.makeConnection(transport)
+    protocol.dataReceived(data)
+
+
 def has_certificate(transport: Any) -> bool:
     """Whether the other side of a connection has a certificate."""
     return (

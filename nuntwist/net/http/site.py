@@ -25,7 +25,6 @@ from io import BytesIO
 from typing import Any, Final
 
 from twisted.internet.protocol import connectionDone
-from twisted.protocols.tls import TLSMemoryBIOProtocol
 from twisted.python.failure import Failure
 from twisted.web.http import HTTPChannel
 from twisted.web.resource import Resource
@@ -43,7 +42,7 @@ from nuntwist.net.http.rest import RestApi
 from nuntwist.net.http.static import PublicFiles
 from nuntwist.net.limits import ConnectionPolicy
 from nuntwist.net.origins import FOREIGN_HOST, NULL, Origins, sent_origin
-from nuntwist.net.tls import NO_TLS, TLS_RECORD, TLS_SPOKEN
+from nuntwist.net.tls import NO_TLS, TLS_RECORD, TLS_SPOKEN, switch_protocol
 from nuntwist.sessions.session import Session
 
 Headers = Iterable[tuple[bytes, bytes]]
@@ -302,12 +301,7 @@ class HttpConnection(HTTPChannel):
         transport = self.transport
         self._policy.forget(self)
         self._networkProducer.unregisterProducer()
-        if isinstance(transport, TLSMemoryBIOProtocol):
-            transport.wrappedProtocol = protocol
-        else:
-            transport.protocol = protocol
-        protocol.makeConnection(transport)
-        protocol.dataReceived(data)
+        switch_protocol(transport, protocol, data)
 
     def _parse(self) -> None:
         pipeline = self.site.pipeline
