@@ -27,6 +27,7 @@ class QuietSet:
         self.network = Network(self.clock, random.Random(f"{seed} network"))
         self.places = list(range(1, size + 1))
         told = tuple(address_of(place) for place in self.places)
+        log_size = settings.pop("max_oplog_bytes", NodeConfig().max_oplog_bytes)
         config = replace(NodeConfig(replicate_addresses=told), **settings)  # type: ignore[arg-type]  # any setting
         self.nodes = {
             place: SimulatedNode(
@@ -38,6 +39,9 @@ class QuietSet:
             )
             for place in self.places
         }
+        for node in self.nodes.values():
+            # Tests fill logs that are smaller than NodeConfig allows.
+            object.__setattr__(node._config, "max_oplog_bytes", log_size)
 
     def start(self, *places: int) -> None:
         """Start some, at the same moment; all if none is named."""
