@@ -42,8 +42,8 @@ def _covers_any(pattern: bytes, prefix: bytes) -> bool:
 def check_list(text: bytes) -> None:
     """Check a permission list that is about to be set. (A list that is stored may be longer.)
 
-    :raise CommandError: it is none, has too many patterns, or a pattern has a space in it: no key
-        has one.
+    :raise CommandError: if the list is invalid, has too many patterns, or has a pattern with a
+        space, which no key can match.
     """
     if text.count(b",") + text.count(b"|") >= MOST_PATTERNS:
         raise CommandError(
@@ -61,7 +61,7 @@ class Permissions:
     """A parsed permission list.
 
     :param text: the list as stored; an empty one allows nothing.
-    :raise CommandError: it is invalid.
+    :raise CommandError: if it is invalid.
     """
 
     __slots__ = ("_groups", "_listing", "text")

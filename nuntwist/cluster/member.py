@@ -28,7 +28,7 @@ from nuntwist.cluster.full_sync.messages import SyncAck, SyncRequest
 from nuntwist.cluster.full_sync.sender import SyncSender
 from nuntwist.cluster.hand_over import HandOver
 from nuntwist.cluster.log import SetLog
-from nuntwist.cluster.membership.discovery import Discovery
+from nuntwist.cluster.membership.discovery import Connector, Discovery
 from nuntwist.cluster.membership.members import Hello, Invitation, SetOptions, decode_members
 from nuntwist.cluster.membership.peers import Link, Peers
 from nuntwist.cluster.replication.arbiters import ArbitersOfSet
@@ -60,6 +60,7 @@ class Member:
     :param installer: installs a full sync.
     :param kind: makes the elections.
     :param clock: IReactorTime.
+    :param connector: makes the connections to other nodes.
     :ivar run: the id of this process; of two with the same node id the lower one was started first.
     :ivar status: the set, for the commands of operators.
     :ivar running: whether the node takes part in its set.
@@ -77,18 +78,20 @@ class Member:
         kind: IElectionKind,
         clock: Any,
         chance: random.Random,
+        connector: Connector,
     ) -> None:
         catalogue, started = replica.catalogue, replica.info.process_id
         self.run = started << _CHANCE_BITS | chance.getrandbits(_CHANCE_BITS)
         self.running = self.withdrawn = False
         self.replica, self._kind = replica, kind
         self.peers = peers = Peers(
-            identity.node_id, options, clock, decode_members(replica.members)
+            identity.node_id, options, clock, decode_members(replica.members), self._in_sync_changed
         )
         oplog = pipeline.journal.oplog
         self.voter = voter = Voter(peers, identity, oplog, chance, started, self.update, self._fail)
         voter.election = Unopposed(voter) if peers.is_alone else kind.make(voter)
         # The log.
+        self.state_check = check = StateCheck(peers, replica, pipeline.scheduler)
         self.sync_sender = sender = SyncSender(
             catalogue,
             pipeline.journal,
@@ -98,6 +101,7 @@ class Member:
             self._own_epoch,
             peers.send,
             clock.callLater,
+            check.forget,
         )
         peers.handlers |= {SyncRequest: sender.requested, SyncAck: sender.acknowledged}
         self.primary = primary = Primary(voter, replica, sender.offer)
@@ -105,7 +109,7 @@ class Member:
         self.secondary = secondary = Secondary(
             voter, replica, pipeline.scheduler, installer, self._currency.caught_up
         )
-        self.discovery = Discovery(voter, replica, primary, self._change_set)
+        self.discovery = Discovery(voter, replica, primary, connector, self._change_set)
         self.hand_over = HandOver(voter, replica, primary)
         # For clients.
         self.forwarding = ForwardingService(peers, pipeline, catalogue, secondary.refusal)
@@ -123,10 +127,7 @@ class Member:
             self._arbiters.has_arbiter,
             self._arbiters.changed,
         )
-        peers.on_in_sync = self._in_sync_changed
         # For operators.
-        self.state_check = StateCheck(peers, replica, pipeline.scheduler)
-        sender.on_sent = self.state_check.forget
         self.status = ClusterStatus(
             voter, replica, primary, secondary, self.discovery, self.hand_over
         )
@@ -149,7 +150,7 @@ class Member:
             self._loop.start(self.peers.options.timing.round / 4)
 
     def stop(self) -> None:
-        """Take part no longer. The connections stay open; their owner closes them."""
+        """Stop taking part in the set. The connections stay open; their owner closes them."""
         if self._loop.running:
             self._loop.stop()
         if self.running:
@@ -180,7 +181,7 @@ class Member:
         _log.critical("{why}", why=self.peers.failed)
         for link in list(self.peers.links.values()):
             link.close()
-        self.discovery.on_addresses()
+        self.discovery.connector.connect()
 
     def _leave(self, why: str) -> None:
         self.peers.failed = why
@@ -196,14 +197,17 @@ class Member:
             self._check_election,
             self.primary.change_members,
             self.discovery.update,
-            # Looked up now, because a new set has a new election.
-            lambda: self.voter.on_update(),
-            # Before a stream begins: the primary must know whether this log is complete.
+            self._update_election,
+            # The primary must know whether this log is complete before a stream begins.
             self.discovery.send_hello,
             self.secondary.update,
         ):
             if self.running:
                 step()
+
+    def _update_election(self) -> None:
+        if (events := self.voter.events) is not None:
+            events.update()
 
     def _tick(self) -> None:
         self.update()
@@ -250,7 +254,7 @@ class Member:
         self.peers.progress.clear()
         self.replica.reset()
         self._currency.start()
-        # The first messages to nodes of that set count only after this.
+        # Nodes of the new set ignore this node's messages until they have its Hello.
         self.discovery.send_hello()
         voter.election.start()
         for node, hello in tuple(self.peers.hellos.items()):
@@ -261,7 +265,7 @@ class Member:
         if self.secondary.stream is not None:
             self.secondary.stream.flushed(self.replica.durable)
         if self.running and self.discovery.has_new_members:
-            # In a later reactor turn, because this may append to the log.
+            # Update in a later reactor turn, because an update may append to the log.
             self.peers.clock.callLater(0.0, self.update)
 
     # -- connections -------------------------------------------------------------------------
@@ -301,7 +305,7 @@ class Member:
             self._lost(node)
 
     def _lost(self, node: int) -> None:
-        """A node is disconnected, or is of this set no longer."""
+        """Forget a node that is disconnected, or no longer belongs to this set."""
         self.secondary.unlinked(node)
         self.sync_sender.end(node)
         self.primary.unlinked(node)

@@ -37,7 +37,7 @@ BOOT_ID = "/proc/sys/kernel/random/boot_id"
 class World:
     """The environment of a member, which simulations replace.
 
-    :ivar chance: for nonces, delays and ids.
+    :ivar chance: random numbers for nonces, delays and ids.
     :ivar endpoint: gives the endpoint for connections to an address.
     :ivar boot: the id of the current boot of the machine.
     :ivar key: makes the key from the secret of the set, which takes 50 ms and 16 MiB.
@@ -98,7 +98,7 @@ def installer_of(node: Node, files: Files, in_thread: InThread) -> Installer:
 class Replicas:
     """The life cycle of a member of a replica set, with its connections to the others.
 
-    :param node: recovered.
+    :param node: the node, which has recovered its state.
     :param files: the data directory.
     :ivar accept_peer: makes the protocol for a connection from another node; None to refuse all.
     """
@@ -144,6 +144,7 @@ class Replicas:
             find_election("fixed" if config.fixed_primary else config.election),
             reactor,
             world.chance,
+            self,
         )
         node.replica_set = member.status
         self._connections = connections = PeerConnections(
@@ -158,25 +159,30 @@ class Replicas:
             2 * timing.suspicion,
             LoginThrottle(node.limits.failed_logins, reactor.seconds),
         )
-        # A set that has its address by mistake would replace the data of a node alone.
+        # A node alone refuses peers: a set that lists it by mistake would replace its data.
         self.accept_peer = None if is_alone else connections.accept
-        member.discovery.on_addresses = self.connect
-        member.discovery.unlinked_peer = connections.unlinked_peer
-        member.discovery.is_alias = connections.is_listed
 
     def start(self) -> None:
-        """Take part in the set; before the node listens.
+        """Take part in the set. Call this before the node listens.
 
-        :raise StartError: its epoch cannot be written.
+        :raise StartError: if its epoch cannot be written.
         """
         self.member.start()
         if self.member.peers.failed is not None:
             raise StartError(f"The epoch cannot be kept: {self.member.peers.failed}.")
 
     def connect(self) -> None:
-        """Connect to the other members; when the node listens."""
+        """Connect to the other members. Call this once the node listens."""
         member = self.member
         self._connections.set_addresses(() if member.withdrawn else member.discovery.addresses())
+
+    def unlinked_peer(self) -> str | None:
+        """Name a node that accepts connections but is not linked, and say why; None for none."""
+        return self._connections.unlinked_peer()
+
+    def is_alias(self, address: str) -> bool:
+        """Whether an address is a second name of this node or of a connected one."""
+        return self._connections.is_listed(address)
 
     def hand_over(self) -> Deferred[None]:
         """Let another member become primary; fires with None when this node may stop."""
@@ -190,7 +196,7 @@ class Replicas:
         return flushed.addCallback(lambda _: replica.journal.log.acknowledge())
 
     def stop(self) -> Deferred[None]:
-        """Take part no longer; fires with None when the connections to other nodes are closed."""
+        """Stop taking part; fires with None when the connections to other nodes are closed."""
         self.member.stop()
         return self._connections.stop()
 

@@ -20,13 +20,13 @@ from nuntwist.cluster.election.messages import Rank
 from nuntwist.cluster.election.states import Effect, Persist, Send, State, StateChanged
 from nuntwist.cluster.election.voter import Voter
 from nuntwist.errors import NO_PRIMARY, CommandError
-from nuntwist.interfaces import IElection, IElectionKind, find_plugin
+from nuntwist.interfaces import IElection, IElectionEvents, IElectionKind, find_plugin
 from nuntwist.values import Epoch
 
 _ROLES: Final = frozenset((State.PRIMARY, State.FOLLOWING))
 
 
-@implementer(IElection)
+@implementer(IElection, IElectionEvents)
 class BullyElection:
     """Runs the state machine :class:`Bully` for a node.
 
@@ -51,8 +51,8 @@ class BullyElection:
             *voter.epoch,
             survives=options.quorum == "none",
             at_once=options.size <= 1 and set(members) == {voter.peers.me},
+            may_be_primary=lambda one: may_be_primary(voter.peers.address_of(one)),
         )
-        self.machine.may_be_primary = lambda one: may_be_primary(voter.peers.address_of(one))
         self.number = 0
         self.primary: int | None = None
         self.eligible = may_be_primary(options.address)
@@ -65,15 +65,21 @@ class BullyElection:
 
     def start(self) -> None:
         """Take part; see :class:`nuntwist.interfaces.IElection`."""
-        voter, machine = self._voter, self.machine
-        voter.peers.handlers.update(dict.fromkeys(HANDLERS, self._received))
-        voter.on_update = self._run
+        self._peers.handlers.update(dict.fromkeys(HANDLERS, self._received))
         self._is_started = True
-        voter.on_log_received = lambda node, number: machine.log_received(
-            node, number, voter.peers.clock.seconds()
-        )
-        voter.on_log_acknowledged = machine.log_acknowledged
         self._run()
+
+    def update(self) -> None:
+        """Act on changes of the set; see :class:`nuntwist.interfaces.IElectionEvents`."""
+        self._run()
+
+    def log_received(self, node: int, number: int) -> None:
+        """Count data from the primary as a heartbeat."""
+        self.machine.log_received(node, number, self._peers.clock.seconds())
+
+    def log_acknowledged(self, node: int, number: int, sent: float) -> None:
+        """Count an acknowledgement as the reply to a heartbeat."""
+        self.machine.log_acknowledged(node, number, sent)
 
     def stop(self) -> None:
         """Take part no longer."""
@@ -91,8 +97,8 @@ class BullyElection:
         self._run()
 
     def confirm(self) -> Deferred[None]:
-        """Find out whether this node is still primary. Those who ask share one heartbeat, and the
-        next one is sent when that is answered."""
+        """Find out whether this node is still primary. Concurrent callers share one heartbeat, and
+        the next one is sent when that is answered."""
         done: Deferred[None] = Deferred()
         now = self._peers.clock.seconds()
         self._confirming.append((now, done))
@@ -128,7 +134,7 @@ class BullyElection:
 
     def _run(self) -> None:
         """Execute all effects, and set the timer."""
-        # If an effect has caused this, what follows from it is executed after the others.
+        # A call from within an effect returns at once; the running loop executes the new effects.
         if self._is_running or not self._is_started:
             return
         self._is_running = True
@@ -154,7 +160,7 @@ class BullyElection:
             voter.peers.send(effect.to, effect.message)
             return True
         is_role = not _ROLES.isdisjoint((effect.before, effect.after))
-        # The steps in between repeat for as long as there is no majority.
+        # Log other transitions at debug level: they repeat while there is no majority.
         voter.record(self._describe(effect), LogLevel.info if is_role else LogLevel.debug)
         if is_role:
             self.primary = None
@@ -174,7 +180,7 @@ class BullyElection:
         return f"{line}, {self._peers.names(turned.other.node)} {_words(turned.other)}"
 
     def _answer(self, until: float, is_primary: bool) -> None:
-        """Answer those who asked :meth:`confirm` until a time."""
+        """Answer the calls of :meth:`confirm` that were made up to the time ``until``."""
         answered = [done for asked, done in self._confirming if asked <= until]
         self._confirming = [one for one in self._confirming if one[0] > until]
         if answered and self._confirming:
@@ -236,7 +242,7 @@ class Unopposed:
 class BullyKind:
     """Makes elections of the usual kind.
 
-    :param may_be_primary: whether the node at an address may be primary, in the eyes of a voter.
+    :param may_be_primary: whether the node at an address may be primary, given a voter.
     """
 
     def __init__(self, name: str, may_be_primary: Callable[[Voter, str], bool]) -> None:
@@ -263,7 +269,7 @@ _BUILT_IN: Final[dict[str, IElectionKind]] = {"bully": BULLY, "fixed": FIXED}
 def find_election(name: str) -> IElectionKind:
     """Find a kind of election by name.
 
-    :raise StartError: there is none.
+    :raise StartError: if there is none.
     """
     asked = f"election {name!r}, which NUN_ELECTION asks for"
     found: IElectionKind = find_plugin(IElectionKind, _BUILT_IN, name, asked)

@@ -50,7 +50,7 @@ class StateSwap:
         pairs: list[tuple[Database, Database]] = []
 
         def tell() -> int:
-            # First, because some sessions may have lost the permission to read these keys.
+            # Check rights first; some sessions may no longer be allowed to read these keys.
             self._access.recheck_all()
             for database, before in pairs:
                 self._access.apply_missed_sign_outs(database, before)
@@ -124,7 +124,7 @@ def is_same(admin: Database, coming: Database, old: Database, new: Database | No
 def differ(old: Op | None, new: Op | None) -> bool:
     """Whether watchers that know one entry of a key need an event for the other."""
     if old is None or new is None:
-        # A tombstone is no value either.
+        # A tombstone counts as a missing key.
         return old is not new and (old or new or ())[VALUE : VALUE + 1] != (None,)
     # A key in conflict keeps its value; its watchers get an event when the conflict is resolved.
     return old[VALUE] != new[VALUE] or old[VERSION] != new[VERSION] != IN_RESOLUTION

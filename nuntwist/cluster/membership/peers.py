@@ -25,7 +25,7 @@ from nuntwist.cluster.replication.sender import Progress
 from nuntwist.cluster.transport.handshake import Peer
 
 COPY_SECONDS: Final = 5.0
-"""A process that is refused for so long is no restarted node, but a copy."""
+"""A process that is refused for this many seconds is a copy, not a restarted node."""
 
 
 class Link(Protocol):
@@ -76,7 +76,7 @@ class LinkTable(dict[int, Link]):
     def refuse(self, copy: Peer, first: str, seconds: float = 0.0) -> None:
         """Log once that a process uses the id of another one.
 
-        :param first: the address of that one.
+        :param first: the address of the process that had the id first.
         :param seconds: how long the process must have been refused.
         """
         now = self._seconds()
@@ -113,21 +113,28 @@ class Peers:
     :param options: the settings of the operator.
     :param clock: IReactorTime.
     :param membership: the members; its ``set_id`` is 0 while there is no set.
+    :param on_in_sync: called when ``in_sync_with`` has changed.
     :ivar is_logged: whether the log has that list. A node that joins a set, or creates one, has
         not logged it yet.
     :ivar links: the connections, by node id.
     :ivar hellos: the last ``Hello`` of each connected node, which may be of another set.
-    :ivar progress: all that this node knows of each other one as its primary.
+    :ivar progress: what this node, as the primary, knows of each secondary.
     :ivar handlers: functions that take the sender and a message, by the class of the message.
     :ivar number: the current epoch, as the election has reported it.
     :ivar primary: the id of its primary; None if there is none.
     :ivar in_sync_with: the primary whose log this node's log continues; its own id if it is the
         primary and takes writes, else None.
     :ivar failed: why this node takes part no longer; None while it does.
-    :ivar on_in_sync: called when ``in_sync_with`` has changed.
     """
 
-    def __init__(self, me: int, options: SetOptions, clock: Any, membership: Membership) -> None:
+    def __init__(
+        self,
+        me: int,
+        options: SetOptions,
+        clock: Any,
+        membership: Membership,
+        on_in_sync: Callable[[], None],
+    ) -> None:
         self.me = me
         self.options = options
         self.clock = clock
@@ -142,7 +149,7 @@ class Peers:
         self.primary: int | None = None
         self.in_sync_with: int | None = None
         self.failed: str | None = None
-        self.on_in_sync: Callable[[], None] = lambda: None
+        self._on_in_sync = on_in_sync
 
     @property
     def set_id(self) -> int:
@@ -193,4 +200,4 @@ class Peers:
         """Set ``in_sync_with``, and report a change."""
         if node != self.in_sync_with:
             self.in_sync_with = node
-            self.on_in_sync()
+            self._on_in_sync()

@@ -40,7 +40,8 @@ class Secondary:
     """What one node does as a secondary.
 
     :param installer: installs a full sync.
-    :param caught_up: called when all is applied that the primary has reported as committed.
+    :param caught_up: called when this node has applied all entries that the primary has reported as
+        committed.
     :ivar stream: receives the log; None while this node follows no primary.
     :ivar full_sync: receives the state.
     :ivar integrity: whether the log here has all that this node has acknowledged.
@@ -124,7 +125,8 @@ class Secondary:
     def _received(self, node: int, message: Message) -> None:
         if (node, message.number) != (self._peers.primary, self._peers.number):
             return
-        self._voter.on_log_received(node, message.number)
+        if (events := self._voter.events) is not None:
+            events.log_received(node, message.number)
         try:
             if isinstance(message, Append):
                 self._append(message)
