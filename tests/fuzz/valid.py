@@ -7,7 +7,6 @@ import json
 import random
 from pathlib import Path
 
-from nuntwist.dialects.classic.replies import OK, Reply
 from twisted.internet.defer import execute
 
 from nuntwist.access.secrets import hash_secret
@@ -22,6 +21,7 @@ from nuntwist.cluster.full_sync.messages import SyncBegin
 from nuntwist.cluster.membership.members import Hello, MemberList, Membership
 from nuntwist.cluster.replication.messages import Append, LogSummary
 from nuntwist.cluster.transport.frames import encode as framed
+from nuntwist.dialects.classic.encoding import OK, Reply
 from nuntwist.files import MemoryFiles
 from nuntwist.interfaces import SnapshotHeader
 from nuntwist.oplog.record import encode

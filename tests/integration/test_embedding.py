@@ -8,8 +8,9 @@ import sys
 from pathlib import Path
 
 import pytest
-from tests.integration.harness import LIMIT, clean_environment
 from tests.ports import free_ports
+
+from tests.support.harness import LIMIT, clean_environment
 
 SET_OF_THREE = """
 import gc, signal, sys

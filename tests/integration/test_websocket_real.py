@@ -10,10 +10,10 @@ import threading
 from pathlib import Path
 
 import pytest
-from nuntwist.dialects.classic.replies import LINES
 
 from nuntwist.counters import Counters
 from nuntwist.database.limits import Limits
+from nuntwist.dialects.classic.encoding import LINES
 from nuntwist.sessions.output import Delivery
 from nuntwist.sessions.session import Session
 from tests.support.fixtures import Start

@@ -14,7 +14,6 @@ from typing import Any, Final
 
 import pytest
 from msgspec import structs
-from nuntwist.dialects.classic.replies import OK
 from twisted.internet.defer import succeed
 
 from nuntwist.cluster.election.bully import Bully
@@ -29,6 +28,7 @@ from nuntwist.cluster.replication.read_index import ReadIndex
 from nuntwist.cluster.replication.receiver import LogReceiver
 from nuntwist.cluster.replication.replica import Replica
 from nuntwist.cluster.replication.sender import last_index
+from nuntwist.dialects.classic.encoding import OK
 from nuntwist.engine.arbitration import Arbitration
 from nuntwist.engine.changes import Changes
 from nuntwist.engine.history import History
@@ -319,7 +319,7 @@ def decide_what_is_decided(patch: Patch) -> None:
             return usual(self, client, *arguments)
         except CommandError:
             _, _, key, version, value = arguments
-            self.pipeline.change(client.database, SET, key, value, version + 1)
+            self.pipeline.state.change(client.database, SET, key, value, version + 1)
             return OK
 
     patch.setattr(Conflicts, "resolve", resolve)

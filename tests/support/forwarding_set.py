@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from nuntwist.dialects.classic.replies import Reply
-
 from nuntwist.cluster.forwarding.executor import Executor
 from nuntwist.cluster.forwarding.forwarder import Forwarder
 from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward
+from nuntwist.dialects.classic.encoding import Reply
 from nuntwist.testing import LineConnection
 from tests.support.memory_set import MemorySet
 

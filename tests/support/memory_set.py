@@ -8,6 +8,7 @@ from collections.abc import Callable
 from twisted.internet.error import ConnectionDone
 from twisted.python.failure import Failure
 
+from nuntwist.calls.requests import Concern
 from nuntwist.cluster.election.hard_state import Identity
 from nuntwist.cluster.election.kinds import BULLY
 from nuntwist.cluster.election.states import State, Timing
@@ -15,7 +16,6 @@ from nuntwist.cluster.member import Member
 from nuntwist.cluster.membership.members import CHECK_SECONDS, SetOptions
 from nuntwist.cluster.transport.handshake import Handshake, Peer
 from nuntwist.database.limits import Limits
-from nuntwist.dialects.classic.parser import Concern
 from nuntwist.files import MemoryFiles
 from nuntwist.interfaces import IElectionKind, IOplog
 from nuntwist.net.peer import PeerProtocol
@@ -153,6 +153,7 @@ class MemorySet:
         others = tuple(f"node-{other}:3014" for other in self.ids if other != me)
         member = self.members[me] = Member(
             identity,
+            node.node.pipeline,
             replica_of(node.node),
             installer_of(node.node, disk, threads),
             node.node.arbitration,
@@ -165,7 +166,7 @@ class MemorySet:
             Inviter(self, me),
         )
         node.node.pipeline.journal.majority = self.concern.majority
-        node.node.pipeline.concerns.default = self.concern
+        node.node.pipeline.batches.concerns.default = self.concern
         node.node.replica_set = member.status
         member.start()
         self.clock.callLater(1.0, self._tick, me, oplog)

@@ -11,12 +11,12 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from hypothesis import given
 from hypothesis import strategies as st
-from nuntwist.dialects.classic.replies import DENIED, NO_DATABASE, Reply
-from nuntwist.dialects.classic.replies import OK as OK_REPLY
 from twisted.internet.defer import execute
 
 from nuntwist.access.signed_tokens import LONGEST_TOKEN, MOST_KEYS, check, keys_from
 from nuntwist.cluster.forwarding.requests import ClientIdentity
+from nuntwist.dialects.classic.encoding import DENIED, NO_DATABASE, Reply
+from nuntwist.dialects.classic.encoding import OK as OK_REPLY
 from nuntwist.errors import CommandError
 from nuntwist.files import MemoryFiles
 from nuntwist.oplog.log import FileOplog

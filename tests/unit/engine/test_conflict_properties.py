@@ -356,7 +356,7 @@ def take_each_answer(patch: Patch) -> None:
             return usual(self, client, *arguments)
         except Exception:
             _, _, key, version, value = arguments
-            self.pipeline.change(client.database, SET, key, value, version + 1)
+            self.pipeline.state.change(client.database, SET, key, value, version + 1)
             raise
 
     patch.setattr(Conflicts, "resolve", resolve)

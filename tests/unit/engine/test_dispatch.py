@@ -6,9 +6,9 @@ from typing import Any
 from unittest import mock
 
 import pytest
-from nuntwist.dialects.classic.replies import LINES, OK, Reply
 from twisted.internet.defer import Deferred
 
+from nuntwist.dialects.classic.encoding import LINES, OK, Reply
 from nuntwist.dialects.classic.framing import TOO_LONG
 from nuntwist.dialects.classic.parser import Request
 from nuntwist.engine.dispatch import Dispatcher

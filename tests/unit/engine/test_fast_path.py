@@ -52,7 +52,7 @@ def play(
     watcher.taken()
     for number, chunk in enumerate(chunks):
         if number == refused:
-            node.node.pipeline.commit()
+            node.node.pipeline.batches.commit()
             node.node.pipeline.journal.refusal = b"not now"
         if framed:
             data = b"".join(client_frame(text.encode()) for text in chunk)
@@ -92,8 +92,8 @@ def test_single_commands_take_it_even_after_the_time_of_a_turn(framed: bool) -> 
     client.taken()
     client.send("watch b")
     pipeline = node.node.pipeline
-    pipeline.open_turn()
-    pipeline.deadline = -1.0
+    pipeline.scheduler.open_turn()
+    pipeline.scheduler.deadline = -1.0
     for text in (b"set a 1", b"get a", b"get none", b"set b 2"):
         client.protocol.dataReceived(client_frame(text) if framed else text + b"\n")
     assert (pipeline.counters.sets, pipeline.counters.gets) == (1, 2)

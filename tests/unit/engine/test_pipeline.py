@@ -274,7 +274,7 @@ class Ticking(MemoryNode):
             clock.now += seconds
             return clock.now
 
-        self.node.pipeline.seconds = look
+        self.node.pipeline.scheduler.seconds = look
 
 
 def test_a_turn_that_is_over_leaves_the_rest_to_the_next() -> None:
@@ -303,7 +303,7 @@ def test_a_change_for_many_is_sent_a_share_a_turn() -> None:
     writer = connect(node)
     writer.protocol.dataReceived(b"set k 1\n")
     shares = []
-    node.node.pipeline.commit()
+    node.node.pipeline.batches.commit()
     while node.node.pipeline.delivery.busy:
         shares.append(sum(bool(watcher.taken()) for watcher in watchers))
         node.node.pipeline.delivery.pump()

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from nuntwist.dialects.classic.replies import LINES
 
+from nuntwist.dialects.classic.encoding import LINES
 from nuntwist.sessions.session import GONE, Session
 from nuntwist.testing import MemoryNode
 
@@ -19,7 +19,7 @@ def test_a_session_does_not_wait_for_a_crowd_of_the_other_kind(is_logged_in: boo
     clients = [Session(GONE, LINES, "") for _ in range(100)]
     for client in clients:
         client.admin = (client is clients[-1]) == is_logged_in
-        pipeline.enqueue(client)
+        pipeline.scheduler.enqueue(client)
     node.settle()
     assert clients[-1] in run[:2]
     assert len(run) == 100

@@ -33,7 +33,7 @@ class Busy:
         self.now = 0.0
         self.count = 0
         self._patch = patch
-        self.node.node.pipeline.seconds = lambda: self.now
+        self.node.node.pipeline.scheduler.seconds = lambda: self.now
 
     def takes(self, seconds: float, owner: Any, name: str) -> None:
         """Let each call of a function take some time."""

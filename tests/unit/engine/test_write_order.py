@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from nuntwist.dialects.classic.parser import Concern
+from nuntwist.calls.requests import Concern
 from nuntwist.testing import MemoryNode, PageConnection, client_frame
 from tests.support.forwarding_set import at, formed
 from tests.support.memory_set import MemorySet

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from nuntwist.engine import arbitration
-from nuntwist.engine.arbitration import DecidedConflicts
+from nuntwist.operations.conflicts import DecidedConflicts
 from nuntwist.testing import MemoryNode
 from tests.support.memory_set import MemorySet
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from nuntwist.dialects.classic.replies import LINES
 
+from nuntwist.dialects.classic.encoding import LINES
 from nuntwist.sessions.lifecycle import Connections
 from nuntwist.sessions.session import GONE, SIGNED_OUT, Session
 from nuntwist.testing import MemoryNode

@@ -5,13 +5,13 @@ from __future__ import annotations
 import binascii
 
 import pytest
-from nuntwist.dialects.classic.replies import OK, Reply, failure
 
 from nuntwist.archives.format import Reader
 from nuntwist.cluster.election.kinds import FIXED
 from nuntwist.cluster.forwarding.executor import Executor
 from nuntwist.cluster.forwarding.forwarder import NOT_KEPT
 from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward, Outcome, RequestCipher
+from nuntwist.dialects.classic.encoding import OK, Reply, failure
 from nuntwist.engine import retries
 from nuntwist.files import MemoryFiles
 from nuntwist.testing import MemoryNode

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from nuntwist.dialects.classic.parser import Concern
+from nuntwist.calls.requests import Concern
 from nuntwist.testing import LineConnection
 from tests.support.cases import one_measured, sample, seeds
 from tests.support.forwarding_set import LateSet, at, formed, forwarder, rest, until_current

@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from nuntwist.dialects.classic.replies import (
+
+from nuntwist.dialects.classic.encoding import (
     DENIED,
     FRAMES,
     LINES,
