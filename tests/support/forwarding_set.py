@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from nuntwist.calls.results import WriteResult
 from nuntwist.cluster.forwarding.executor import Executor
 from nuntwist.cluster.forwarding.forwarder import Forwarder
 from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward
-from nuntwist.dialects.classic.encoding import Reply
 from nuntwist.testing import LineConnection
 from tests.support.memory_set import MemorySet
 
@@ -50,7 +50,7 @@ def forwarder(nodes: MemorySet, me: int) -> Forwarder:
 
 
 def run(
-    executor: Executor, items: Sequence[tuple[ClientIdentity, bytes]], heard: list[Reply]
+    executor: Executor, items: Sequence[tuple[ClientIdentity, bytes]], heard: list[WriteResult]
 ) -> None:
     """Let a primary run a request, in a session of its own."""
     opened: list[int] = []
