@@ -300,7 +300,7 @@ def test_where_too_many_wait_a_login_is_refused_and_counted(
     clients = [node.tcp() for _ in range(PER_ADDRESS + 6)]
     for number, client in enumerate(clients):
         client.send(f"use-db d wrong{number}\nping")
-    refused = f"error {TOO_MANY.decode()} \npong\nok \n"
+    refused = f"error {TOO_MANY.text} \npong\nok \n"
     assert [client.received() for client in clients[-3:]] == ["", refused, refused]
     assert node.node.counters.refused_logins == 2
     assert node.node.counters.failed_logins == 0

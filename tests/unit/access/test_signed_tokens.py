@@ -13,11 +13,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.internet.defer import execute
 
+from nuntwist.access.policy import Principal
 from nuntwist.access.signed_tokens import LONGEST_TOKEN, MOST_KEYS, check, keys_from
-from nuntwist.cluster.forwarding.requests import ClientIdentity
-from nuntwist.dialects.classic.encoding import DENIED, NO_DATABASE, Reply
-from nuntwist.dialects.classic.encoding import OK as OK_REPLY
-from nuntwist.errors import CommandError
+from nuntwist.calls.results import WriteResult, Written
+from nuntwist.cluster.forwarding.requests import ClientIdentity, encode_call
+from nuntwist.dialects.classic.parser import parse
+from nuntwist.errors import DENIED, NO_DATABASE, CommandError
 from nuntwist.files import MemoryFiles
 from nuntwist.oplog.log import FileOplog
 from nuntwist.sessions.audit import Audit
@@ -592,18 +593,27 @@ def test_on_a_secondary_a_token_lets_do_the_same() -> None:
     assert client.received().endswith("token-expired d\n")
 
 
+def forwarded_set(
+    nodes: MemorySet, principal: Principal, key: bytes
+) -> tuple[ClientIdentity, bytes]:
+    """Return a ``set`` in the database ``d``, as a secondary sends it."""
+    node, call = nodes.nodes[1].node, parse(b"set %b 1" % key)
+    identity = ClientIdentity(node.catalogue.by_name[b"d"].number, principal)
+    return identity, encode_call(call, node.registry.operations[call.operation])
+
+
 def test_the_primary_looks_at_the_rights_once_more() -> None:
     nodes = set_with_keys()
-    number = nodes.nodes[1].node.catalogue.by_name[b"d"].number
-    heard: list[Reply] = []
+    heard: list[WriteResult] = []
     # As of a secondary that has let through what it should not have, and of a later version.
     items = [
-        (ClientIdentity(number, b"ana", False, rights), b"set %b 1" % key)
+        forwarded_set(nodes, Principal(b"ana", False, rights), key)
         for key, rights in ((b"b", b"w b"), (b"c", b"w b"), (b"b", b"q *"), (b"b", None))
     ]
     run(nodes.members[1].forwarding._executor, items, heard)
     nodes.run(0.1)
-    assert heard == [OK_REPLY, DENIED, DENIED, DENIED]
+    assert isinstance(heard[0], Written)
+    assert heard[1:] == [DENIED] * 3
     reader = nodes.nodes[1].admin("use-db d t")
     assert [reader.ask(f"get {key}") for key in "bc"] == [
         "value 1\nok \n",
@@ -642,11 +652,10 @@ def test_a_write_that_waited_for_a_primary_beyond_the_end_of_its_token_is_refuse
 
 def test_the_primary_looks_at_the_end_of_a_token() -> None:
     nodes = set_with_keys()
-    number = nodes.nodes[1].node.catalogue.by_name[b"d"].number
-    heard: list[Reply] = []
+    heard: list[WriteResult] = []
     now = EPOCH_2026 + nodes.clock.seconds()
     items = [
-        (ClientIdentity(number, b"ana", admin, rights, until), b"set b 1")
+        forwarded_set(nodes, Principal(b"ana", admin, rights, until), b"b")
         for admin, rights, until in (
             (False, b"w b", now + 1.0),
             (False, b"w b", now),
@@ -657,7 +666,8 @@ def test_the_primary_looks_at_the_end_of_a_token() -> None:
     run(nodes.members[1].forwarding._executor, items, heard)
     nodes.run(0.1)
     # As for whoever has not selected a database, an admin too.
-    assert heard == [OK_REPLY, NO_DATABASE, NO_DATABASE, NO_DATABASE]
+    assert heard[1:] == [NO_DATABASE] * 3
+    assert isinstance(heard[0], Written)
 
 
 def test_keys_are_changed_from_any_node_and_let_go_on_all() -> None:

@@ -8,6 +8,7 @@ import pytest
 
 from nuntwist.database.limits import Limits
 from nuntwist.engine.arbitration import AT_ONCE
+from nuntwist.errors import Error, ErrorKind
 from nuntwist.testing import FrameConnection, LineConnection, MemoryNode
 
 UNRESOLVED = "error $$conflitct unresolved"
@@ -212,7 +213,7 @@ def test_a_decision_that_is_refused_can_be_sent_again(case: Case) -> None:
     case.conflicts("a")
     (message,) = client.received()
     journal = case.node.node.pipeline.journal
-    journal.refuse(b"full")
+    journal.refuse(Error(ErrorKind.UNAVAILABLE, b"full"))
     assert decide(client, message) == ["error full \n"]
     journal.refuse(None)
     assert decide(client, message) == ["ok \n"]

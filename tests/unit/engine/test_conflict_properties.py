@@ -10,19 +10,20 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import wraps
 from typing import Any, Final
 
 import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
+from nuntwist.access.policy import Policy
 from nuntwist.database.database import Database
 from nuntwist.database.limits import Limits
 from nuntwist.engine.arbitration import Arbitration
-from nuntwist.engine.pipeline import Pipeline
+from nuntwist.engine.state_machine import StateMachine
 from nuntwist.files import MemoryFiles
 from nuntwist.operations.conflicts import Conflicts
-from nuntwist.sessions.session import Session
 from nuntwist.testing import FrameConnection, LineConnection
 from nuntwist.values import IN_RESOLUTION, SET, VALUE, VERSION, Op
 from tests.support.restarts import killed, snapshot, start
@@ -310,14 +311,14 @@ Patch = pytest.MonkeyPatch
 
 def forget_the_version_before(patch: Patch) -> None:
     """What a key had before its conflicts is not kept with them."""
-    usual = Pipeline.change
+    usual = StateMachine.change
 
-    def change(self: Pipeline, database: Database, kind: int, key: bytes, *rest: Any) -> Op:
-        if rest and rest[0].startswith(b"resolve "):
+    def change(self: StateMachine, database: Database, kind: int, key: bytes, *rest: Any) -> Op:
+        if rest and rest[0] and rest[0].startswith(b"resolve "):
             rest = rest[0], 0
         return usual(self, database, kind, key, *rest)
 
-    patch.setattr(Pipeline, "change", change)
+    patch.setattr(StateMachine, "change", change)
 
 
 def lose_one_of_a_chain_at_a_restart(patch: Patch) -> None:
@@ -344,19 +345,20 @@ def forget_the_order_at_a_restart(patch: Patch) -> None:
 
 def send_to_anybody(patch: Patch) -> None:
     """Rights do not count."""
-    patch.setattr(Session, "may", lambda self, letter, key: True)
+    patch.setattr(Policy, "allows", lambda self, action, key: True)
 
 
 def take_each_answer(patch: Patch) -> None:
     """An answer to what is decided already counts."""
     usual = Conflicts.resolve
 
+    @wraps(usual)
     def resolve(self: Any, client: Any, *arguments: Any) -> Any:
         try:
             return usual(self, client, *arguments)
         except Exception:
             _, _, key, version, value = arguments
-            self.pipeline.state.change(client.database, SET, key, value, version + 1)
+            self.writer.state.change(client.database, SET, key, value, version + 1)
             raise
 
     patch.setattr(Conflicts, "resolve", resolve)

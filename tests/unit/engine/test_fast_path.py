@@ -2,15 +2,23 @@
 
 from __future__ import annotations
 
+from contextlib import AbstractContextManager
+from unittest import mock
+
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from nuntwist.engine import fast_path
-from nuntwist.testing import MemoryNode, client_frame
+from nuntwist.errors import Error, ErrorKind
+from nuntwist.testing import EPOCH_2026, MemoryNode, client_frame
 from nuntwist.values import STAMP
 
-KEYS = st.sampled_from(["a", "b", "name", "é", "$connections", "$$token", "", "x" * 200])
+NOT_NOW = Error(ErrorKind.UNAVAILABLE, b"not now")
+ODD_KEYS = ["%2e%2e", "..", "a\\..\\b", "a\xa0b", "\u3000", "a\x85", "a\u2028b", "a\tb", "*", "a*"]
+KEYS = st.sampled_from(
+    ["a", "b", "name", "é", "$connections", "$$token", "", "x" * 200]
+) | st.sampled_from(ODD_KEYS)
 VALUES = st.one_of(
     st.sampled_from(["", "1", "v", " v ", "a b  c", "$x", "a;b", "é", "x" * 200, "y" * 70_000]),
     st.text(max_size=20).filter(lambda t: "\n" not in t),
@@ -30,6 +38,11 @@ COMMANDS = st.one_of(
     ),
 )
 CHUNKS = st.lists(st.lists(COMMANDS, min_size=1, max_size=8), min_size=1, max_size=6)
+EACH_ODD_KEY = [[f"get {key}", f"set {key} 1", f"set {key} 2", f"get {key}"] for key in ODD_KEYS]
+
+
+def without_fast_path() -> AbstractContextManager[object]:
+    return mock.patch.object(fast_path, "run", lambda pipeline, client, lines, at, stop: at)
 
 
 def play(
@@ -53,7 +66,7 @@ def play(
     for number, chunk in enumerate(chunks):
         if number == refused:
             node.node.pipeline.batches.commit()
-            node.node.pipeline.journal.refusal = b"not now"
+            node.node.pipeline.journal.refusal = NOT_NOW
         if framed:
             data = b"".join(client_frame(text.encode()) for text in chunk)
         else:
@@ -70,16 +83,46 @@ def play(
 @given(
     framed=st.booleans(), one_turn=st.booleans(), chunks=CHUNKS, refused=st.sampled_from([0, 2, 99])
 )
+@example(framed=False, one_turn=False, chunks=EACH_ODD_KEY, refused=99)
+@example(framed=True, one_turn=True, chunks=EACH_ODD_KEY, refused=99)
 def test_same_as_the_general_path(
     framed: bool, one_turn: bool, chunks: list[list[str]], refused: int
 ) -> None:
     hot = play(chunks, framed, one_turn, refused)
-    run, fast_path.run = fast_path.run, lambda pipeline, client, lines, at, stop: at
-    try:
-        general = play(chunks, framed, one_turn, refused)
-    finally:
-        fast_path.run = run
-    assert hot == general
+    with without_fast_path():
+        assert play(chunks, framed, one_turn, refused) == hot
+
+
+@pytest.mark.parametrize("framed", [False, True])
+@pytest.mark.parametrize("together", [False, True])
+def test_same_for_keys_with_lifetimes(framed: bool, together: bool) -> None:
+    def run() -> object:
+        node = MemoryNode()
+        node.admin("create-db d tok")
+        page, client = node.page("d", session="s"), node.ws() if framed else node.tcp()
+        client.send("use-db d tok")
+        page.call("set", key="present", value=1, ephemeral=True)
+        for key, ttl_ms in (("overdue", 1_000), ("timed", 9_000), ("untouched", 9_000)):
+            page.call("set", key=key, value=1, ttl_ms=ttl_ms)
+        # The time passes before the timer that removes the key has run.
+        with mock.patch("nuntwist.testing.EPOCH_2026", EPOCH_2026 + 2.0):
+            keys = ("plain", "overdue", "timed", "present")
+            steps = (("get", ""), ("set", " 2"), ("get", ""))
+            texts = [f"{word} {key}{value}" for word, value in steps for key in keys]
+            sent = [client_frame(t.encode()) if framed else f"{t}\n".encode() for t in texts]
+            for data in [b"".join(sent)] if together else sent:
+                client.deliver(data)
+        answers = client.taken()
+        assert answers.count(b"value <Empty>") == 2
+        page.close()
+        node.clock.advance(60.0)
+        left = node.page("d").call("get", pattern="*")["entries"]
+        assert [entry["key"] for entry in left] == sorted(keys)
+        return answers, [op[:2] + op[4:] for batch in node.oplog.read(1) for op in batch]
+
+    hot = run()
+    with without_fast_path():
+        assert run() == hot
 
 
 @pytest.mark.parametrize("framed", [False, True])
@@ -134,7 +177,7 @@ def test_reads_are_on_it_where_writes_are_refused(taken: list[int]) -> None:
     client = node.tcp()
     client.send("use-db d t")
     client.received()
-    node.node.pipeline.journal.refusal = b"not now"
+    node.node.pipeline.journal.refusal = NOT_NOW
     taken.clear()
     client.send("get a\nget b\nset a 2\nget a")
     assert taken == [2, 1]

@@ -7,6 +7,7 @@ from typing import NoReturn
 import pytest
 from twisted.logger import capturedLogs
 
+from nuntwist.calls.call import Operation
 from nuntwist.database.limits import Limits
 from nuntwist.testing import LineConnection, MemoryNode
 from nuntwist.values import INDEX, KEY
@@ -379,7 +380,7 @@ def test_an_error_in_a_later_turn_ends_that_connection_alone(
     def broken(*arguments: object) -> NoReturn:
         raise ZeroDivisionError
 
-    monkeypatch.setitem(node.node.pipeline.dispatcher.handlers, "ping", broken)
+    monkeypatch.setitem(node.node.registry.operations, "ping", Operation(broken))
     bad, good = connect(node), connect(node)
     bad.transport.producer.pauseProducing()
     bad.protocol.dataReceived(b"get k\nping\nget k\n")

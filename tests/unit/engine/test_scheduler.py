@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from nuntwist.access.policy import Principal
 from nuntwist.dialects.classic.encoding import LINES
 from nuntwist.sessions.session import GONE, Session
 from nuntwist.testing import MemoryNode
@@ -15,10 +16,10 @@ def test_a_session_does_not_wait_for_a_crowd_of_the_other_kind(is_logged_in: boo
     pipeline = node.node.pipeline
     run: list[Session] = []
     # Each session takes a whole turn.
-    vars(pipeline).update(seconds=lambda: len(run), resume=run.append)
+    vars(pipeline.scheduler).update(seconds=lambda: len(run), _resume=run.append)
     clients = [Session(GONE, LINES, "") for _ in range(100)]
     for client in clients:
-        client.admin = (client is clients[-1]) == is_logged_in
+        client.principal = Principal(admin=(client is clients[-1]) == is_logged_in)
         pipeline.scheduler.enqueue(client)
     node.settle()
     assert clients[-1] in run[:2]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -36,8 +37,8 @@ class Busy:
         self.node.node.pipeline.scheduler.seconds = lambda: self.now
 
     def takes(self, seconds: float, owner: Any, name: str) -> None:
-        """Let each call of a function take some time."""
-        function = owner[name] if isinstance(owner, dict) else getattr(owner, name)
+        """Let each call of a function, or of an operation in a dictionary, take some time."""
+        function = owner[name].run if isinstance(owner, dict) else getattr(owner, name)
 
         def slow(*arguments: Any, **named: Any) -> Any:
             self.now += seconds
@@ -45,7 +46,7 @@ class Busy:
             return function(*arguments, **named)
 
         if isinstance(owner, dict):
-            self._patch.setitem(owner, name, slow)
+            self._patch.setitem(owner, name, replace(owner[name], run=slow))
         else:
             self._patch.setattr(owner, name, slow)
 
@@ -86,10 +87,6 @@ def requests(busy: Busy) -> Connection:
     return Connection(busy.node, busy.node.site)
 
 
-def handlers(busy: Busy) -> dict[str, Any]:
-    return busy.node.node.pipeline.dispatcher.handlers
-
-
 def post(body: bytes) -> bytes:
     return b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body)
 
@@ -118,13 +115,13 @@ def test_commands_that_take_long(
     busy: Busy, connect: Callable[[Busy], Connection], data: bytes, count: int
 ) -> None:
     client = connect(busy)
-    busy.takes(MS, handlers(busy), "keys")
+    busy.takes(MS, busy.node.node.registry.operations, "keys")
     assert busy.longest(lambda: client.protocol.dataReceived(data)) <= LONGEST
     assert busy.count == count
 
 
 def test_one_long_command_of_each_of_many_connections(busy: Busy) -> None:
-    busy.takes(MS, handlers(busy), "keys")
+    busy.takes(MS, busy.node.node.registry.operations, "keys")
     clients = [lines(busy) for _ in range(100)]
 
     def arrive() -> None:

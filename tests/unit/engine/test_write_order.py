@@ -8,6 +8,7 @@ import pytest
 
 from nuntwist.calls.requests import Concern
 from nuntwist.testing import MemoryNode, PageConnection, client_frame
+from tests.support.backups import backup, restore
 from tests.support.forwarding_set import at, formed
 from tests.support.memory_set import MemorySet
 
@@ -86,3 +87,18 @@ def test_a_write_that_a_backup_contains_is_not_repeated_after_a_restore(mode: st
     assert page.call("increment", key="n", once=1, again=True)["data"]["kind"] == "outcome_unknown"
     assert page.call("increment", key="n", once=2, answered=0)["value"] == 2
     assert page.call("increment", key="n", once=1, again=True)["data"]["kind"] == "outcome_unknown"
+
+
+def test_nor_after_a_merge_into_a_database_that_knows_only_earlier_writes() -> None:
+    source, target = MemoryNode(), MemoryNode()
+    for node, count in ((source, 2), (target, 1)):
+        node.admin("create-db d tok")
+        page = node.page("d", session="s")
+        for once in range(1, count + 1):
+            page.call("increment", key=f"n{once}", once=once)
+    assert restore(target.admin(), backup(source, "d"), "merge")[0].startswith("restored")
+    page = target.page("d", session="s")
+    assert page.call("increment", key="n1", once=1, again=True)["value"] == 1
+    repeated = page.call("increment", key="n2", once=2, again=True)
+    assert repeated["data"]["kind"] == "outcome_unknown"
+    assert page.call("increment", key="n2", once=3, answered=2)["value"] == 2

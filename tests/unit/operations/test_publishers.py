@@ -24,4 +24,5 @@ def test_a_sender_cannot_be_forged_on_any_node() -> None:
         for more in ("", f',"from":"{ann}"', f',"session":"{ann}"'):
             body, path = f'{{"key":"chat","value":1{more}}}', b"/v1/db/d/publish?token=t"
             node.request(b"POST", body, path, b"Content-Type: application/json")
-        assert senders() == [sha256(ann.encode()).hexdigest()[:32], ""]
+        others = [sha256(secret.encode()).hexdigest()[:32] for secret in ("mal", ann)]
+        assert senders() == ["", *others, ""]

@@ -176,7 +176,7 @@ def test_a_stop_does_not_change_why_somebody_was_sent_away(node: MemoryNode) -> 
     node.frames.finish_all()
     assert ana.received_frames() == []
     ana.protocol.client.waiting = False
-    node.node.pipeline.resume(ana.protocol.client)
+    node.node.pipeline._resume(ana.protocol.client)
     assert ana.received_frames() == [(8, b"\x03\xf0signed out")]
 
 

@@ -13,8 +13,7 @@ import pytest
 from twisted.internet.task import Clock
 from twisted.logger import LogEvent, Logger, globalLogPublisher
 
-from nuntwist.dialects.classic.commands import TABLE, Kind
-from nuntwist.dialects.classic.parser import parse
+from nuntwist.dialects.classic.commands import BY_WORD, TABLE, Kind
 from nuntwist.logs import AUDIT_AGAIN_SECONDS, AuditFile
 from nuntwist.sessions.audit import Audit, shown
 from nuntwist.testing import MemoryNode
@@ -38,7 +37,7 @@ def noted() -> Iterator[list[tuple[str, ...]]]:
 
 def audited() -> MemoryNode:
     node = MemoryNode()
-    node.node.pipeline.dispatcher.audit = Audit(node.node.catalogue)
+    node.node.pipeline.dispatcher.audit = Audit(node.node.catalogue, node.node.registry.operations)
     return node
 
 
@@ -144,7 +143,9 @@ def test_a_secondary_notes_what_it_forwards_and_its_primary_the_rest(
 ) -> None:
     three = formed()
     for node in three.nodes.values():
-        node.node.pipeline.dispatcher.audit = Audit(node.node.catalogue)
+        node.node.pipeline.dispatcher.audit = Audit(
+            node.node.catalogue, node.node.registry.operations
+        )
     admin = three.nodes[2].admin("use-db d t")
     noted.clear()
     assert answers(three, admin, "create-user ana hush") == "ok \n"
@@ -174,7 +175,7 @@ def test_no_argument_that_is_secret_is_shown() -> None:
         texts = shown(command, [words[argument.kind] for argument in command.arguments])
         for argument, text in zip(command.arguments, texts, strict=True):
             assert ("hush" not in text) >= argument.secret
-    assert shown(parse(b"use-db d pass word more").command, (b"d", b"pass", b"word more")) == [
+    assert shown(BY_WORD[b"use-db"], (b"d", b"pass", b"word more")) == [
         "d",
         "***",
         "***",

@@ -75,7 +75,7 @@ def test_what_waits_holds_up_the_end(one: One) -> None:
     one.node.settle()
     assert "end" not in one.connection.told
     one.client.waiting = False
-    one.pipeline.resume(one.client)
+    one.pipeline._resume(one.client)
     one.node.settle()
     assert one.connection.told[-2:] == ["pong\nok \n", "end"]
 
@@ -107,7 +107,7 @@ def test_who_has_no_right_to_be_here_is_told_no_more(one: One) -> None:
     assert one.client.watching == {}
     assert not one.client.backlog
     one.client.waiting = False
-    one.pipeline.resume(one.client)
+    one.pipeline._resume(one.client)
     one.node.settle()
     assert one.client.database is None
     assert one.client.close_reason == SIGNED_OUT

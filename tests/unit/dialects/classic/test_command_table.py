@@ -4,24 +4,25 @@ from __future__ import annotations
 
 import pytest
 
-from nuntwist.dialects.classic.commands import (
-    BY_WORD,
-    TABLE,
-    Command,
-    Kind,
-    Needs,
-    help_line,
-    help_message,
-)
+from nuntwist.calls.call import INVALID, Needs, Operation
+from nuntwist.dialects.classic.commands import BY_WORD, TABLE, Command, Kind, help_line
+from nuntwist.operations.write_kinds import KINDS
 from nuntwist.testing import MemoryNode
 
 each_command = pytest.mark.parametrize("command", TABLE, ids=lambda command: command.word)
 
 
-def test_every_row_has_a_handler_and_every_handler_a_row() -> None:
-    handlers = MemoryNode().node.pipeline.dispatcher.handlers
-    classic = {word for word in handlers if not word.startswith("json-")}
-    assert classic == {command.word for command in TABLE}
+@pytest.fixture(scope="module")
+def operations() -> dict[str, Operation]:
+    return MemoryNode().node.registry.operations
+
+
+def test_every_row_has_an_operation_and_every_operation_a_row(
+    operations: dict[str, Operation],
+) -> None:
+    of_json = {"login", "list_entries", "watch_patterns", "transaction", "publish"}
+    unlisted = {INVALID, "write_secure", *of_json}
+    assert set(operations) - unlisted == {command.operation for command in TABLE}
 
 
 def test_no_word_is_given_twice() -> None:
@@ -43,30 +44,30 @@ def test_a_needed_argument_has_an_error_text(command: Command) -> None:
 
 
 @each_command
-def test_a_right_is_a_letter_for_a_key(command: Command) -> None:
-    assert command.right in ("", "r", "w", "i", "x")
-    if command.right:
+def test_a_right_is_declared_for_a_key(command: Command, operations: dict[str, Operation]) -> None:
+    operation = operations[command.operation]
+    if operation.right is not None:
         assert command.arguments[0].name == "KEY"
-        assert command.needs & Needs.DATABASE
+        assert operation.needs & Needs.DATABASE
+    if command.kind:
+        assert command.kind in KINDS
+        assert operation.writes
 
 
 @each_command
 def test_help_is_one_line(command: Command) -> None:
-    line = help_line(command)
+    line, client = help_line(command), MemoryNode().tcp()
     assert line.startswith(command.synopsis + ": ")
     assert "\n" not in line
-    assert help_message(command.word.encode()) == f"help {line}\n".encode()
-    for alias in command.aliases:
-        assert alias in line
-        assert help_message(alias.encode()) == help_message(command.word.encode())
+    for word in (command.word, *command.aliases):
+        assert word in line
+        assert client.ask(f"help {word}") == f"help {line}\nok \n"
 
 
 def test_help_has_a_line_a_command() -> None:
-    message = help_message(b"")
-    assert message is not None
-    lines = message.decode().splitlines()
-    assert lines == ["help ", *map(help_line, TABLE)]
-    assert help_message(b"nope") is None
+    client = MemoryNode().tcp()
+    assert client.ask("help").splitlines() == ["help ", *map(help_line, TABLE), "ok "]
+    assert client.ask("help nope") == "error unknown command: nope \n"
 
 
 def test_list_commands_lists_every_word() -> None:
@@ -82,12 +83,14 @@ def test_list_commands_lists_every_word() -> None:
 def test_what_a_command_needs_is_asked_for(command: Command) -> None:
     """A connection that has passed nothing is refused, by every command that needs something."""
     arguments = ["1"] * len(command.arguments)
-    answer = MemoryNode().tcp().ask(" ".join([command.word, *arguments]))
-    if command.needs & Needs.ADMIN and command.needs & Needs.DATABASE:
+    node = MemoryNode()
+    answer = node.tcp().ask(" ".join([command.word, *arguments]))
+    needs = node.node.registry.operations[command.operation].needs
+    if needs & Needs.ADMIN and needs & Needs.DATABASE:
         assert answer == "error To read security keys you must auth as an admin! \n"
-    elif command.needs & Needs.ADMIN:
+    elif needs & Needs.ADMIN:
         assert answer == "error Not auth \n"
-    elif command.needs:
+    elif needs:
         assert answer == "error no-db-selected\nerror error no-db-selected\n \n"
     else:
         assert "Not auth" not in answer

@@ -6,30 +6,26 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from nuntwist.dialects.classic.commands import (
-    BY_WORD,
-    INT64_MAX,
-    INT64_MIN,
-    TABLE,
-    VERSION_MAX,
-    VERSION_MIN,
-    Command,
-    Kind,
-)
-from nuntwist.dialects.classic.parser import SHOWN, parse, parse_number, shorten
-from nuntwist.errors import CommandError
+from nuntwist.calls.call import INVALID
+from nuntwist.database.json_values import whole_number
+from nuntwist.database.versions import VERSION_MAX, VERSION_MIN
+from nuntwist.dialects.classic.commands import BY_WORD, TABLE, Command, Kind
+from nuntwist.dialects.classic.parser import parse, split
+from nuntwist.errors import SHOWN, shorten
 
 WORDS = sorted(BY_WORD)
+INT64_MIN, INT64_MAX = -(2**63), 2**63 - 1
 
 
 def error_of(text: bytes) -> str:
-    with pytest.raises(CommandError) as caught:
-        parse(text)
-    return caught.value.message.decode()
+    call = parse(text)
+    assert call.operation == INVALID
+    assert call.error is not None
+    return call.error.message.decode()
 
 
 def arguments_of(text: bytes) -> tuple[object, ...]:
-    return parse(text).arguments
+    return split(text)[1]
 
 
 # -- it cannot be broken --
@@ -57,16 +53,13 @@ ANY_TEXT = st.one_of(
 @example(b"get k; extra")
 @example(b"get k\r extra")
 @example(b"set k a\n;b")
-def test_any_bytes_give_a_request_or_a_command_error(text: bytes) -> None:
-    try:
-        request = parse(text)
-    except CommandError as error:
-        message = error.message
+def test_any_bytes_give_a_call_or_an_error(text: bytes) -> None:
+    call = parse(text)
+    if call.error is None:
+        assert len(call.words) == len(BY_WORD[call.name.encode()].arguments)
     else:
-        assert len(request.arguments) == len(request.command.arguments)
-        return
-    assert 0 < len(message) < 200
-    message.decode()
+        assert 0 < len(call.error.message) < 200
+        call.error.message.decode()
 
 
 def test_aliases_are_the_same_command() -> None:
@@ -113,7 +106,7 @@ def test_error_texts(text: str, message: str) -> None:
 def test_a_missing_argument_is_told_by_the_table(command: Command) -> None:
     needed = [argument for argument in command.arguments if argument.default is None]
     if not needed:
-        parse(command.word.encode())
+        assert parse(command.word.encode()).error is None
         return
     for count in range(len(needed)):
         given_ones = [
@@ -174,7 +167,7 @@ def test_what_is_not_utf_8_is_refused(text: bytes) -> None:
     ],
 )
 def test_numbers(text: bytes, number: int | None) -> None:
-    assert parse_number(text) == number
+    assert whole_number(text, INT64_MIN, INT64_MAX) == number
 
 
 @pytest.mark.parametrize("version", [VERSION_MIN, VERSION_MAX, -2, -1, 0])

@@ -9,6 +9,8 @@ import pytest
 from nuntwist.testing import MemoryNode
 
 DOTTED = ["q/mal/../../q/victim/1", "..", ".", "../a", "./a", "a/..", "a/.", "a/./b"]
+DISGUISED = ["a\\..\\b", "a/..\\b", "a\\.", "%2e%2e", "a/%2E%2e/b", "a/.%2e", "a\\%2e\\b"]
+"""Browsers take a backslash for a slash, and ``%2e`` for a dot."""
 CLASSIC = ["cards/z*", "*", "a\tb", "a\x01", "a\u00a0b", "$mine", "q/../a"]
 
 
@@ -36,7 +38,18 @@ def test_a_key_with_a_dot_segment_is_not_written(node: MemoryNode, key: str) -> 
     assert page.call("get", pattern="*")["entries"] == []
 
 
-@pytest.mark.parametrize("key", [".env", "a/.b", "a/.../b", "a../b", "a/b.", "1.2"])
+@pytest.mark.parametrize("key", DISGUISED)
+def test_nor_is_a_key_that_a_browser_would_take_for_one(node: MemoryNode, key: str) -> None:
+    page = node.page("d")
+    for method in ("set", "merge", "increment", "publish"):
+        assert "no segment" in page.call(method, key=key, value=1)["message"]
+    assert status(node, b"PUT", "keys/" + quote(key, safe=""), "1") == 400
+    assert page.call("get", pattern="*")["entries"] == []
+
+
+@pytest.mark.parametrize(
+    "key", [".env", "a/.b", "a/.../b", "a../b", "a/b.", "1.2", "a\\b", "a%2e", "a/%2e%2e%2e"]
+)
 def test_other_dots_are_allowed(node: MemoryNode, key: str) -> None:
     page = node.page("d")
     page.call("set", key=key, value=1)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import gzip
 import re
 
-from nuntwist.dialects.jsonrpc.parser import METHODS
 from nuntwist.testing import MemoryNode
 from tests.support.documents import ROOT, blocks
 
@@ -13,7 +12,7 @@ PAGE = ROOT / "docs/reference/json.md"
 
 
 def test_each_parameter_is_explained() -> None:
-    for method in METHODS.values():
+    for method in MemoryNode().node.registry.methods.values():
         fields = method.params.__struct_fields__
         assert set(re.findall(r"\w+", method.takes)) <= set(fields)
         assert [name for name in fields if not re.search(rf"`\[?{name}\b", PAGE.read_text())] == []

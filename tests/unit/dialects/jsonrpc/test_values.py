@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
 from typing import Any
+from unittest import mock
 
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from nuntwist.dialects.jsonrpc.parser import METHODS
+from nuntwist.engine import fast_path_json
 from nuntwist.testing import MemoryNode, client_frame
 
 ODD = [
@@ -32,6 +34,7 @@ VALUES = st.recursive(
     lambda inner: st.lists(inner, max_size=3) | st.dictionaries(TEXTS, inner, max_size=3),
     max_leaves=6,
 )
+METHODS = MemoryNode().node.registry.methods
 SET = '{"id":1,"method":"set","params":{"key":"k","value":%s}}'
 
 
@@ -92,18 +95,30 @@ def test_other_texts_are_refused_as_values_and_read_as_strings(text: str) -> Non
     assert page.call("get", key="k")["value"] == text
 
 
-KEYS = st.sampled_from(["a", "b", "é", "a b", "a*", "$a", "", "\xa0", "x" * 5000])
+def assert_both_paths_agree(run: Callable[[bool], object]) -> None:
+    """Compare what a function returns with the fast path and without it."""
+    fast = run(True)
+    with mock.patch.object(fast_path_json, "run", lambda pipeline, client, lines, at, stop: at):
+        assert run(False) == fast
+
+
+ODD_KEYS = [
+    *("", "a b", "a*", "*", "a*b", "$a", "a$", "x" * 5000, "a\x7f", "a\x1f", "100%"),
+    *("\xa0", "a\x85", "a\u2028", "a\u3000b", "a\u200b", "a\ufeff"),
+    *(".", "..", ".a", "a/..", "a/./b", "a/.b", "%2e%2e", "a/%2E./b", "a/%2e", "a%2e"),
+    *("a\\b", "a\\..\\b", "a/..\\b", "a\\.", "..\\a"),
+]
+KEYS = st.sampled_from(["a", "b", "é"]) | st.sampled_from(ODD_KEYS)
 MORE = st.sampled_from([{}, {}, {}, {"ttl_ms": 5}, {"if_exists": False}])
 
 
 @given(
     st.lists(st.tuples(st.sampled_from(["set", "set", "remove"]), KEYS, VALUES, MORE), max_size=8)
 )
+@example([("set", key, 1, {}) for key in ODD_KEYS])
 def test_the_fast_path_answers_as_the_general_one(writes: list[Any]) -> None:
     def run(is_fast: bool) -> object:
         node = board()
-        if not is_fast:
-            node.node.pipeline.fast_messages = lambda pipeline, client, lines, at, stop: at
         page, watcher = node.page("board"), node.page("board")
         watcher.call("watch", patterns=["a*"])
         requests = [
@@ -116,7 +131,25 @@ def test_the_fast_path_answers_as_the_general_one(writes: list[Any]) -> None:
         assert bool(node.node.counters.sets) == is_fast
         return page.taken(), watcher.taken(), list(node.oplog.read(0))
 
-    assert run(True) == run(False)
+    assert_both_paths_agree(run)
+
+
+@pytest.mark.parametrize("lifetime", [{"ttl_ms": 5_000}, {"ephemeral": True}])
+def test_so_it_does_for_a_key_with_a_lifetime(lifetime: dict[str, Any]) -> None:
+    def run(is_fast: bool) -> object:
+        node = board()
+        page = node.page("board", session="secret")
+        for key in ("replaced", "kept"):
+            page.call("set", key=key, value=1, **lifetime)
+        answers = [page.call("set", key=key, value=2) for key in ("plain", "replaced", "replaced")]
+        page.close()
+        node.clock.advance(60.0)
+        left = node.page("board").call("get", pattern="*")["entries"]
+        assert [entry["key"] for entry in left] == ["plain", "replaced"]
+        assert bool(node.node.counters.sets) == is_fast
+        return answers, list(node.oplog.read(0))
+
+    assert_both_paths_agree(run)
 
 
 NUMBERS = st.sampled_from([0, 1, 2, 3, 4, 65, 67])
@@ -127,8 +160,6 @@ def test_so_it_does_for_numbered_writes_of_a_watcher_with_permissions(writes: li
     def run(is_fast: bool) -> object:
         node = board()
         node.admin("use-db board tok", "set-permissions all rw a*|rw b*")
-        if not is_fast:
-            node.node.pipeline.fast_messages = lambda pipeline, client, lines, at, stop: at
         page = node.page("board", session="secret")
         page.call("watch", patterns=["a*"])
         answers = [
@@ -138,7 +169,7 @@ def test_so_it_does_for_numbered_writes_of_a_watcher_with_permissions(writes: li
         assert bool(node.node.counters.sets) == is_fast
         return answers, page.told, list(node.oplog.read(0))
 
-    assert run(True) == run(False)
+    assert_both_paths_agree(run)
 
 
 def test_numbered_writes_that_come_together_store_their_session_once() -> None:
@@ -166,7 +197,6 @@ def test_bad_parameters_are_an_error_and_nothing_else(method: str) -> None:
         "value": {},
         "patterns": ["k"],
         "text": "ping",
-        "owner": "o",
     }
     good |= {"database": "board", "token": "tok", "operations": [{"key": "k", "value": 1}]}
     bad = [

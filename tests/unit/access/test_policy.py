@@ -1,0 +1,91 @@
+"""The policy: which rights a principal has on which keys."""
+
+from __future__ import annotations
+
+import pytest
+
+from nuntwist.access.policy import ADMIN, NO_RIGHTS, Action, Policy, Principal, policy_of
+from nuntwist.errors import DENIED, SECURE_KEY, CommandError, Error
+
+ANN = Principal(b"ann")
+
+
+def policy(text: bytes) -> Policy:
+    return policy_of(ANN, {b"ann": text})
+
+
+def letters(one: Policy, key: bytes) -> bytes:
+    """Return the letters of the actions that are allowed on a key."""
+    return b"".join(action.value for action in Action if one.allows(action, key))
+
+
+def refusal(one: Policy, action: Action, key: bytes) -> Error | None:
+    try:
+        one.check(action, key)
+    except CommandError as error:
+        return error.error
+    return None
+
+
+@pytest.mark.parametrize(
+    ("principal", "lists", "allowed"),
+    [
+        (Principal(), {}, b"rwixla"),
+        (Principal(), {b"ann": b"r *"}, b"rwixla"),
+        (Principal(), {b"all": b"r *"}, b"rl"),
+        (ANN, {}, b"l"),
+        (ANN, {b"all": b"rw *", b"bob": b"rw *"}, b"l"),
+        (ANN, {b"all": b"r *", b"ann": b"w *"}, b"wl"),
+        (ANN, {b"ann": b"rwz *"}, b"l"),
+        (Principal(b"ann", rights=b"i *"), {b"ann": b"rw *"}, b"il"),
+        (Principal(b"ann", rights=b""), {b"ann": b"rw *"}, b"l"),
+        (Principal(b"ann", admin=True), {b"ann": b"r other"}, b"rwixla"),
+    ],
+)
+def test_which_list_applies(
+    principal: Principal, lists: dict[bytes, bytes], allowed: bytes
+) -> None:
+    """A list without the letter ``l`` lets the names of all keys be listed."""
+    assert letters(policy_of(principal, lists), b"k") == allowed
+
+
+@pytest.mark.parametrize("action", Action)
+def test_a_letter_gives_only_its_action_and_only_on_its_keys(action: Action) -> None:
+    one = policy(action.value + b" cards/*|l -")
+    assert (letters(one, b"cards/1"), letters(one, b"other")) == (action.value, b"")
+    assert refusal(one, action, b"other") is DENIED
+
+
+@pytest.mark.parametrize("action", Action)
+def test_only_an_admin_uses_secure_keys(action: Action) -> None:
+    for key in (b"$$token", b"$$*"):
+        assert refusal(ADMIN, action, key) is None
+        for one in (policy_of(Principal(), {}), policy(b"rwixla *,$$*,=$$token"), NO_RIGHTS):
+            assert refusal(one, action, key) is SECURE_KEY
+            assert not one.allows(action, key)
+
+
+def test_a_key_that_a_pattern_has_found_needs_the_right_to_be_listed() -> None:
+    one, keys = policy(b"r a,b|l a,c"), (b"a", b"b", b"c")
+    assert [one.shows(key, is_named=True) for key in keys] == [True, True, False]
+    assert [one.shows(key, is_named=False) for key in keys] == [True, False, False]
+
+
+def test_a_pattern_is_refused_if_it_can_show_no_key() -> None:
+    one = policy(b"rl cards/*|r hidden/*|l names/*")
+    for pattern in (b"*", b"car*", b"cards/1*", b"hidden/1"):
+        assert refusal(one, Action.LIST, pattern) is None
+    for pattern in (b"other*", b"hidden/*", b"names/*", b"names/1"):
+        assert refusal(one, Action.LIST, pattern) is DENIED
+
+
+def test_whether_any_key_allows_an_action() -> None:
+    assert policy(b"r *|i =n").allows_any(Action.WRITE, Action.INCREMENT)
+    assert not policy(b"r *").allows_any(Action.WRITE, Action.INCREMENT)
+    assert not NO_RIGHTS.allows_any(*Action)
+    assert policy_of(Principal(), {}).allows_any(Action.WRITE)
+
+
+def test_policies_are_equal_if_their_lists_are() -> None:
+    assert policy(b"r *") == policy_of(Principal(b"bob", rights=b"r *"), {})
+    assert len({policy(b"r *"), policy(b"w *"), ADMIN, policy_of(Principal(), {}), NO_RIGHTS}) == 5

@@ -1,0 +1,60 @@
+"""A new kind of write needs one row among the kinds, and one in the classic table."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from nuntwist.access.policy import Action
+from nuntwist.calls.requests import Write
+from nuntwist.dialects.classic.commands import BY_WORD, write
+from nuntwist.operations.write_kinds import KINDS, WriteKind, given_text
+from nuntwist.testing import Connection
+from tests.support.forwarding_set import answers, at, formed
+from tests.support.memory_set import MemorySet
+
+
+def append(held: bytes | None, change: Write) -> bytes:
+    return (held or b"") + given_text(change)
+
+
+def post(nodes: MemorySet, me: int, method: str, **params: object) -> int:
+    """Call a method over REST, and return the status."""
+    connection, body = Connection(nodes.nodes[me], nodes.nodes[me].site), json.dumps(params)
+    connection.deliver(
+        f"POST /v1/db/d/{method} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer t\r\n"
+        f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode()
+    )
+    nodes.run(0.1)
+    return int(connection.taken().split()[1])
+
+
+@pytest.mark.parametrize("me", [1, 2], ids=["primary", "secondary"])
+def test_two_rows_give_a_write_in_each_dialect(me: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(KINDS, "append", WriteKind(Action.WRITE, append, "Appends text."))
+    monkeypatch.setitem(BY_WORD, b"append", write("append KEY VALUE...", "append", "Appends text."))
+    nodes = formed()
+    nodes.nodes[1].admin("use-db d t", "set-permissions all rw open|r closed")
+    nodes.run(0.1)
+    line, page = at(nodes, me), nodes.nodes[me].page("d", "t")
+
+    def call(method: str, **params: object) -> int:
+        page.send(json.dumps({"id": 1, "method": method, "params": params}))
+        nodes.run(0.1)
+        (answer,) = page.messages()
+        return int(answer["error"]["code"]) if "error" in answer else 200
+
+    denied = "permission denied\nerror permission denied\n \n"
+    for key, text, status in (("open", "ok \n", 200), ("closed", denied, 403)):
+        assert answers(nodes, line, f"append {key} a") == text
+        assert call("append", key=key, value="b") == status
+        operations = [{"op": "append", "key": key, "value": "c"}]
+        assert call("transaction", operations=operations) == status
+        assert post(nodes, me, "append", key=key, value="d") == status
+        assert post(nodes, me, "transaction", operations=operations) == status
+    assert call("append", key="open", value="e", if_exists=False) == 409
+    for node in nodes.ids:
+        assert at(nodes, node).ask("get open\nget closed") == (
+            "value abcdc\nok \nvalue <Empty>\nok \n"
+        )
