@@ -115,7 +115,9 @@ def unmet_need(client: Session, operation: Operation, call: Call) -> Error | Non
             return NOT_ADMIN
         if needs & _ADMIN:
             # Operations that need both read or write the "$$" keys of the selected database.
-            return SECURE_KEY
+            # A write that names such a key asks for a database first, as each other write does.
+            lacks_database = client.database is None and call.operation == "write_secure"
+            return NO_DATABASE if lacks_database else SECURE_KEY
         if needs & _ADMIN_OR_DATABASE and client.database is None:
             return NO_DATABASE
     return NO_DATABASE if needs & _DATABASE and client.database is None else None

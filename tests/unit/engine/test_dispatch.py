@@ -75,6 +75,12 @@ def test_a_login_comes_before_whether_writes_are_taken(one: One) -> None:
     assert one.ran == []
 
 
+@pytest.mark.parametrize("word", ["get", "set", "increment", "remove"])
+def test_a_database_is_asked_for_before_the_right_to_a_secure_key(word: str) -> None:
+    answer = MemoryNode().tcp().ask(f"{word} $$token")
+    assert answer == "error no-db-selected\nerror error no-db-selected\n \n"
+
+
 def test_reads_go_on_where_writes_are_refused_also_inside_rp(one: One) -> None:
     one.journal.refusal = NO_PRIMARY
     assert one.ask(b"get k") is one.ask(b"rp 1 get k") is None
