@@ -26,7 +26,7 @@ from nuntwist.sessions.session import Session
 from nuntwist.values import KEY, SET, VERSION
 
 _ANSWER = b'{"jsonrpc":"2.0","id":%d,"result":{"version":"%b"}}'
-_KEPT = b'[["Written","%b"]]'
+_KEPT = b'[["Written","%b",[]]]'
 _is_ordinary = re.compile(r"(?![$.])(?:[!-$&-)+-.0-\[\]-~]++|/(?!\.)|[^\x00-\x7f\s])++").fullmatch
 """Matches the keys that need no further check. They have no white space, ``%``, ``*`` or backslash,
 do not begin with ``$``, and have no segment that begins with a dot."""
