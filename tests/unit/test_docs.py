@@ -9,10 +9,11 @@ import jwt
 import pytest
 
 from docs import generate
+from nuntwist.calls.call import Needs
+from nuntwist.calls.requests import TIMEOUT_MS
 from nuntwist.config import ELSEWHERE, OF_NUNDB, SETTINGS
 from nuntwist.database.limits import OUTPUT_LIMIT, Limits
-from nuntwist.dialects.classic.commands import BY_WORD, TABLE, Needs
-from nuntwist.dialects.classic.parser import TIMEOUT_MS
+from nuntwist.dialects.classic.commands import BY_WORD, TABLE
 from nuntwist.net.limits import PolicySettings
 from nuntwist.testing import EPOCH_2026, LineConnection, MemoryNode
 from tests.support.documents import ROOT, blocks
@@ -135,11 +136,12 @@ def test_the_answers_are_those_of_the_table() -> None:
     refused = client.ask("get a")
     assert refused == ["error no-db-selected\n", "error error no-db-selected\n \n"]
     assert [bool(CLOSING.fullmatch(frame)) for frame in refused] == [False, True]
+    operations = MemoryNode().node.registry.operations
     # Each command of clients, with "1" for what it needs.
     others = [
         " ".join([one.word, *("1" for argument in one.arguments if argument.default is None)])
         for one in TABLE
-        if not one.needs & Needs.ADMIN
+        if not operations[one.operation].needs & Needs.ADMIN
     ]
     for command in (
         *("auth admin wrong", "auth admin password", "create-db d t", "use-db d t", "keys z*"),

@@ -691,7 +691,9 @@ def test_the_audit_names_who_came_and_no_token(node: MemoryNode) -> None:
     observer = lambda event: events.append(event)  # noqa: E731
     globalLogPublisher.addObserver(observer)
     try:
-        node.node.pipeline.dispatcher.audit = Audit(node.node.catalogue)
+        node.node.pipeline.dispatcher.audit = Audit(
+            node.node.catalogue, node.node.registry.operations
+        )
         token = signed()
         node.tcp().ask(f"use-db d jwt {token}")
         node.tcp().ask(f"use-db d jwt {signed(OTHER)}")

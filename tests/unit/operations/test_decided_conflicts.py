@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from nuntwist.engine import arbitration
+from nuntwist.operations import conflicts
 from nuntwist.operations.conflicts import DecidedConflicts
 from nuntwist.testing import MemoryNode
 from tests.support.memory_set import MemorySet
@@ -46,7 +46,7 @@ def test_decided_ones_are_removed_after_a_time() -> None:
 
 
 def test_many_are_removed_in_turns(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(arbitration, "AT_ONCE", 3)
+    monkeypatch.setattr(conflicts, "AT_ONCE", 3)
     node = MemoryNode()
     client, arbiter = node.admin("create-db d t arbiter", "use-db d t"), node.ws()
     arbiter.ask("use-db d t; arbiter")

@@ -69,7 +69,7 @@ def test_what_admins_do_and_who_logs_in(noted: list[tuple[str, ...]]) -> None:
         ("admin", "-", "auth", "nun ***", "ok"),
         # It is answered as valid: what was right before still counts.
         ("admin", "-", "auth", "nun ***", "invalid"),
-        ("admin", "-", "list-users", "", "error error no-db-selected"),
+        ("admin", "-", "list-users", "", "error log in first"),
         ("admin", "-", "create-db", "d *** none", "ok"),
         ("admin", "-", "create-db", "d *** none", "error database already exists"),
         ("admin", "d", "use-db", "d ***", "ok"),
@@ -100,7 +100,7 @@ def test_what_is_refused_too(noted: list[tuple[str, ...]]) -> None:
     ):
         client.ask(command)
     assert noted == [
-        ("nobody", "-", "use-db", "nowhere ***", "error Not a valid database name"),
+        ("nobody", "-", "use-db", "nowhere ***", "error there is no such database"),
         ("nobody", "-", "use-db", "d ***", "error Invalid token"),
         ("user ana", "d", "use-db", "d ana ***", "ok"),
         # What names no user may be a part of a password.
@@ -108,10 +108,7 @@ def test_what_is_refused_too(noted: list[tuple[str, ...]]) -> None:
         ("user ana", "d", "use-db", "d ana ***", "error Invalid token"),
         ("user ana", "d", "use-db", "$admin *** ***", "error Invalid token"),
         ("user ana", "d", "create-db", "e *** none", "error Not auth"),
-        (
-            *("user ana", "d", "remove", "$$user_ana"),
-            "error To read security keys you must auth as an admin!",
-        ),
+        ("user ana", "d", "remove", "$$user_ana", "error permission denied"),
     ]
 
 
