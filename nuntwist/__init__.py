@@ -9,7 +9,11 @@ from importlib import import_module
 
 __version__ = "0.1.0"
 
-_MODULES = {"NodeConfig": "nuntwist.config", "NodeService": "nuntwist.server.service"}
+_MODULES = {
+    "LocalDatabase": "nuntwist.operations.local_database",
+    "NodeConfig": "nuntwist.config",
+    "NodeService": "nuntwist.server.service",
+}
 __all__ = [*_MODULES]
 
 

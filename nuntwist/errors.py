@@ -81,6 +81,7 @@ NOT_CAUGHT_UP: Final = Error(
     b"unavailable: this node has not caught up with its replica set",
     retry=True,
 )
+NOT_RUNNING: Final = Error(ErrorKind.UNAVAILABLE, b"the node is not running")
 
 
 def outcome_unknown(why: bytes) -> Error:
@@ -119,6 +120,18 @@ class CommandError(NuntwistError):
         self.error = error if isinstance(error, Error) else Error(kind, error)
         self.message = self.error.message
         super().__init__(self.error.text)
+
+
+class RequestFailed(CommandError):
+    """A read or write inside the process has failed; ``str()`` of it says why.
+
+    :ivar kind: as in the JSON dialect, such as ``conflict``. Nothing has changed, unless it is
+        ``outcome_unknown``.
+    """
+
+    def __init__(self, error: Error) -> None:
+        super().__init__(error)
+        self.kind: str = error.kind.value
 
 
 class StorageUnavailable(NuntwistError):

@@ -6,6 +6,9 @@
   plugin.
 
 Each has a suite of tests that an implementation must pass (``nuntwist.testing.conformance``).
+
+A plugin adds to a node with :class:`ICommandProvider`, :class:`IWriteValidator` and
+:class:`IChangeListener`; one object may provide several of them.
 """
 
 from __future__ import annotations
@@ -400,6 +403,31 @@ class IWriteValidator(Interface):
             another value.
         :raise nuntwist.plugins.Refused: to refuse the request. Any other exception refuses it too,
             as an internal error.
+        """
+
+
+class IChangeListener(Interface):
+    """A plugin that is told committed changes. No write waits for it.
+
+    Both methods may return a Deferred or be ``async``; neither is called again until that has
+    ended. It is cancelled when the node stops, and with ``primary_only`` when the node steps down.
+    After an exception the method is called again, with a delay that doubles from 1 s to 60 s. Their
+    argument ``db`` is a :class:`nuntwist.LocalDatabase` for the database of the listener.
+    """
+
+    name = Attribute("Its name in NUN_PLUGINS: str.")
+    database = Attribute("The name of its database, which need not exist yet: str.")
+    patterns = Attribute("The keys that it is told of: a list of keys, or of prefixes with *.")
+    primary_only = Attribute("Whether it runs only on the primary, or on every node: bool.")
+
+    def position(db: Any) -> Any:
+        """Return the stored position to go on from, or None to begin with all keys. It is called
+        after a start, and with ``primary_only`` each time the node becomes primary."""
+
+    def changed(db: Any, changes: Any) -> Any:
+        """Handle changes.
+
+        :param changes: a :class:`nuntwist.plugins.Changes`.
         """
 
 

@@ -17,11 +17,13 @@ from nuntwist.access.policy import Principal
 from nuntwist.database.json_values import stored_text, to_json
 from nuntwist.errors import CommandError, ErrorKind
 
-__all__ = ["Command", "CommandContext", "Principal", "ProposedWrite", "Refused"]
+__all__ = ["Changes", "Command", "CommandContext", "Principal", "ProposedWrite", "Refused"]
 
 
 class Refused(CommandError):
     """Raise this in a validator or a command to refuse the request. Nothing is changed.
+
+    A listener raises it for a failure that it expects, which is logged without a traceback.
 
     :param reason: one sentence, which the client is sent.
     :param kind: the kind of error that the client sees, which decides the HTTP status.
@@ -121,3 +123,21 @@ class Command:
     right: Literal["r", "w", "i", "x"]
     help: str
     trusted: bool = False
+
+
+@dataclass(frozen=True)
+class Changes:
+    """What a listener is told: how its keys differ from what it was told before.
+
+    A key that has changed several times meanwhile is there once. A transaction is never split.
+
+    :ivar values: the current value of each key that was set.
+    :ivar removed: the keys that were removed, or have expired.
+    :ivar position: an opaque text; with these changes the listener knows everything up to it.
+    :ivar reset: whether ``values`` has all keys of the patterns, and replaces what was known.
+    """
+
+    values: dict[str, Any]
+    removed: list[str]
+    position: str
+    reset: bool

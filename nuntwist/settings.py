@@ -153,6 +153,11 @@ def peers(text: str) -> tuple[str, ...]:
     return tuple(parse_peer(part) for part in re.split(r"(?<!\\),", text) if part.strip())
 
 
+def names(text: str) -> tuple[str, ...]:
+    """Read names, separated by commas."""
+    return tuple(part.strip() for part in text.split(",") if part.strip())
+
+
 def election_kind(text: str) -> str:
     """Read the kind of election, or the address of the only node that may be primary."""
     if ":" in text:
@@ -193,9 +198,10 @@ def origins(text: str) -> tuple[str, ...]:
 
 def networks(text: str) -> tuple[str, ...]:
     """Read addresses and networks, separated by commas; the word ``unix`` is allowed."""
-    names = [part.strip() for part in text.split(",") if part.strip()]
     try:
-        return tuple(name if name == "unix" else str(ipaddress.ip_network(name)) for name in names)
+        return tuple(
+            one if one == "unix" else str(ipaddress.ip_network(one)) for one in names(text)
+        )
     except ValueError:
         raise ValueError(
             "it must be a comma list of addresses and networks such as 10.0.0.7 and 10.1.0.0/16,"
@@ -268,6 +274,9 @@ class Settings:
     )
     audit_file: str = setting(
         "NUN_AUDIT_FILE", path, "", "File for logins and what admins do, a JSON object a line",
+    )
+    plugins: tuple[str, ...] = setting(
+        "NUN_PLUGINS", names, "", "Names of the installed plugins to switch on, a comma list",
     )
 
     durability: str = setting(

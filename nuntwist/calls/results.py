@@ -104,6 +104,7 @@ class ReplicaView:
     :ivar agreed: the index up to which its state was found equal to that of this primary; None if
         nothing was compared.
     :ivar differs: whether its state was found to differ, and it has had no full sync since.
+    :ivar plugins: the names of its plugins; None if unknown.
     """
 
     address: str
@@ -118,6 +119,7 @@ class ReplicaView:
     epoch: int | None = None
     agreed: int | None = None
     differs: bool = False
+    plugins: Sequence[str] | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -321,6 +321,7 @@ class Member:
             return
         if isinstance(message, Hello):
             peers.hellos[node] = message
+            self.discovery.compare_plugins(node, message)
             if message.set_id != peers.set_id:
                 self._lost(node)
             self._hello_received(node, message)

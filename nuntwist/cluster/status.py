@@ -90,6 +90,7 @@ class ClusterStatus:
             index=hello.position.index,
             durable=self.replica.durable,
             epoch=hello.position.epoch.number,
+            plugins=hello.plugins,
         )
         found = [mine, *map(self._other, {*peers.members, *peers.links} - {peers.me})]
         if not hello.formed:
@@ -132,6 +133,7 @@ class ClusterStatus:
             epoch=epoch,
             agreed=progress.agreed,
             differs=self.primary.leads and progress.differs,
+            plugins=None if hello is None else hello.plugins,
         )
 
     def elections(self) -> Sequence[str]:

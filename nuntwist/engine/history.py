@@ -62,6 +62,11 @@ def position_of(journal: Journal, audience: Audience, index: int) -> bytes:
     return b"%d-%d-%x" % (epoch.number, index, check)
 
 
+def index_of(position: str) -> int:
+    """The index in a position that this node has made."""
+    return int(position.split("-")[1])
+
+
 class Patterns:
     """Some keys and patterns, and the rights with which they are read.
 

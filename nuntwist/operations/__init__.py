@@ -20,6 +20,7 @@ All writes of keys take one road, whatever dialect, plugin or timer they come fr
 - ``logins``, ``connection``  who a session is, and its concerns
 - ``users``, ``databases``, ``archives``, ``status``, ``cluster``  administration
 - ``local``                   a session inside the process, which calls operations directly
+- ``local_database``, ``listeners``  reads, writes and changes for Python code, on such sessions
 
 **To add a kind of write**, add its row to ``write_kinds``: it is then a method of the JSON dialect,
 an ``op`` of transactions and a route of REST. For a classic command, add a row with ``write(…)`` to

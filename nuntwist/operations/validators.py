@@ -9,12 +9,13 @@ from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
+from twisted.python.failure import Failure
 
 from nuntwist.access.policy import Principal
 from nuntwist.counters import Counters
 from nuntwist.database.database import Database
 from nuntwist.database.limits import TELL_SECONDS
-from nuntwist.errors import INTERNAL, CommandError, StartError
+from nuntwist.errors import INTERNAL, CommandError
 from nuntwist.interfaces import IWriteValidator
 from nuntwist.plugins import ProposedWrite
 
@@ -36,29 +37,37 @@ class PluginCalls:
         """Call a function of a plugin.
 
         :raise CommandError: what the function has raised; for any other exception, an internal
-            error. That is counted, and logged once a minute for each plugin.
+            error.
         """
         try:
             result = function(*arguments)
+            if inspect.iscoroutine(result):
+                result.close()
             if isinstance(result, Deferred) or inspect.iscoroutine(result):
                 raise TypeError("a validator or a command must not wait, but this one does")
         except CommandError:
             raise
         except Exception:
-            self._counters.plugin_errors += 1
-            if self._seconds() >= self._logged_at.get(name, -math.inf) + TELL_SECONDS:
-                self._logged_at[name] = self._seconds()
-                _log.failure("the plugin {name} has failed, so a request was refused", name=name)
+            self.failed(name, Failure(), "a request was refused")
             raise CommandError(INTERNAL) from None
         return result
+
+    def failed(self, name: str, failure: Failure, effect: str) -> None:
+        """Count an exception of a plugin, and log one a minute; a CommandError in one line."""
+        self._counters.plugin_errors += 1
+        if self._seconds() >= self._logged_at.get(name, -math.inf) + TELL_SECONDS:
+            self._logged_at[name] = self._seconds()
+            text = "the plugin {name} has failed, so {effect}"
+            if failure.check(CommandError):
+                _log.warn(text + ": {why}", name=name, effect=effect, why=str(failure.value))
+            else:
+                _log.failure(text, failure, name=name, effect=effect)
 
 
 class _Selected:
     """A validator, with its database and its patterns as bytes."""
 
     def __init__(self, validator: IWriteValidator) -> None:
-        if isinstance(validator.patterns, str):
-            raise StartError(f"The patterns of the plugin {validator.name} must be a list.")
         self.validator = validator
         self.database: bytes = (validator.database or "").encode()
         patterns = [pattern.encode() for pattern in validator.patterns]
@@ -71,10 +80,7 @@ class _Selected:
 
 
 class Validators:
-    """The validators of a node, in the order of their plugins.
-
-    :raise StartError: if one is declared wrongly.
-    """
+    """The validators of a node, in the order of their plugins."""
 
     def __init__(self, validators: Iterable[IWriteValidator], calls: PluginCalls) -> None:
         self._selected = [_Selected(one) for one in validators]

@@ -31,7 +31,7 @@ from nuntwist.engine.registry import Registry
 from nuntwist.engine.replica_set import ReplicaSet
 from nuntwist.engine.revocation import Access
 from nuntwist.files import Files
-from nuntwist.interfaces import ICommandProvider, IOplog, IStorage, IWriteValidator
+from nuntwist.interfaces import IChangeListener, ICommandProvider, IOplog, IStorage, IWriteValidator
 from nuntwist.operations.archives import Archives
 from nuntwist.operations.cluster import Cluster
 from nuntwist.operations.common import Hashing
@@ -39,6 +39,9 @@ from nuntwist.operations.conflicts import Conflicts
 from nuntwist.operations.connection import Connection
 from nuntwist.operations.databases import Databases
 from nuntwist.operations.expiry import Expiry
+from nuntwist.operations.listeners import Listening
+from nuntwist.operations.local import NodeSession
+from nuntwist.operations.local_database import LocalDatabase, LocalRequests
 from nuntwist.operations.logins import Logins
 from nuntwist.operations.plugin_commands import PluginCommands
 from nuntwist.operations.presence import Presence
@@ -50,6 +53,7 @@ from nuntwist.operations.watches import Watches
 from nuntwist.operations.write_kinds import add_methods
 from nuntwist.operations.writer import Writer
 from nuntwist.operations.writes import Writes
+from nuntwist.server.plugins import check_plugins
 from nuntwist.snapshots.snapshotter import Snapshotter
 from nuntwist.values import Epoch, StampClock
 
@@ -89,6 +93,7 @@ class Node:
         is_new: bool = False,
         plugins: Sequence[Any] = (),
     ) -> None:
+        check_plugins(plugins)
         self.info, self.oplog, self.storage, self.secrets = info, oplog, storage, secrets
         self.wall, self.plugins, self._is_new = wall, plugins, is_new
         # The state, and the way of each call through it.
@@ -149,6 +154,20 @@ class Node:
             partial(Restore, state, journal, scheduler, batches.commit, catalogue, take_if_due),
         )
         self._add_operations()
+        # The code that shares its process.
+        own = partial(NodeSession, pipeline)
+        self.local_requests = LocalRequests(own, catalogue, journal, self.registry, limits.line)
+        calls = self.plugin_calls
+        self._listening = [
+            Listening(
+                one, self.database(one.database), own, catalogue, journal, scheduler, info, calls
+            )
+            for one in filter(IChangeListener.providedBy, plugins)
+        ]
+
+    def database(self, name: str) -> LocalDatabase:
+        """Return a database for reads and writes inside the process."""
+        return LocalDatabase(name, lambda: self.local_requests)
 
     def _add_operations(self) -> None:
         """Build the operations, each subject from what it uses; then those of plugins."""
@@ -221,8 +240,17 @@ class Node:
         self.stamps.observe(recovery.last_stamp)
         return replayed
 
+    def start_listeners(self) -> None:
+        """Begin to tell the listeners of plugins what changes."""
+        for one in self._listening:
+            one.start()
+
     def stop(self) -> None:
-        """Remove no more keys that end, and wait for no commits."""
+        """End the sessions of the node itself, remove no more keys that end, and wait for no
+        commits."""
+        for one in self._listening:
+            one.stop()
+        self.local_requests.stop()
         self.snapshots.stop_waiting()
         self.expiry.stop()
         self.presence.stop()

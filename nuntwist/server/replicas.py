@@ -133,6 +133,7 @@ class Replicas:
             key,
             world.check_every,
             is_alone,
+            tuple(one.name for one in node.plugins),
         )
         self.member = member = Member(
             identity,

@@ -21,7 +21,7 @@ import random
 import resource
 import signal
 import time
-from collections.abc import Generator
+from collections.abc import Generator, Iterable
 from typing import Any, NoReturn
 
 from twisted.application.service import IService, Service
@@ -54,10 +54,12 @@ from nuntwist.net.timeouts import PING_SECONDS
 from nuntwist.net.tls import Certificates
 from nuntwist.net.websocket import WebSocketFactory
 from nuntwist.operations.conflicts import DecidedConflicts
+from nuntwist.operations.local_database import LocalDatabase
 from nuntwist.oplog.log import FileOplog
 from nuntwist.server import notify
 from nuntwist.server.deleted_files import DeletedFiles
 from nuntwist.server.node import Node
+from nuntwist.server.plugins import find_plugins
 from nuntwist.server.replicas import Replicas, real_world
 from nuntwist.sessions.audit import Audit
 from nuntwist.snapshots.schedule import Schedule
@@ -84,6 +86,8 @@ class NodeService(Service):
 
     :param config: the configuration. Each node needs its own data directory and addresses.
     :param reactor: the reactor to run on; None for the global one.
+    :param plugins: objects that provide ICommandProvider, IWriteValidator or IChangeListener. They
+        come after the installed ones that ``config.plugins`` names.
     :ivar node: the node, after the start.
     """
 
@@ -91,14 +95,23 @@ class NodeService(Service):
     node: Node
     _closing: contextlib.ExitStack
 
-    def __init__(self, config: NodeConfig, reactor: Any = None) -> None:
+    def __init__(
+        self, config: NodeConfig, reactor: Any = None, *, plugins: Iterable[object] = ()
+    ) -> None:
         if reactor is None:
             from twisted.internet import reactor
-        self.config = config
+        self.config, self._plugins = config, tuple(plugins)
         self._reactor = reactor
         self._clock = MonotonicClock(reactor)
         self._fast_loop = fast_loop(reactor, self._clock.callLater)
         self._is_open = self._started = False
+
+    def database(self, name: str) -> LocalDatabase:
+        """Return a database for reads and writes inside the process.
+
+        This may be called before the start; requests fail as ``unavailable`` until then.
+        """
+        return LocalDatabase(name, lambda: self.node.local_requests if self._started else None)
 
     # -- starting ----------------------------------------------------------------------------
 
@@ -153,6 +166,7 @@ class NodeService(Service):
 
     def _build(self) -> None:
         config = self.config
+        plugins = [*find_plugins(config.plugins), *self._plugins]
         files = self._files = DiskFiles(config.dbs_dir)
         files.lock()
         self._closing.callback(files.unlock)
@@ -196,6 +210,7 @@ class NodeService(Service):
             call_at_end=None if self._fast_loop is None else self._fast_loop.call_at_end,
             limits=_limits(config),
             is_new=identity.epoch == NO_EPOCH,
+            plugins=plugins,
         )
 
     def _make_log(self, files: DiskFiles, identity: Identity) -> FileOplog:
@@ -357,6 +372,7 @@ class NodeService(Service):
             node.writer, node.journal, node.catalogue, time.time, self._clock
         )
         self._decided.start()
+        node.start_listeners()
         self._certificates.start(self._clock)
         self._log_timer = LoopingCall(self._oplog.tick)
         self._log_timer.clock = self._clock

@@ -51,6 +51,7 @@ class Connections:
     :param call_later: IReactorTime.callLater.
     :ivar left_listeners: are called with a session and a database that it has selected no longer.
     :ivar closed_listeners: are called with a session that has disconnected.
+    :ivar own: the sessions of the node itself, which are counted nowhere.
     """
 
     def __init__(
@@ -75,10 +76,14 @@ class Connections:
         self._counts: dict[Database, Op] = {}
         self.left_listeners: list[Callable[[Session, Database], None]] = []
         self.closed_listeners: list[Callable[[Session], None]] = []
+        self.own: dict[Session, None] = {}
 
-    def connect(self, client: Session) -> None:
-        """A client has connected."""
-        self._counters.connections += 1
+    def connect(self, client: Session, is_own: bool = False) -> None:
+        """A client has connected, or the node has opened a session of its own."""
+        if is_own:
+            self.own[client] = None
+        else:
+            self._counters.connections += 1
 
     def set_paused(self, client: Session, paused: bool) -> None:
         """The transport's buffer is full, or empty again."""
@@ -117,6 +122,9 @@ class Connections:
             for listener in self.left_listeners:
                 listener(client, database)
         database.selected.clear()
+        for client in self.own:
+            if client.database is database:
+                client.forget_database()
         close_reason = REPLACED if replaced else DROPPED
         for client in everyone if replaced else watching:
             client.ending, client.close_reason = True, client.close_reason or close_reason
@@ -174,7 +182,10 @@ class Connections:
         if client.closed:
             return
         client.closed = True
-        self._counters.connections -= 1
+        if client in self.own:
+            del self.own[client]
+        else:
+            self._counters.connections -= 1
         client.backlog.clear()
         many = client.watch_count > AT_ONCE
         for database in tuple(client.watching):

@@ -40,6 +40,7 @@ from nuntwist.net.limits import ConnectionPolicy, PolicySettings
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.timeouts import Timeout
 from nuntwist.net.websocket import WebSocketFactory, frame_size
+from nuntwist.operations.local_database import LocalDatabase
 from nuntwist.oplog.log import FileOplog
 from nuntwist.oplog.record import HEAD_SIZE
 from nuntwist.server.node import Node
@@ -328,6 +329,7 @@ class MemoryNode:
         self.replicas = Replicas(config, self.node, identity, files, self.clock, world)
         if not in_set:
             self.replicas.start()
+        self.node.start_listeners()
         pipeline = self.node.pipeline
         clock = self.clock
         self.policy = ConnectionPolicy(self.node.counters, clock.callLater, clock.seconds, policy)
@@ -350,6 +352,10 @@ class MemoryNode:
         return [
             one for one in calls if not isinstance(getattr(one.function, "__self__", None), Timeout)
         ]
+
+    def database(self, name: str) -> LocalDatabase:
+        """Return a database, as ``NodeService.database`` does; :meth:`settle` runs its requests."""
+        return self.node.database(name)
 
     def tcp(self) -> LineConnection:
         """Connect over TCP; the greeting is already read."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from twisted.internet.error import ConnectionDone
 from twisted.python.failure import Failure
@@ -92,6 +92,7 @@ class MemorySet:
     :param check_every: seconds between two checks of the state.
     :param durability: of all nodes: ``os`` or ``disk``.
     :param kind: makes the elections, and ``fixed`` is the node that they may heed.
+    :param plugins: gives the plugins of a node, by its id.
     """
 
     def __init__(
@@ -104,7 +105,9 @@ class MemorySet:
         kind: IElectionKind = BULLY,
         fixed: int | None = None,
         check_every: float = CHECK_SECONDS,
+        plugins: Callable[[int], Sequence[object]] = lambda me: (),
     ) -> None:
+        self.plugins = plugins
         self.kind = kind
         self.check_every = check_every
         self.fixed = None if fixed is None else f"node-{fixed}:3014"
@@ -145,6 +148,7 @@ class MemorySet:
             clock=self.clock,
             in_set=True,
             files=disk,
+            plugins=self.plugins(me),
         )
         identity = Identity(files, self.chance)
         identity.node_id = me
@@ -158,7 +162,14 @@ class MemorySet:
             installer_of(node.node, disk, threads),
             node.node.arbitration,
             SetOptions(
-                f"node-{me}:3014", others, "auto", self.fixed, self.timing, KEY, self.check_every
+                f"node-{me}:3014",
+                others,
+                "auto",
+                self.fixed,
+                self.timing,
+                KEY,
+                self.check_every,
+                plugins=tuple(one.name for one in node.node.plugins),
             ),
             self.kind,
             self.clock,

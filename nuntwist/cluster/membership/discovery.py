@@ -87,6 +87,7 @@ class Discovery:
         self._changed_at = 0
         self._foreign: set[int] = set()
         self._refused = 0
+        self._plugins: dict[int, tuple[str, ...]] = {}
         waits = not peers.set_id and peers.options.others
         self._due = peers.clock.seconds() + (peers.options.timing.round if waits else 0.0)
         peers.handlers[JoinRequest] = self._join_requested
@@ -101,7 +102,7 @@ class Discovery:
 
     def hello(self) -> Hello:
         """What this node tells of itself."""
-        return Hello(*(*self._hello_fields(), self._replica.last))
+        return Hello(*(*self._hello_fields(), self._replica.last, self._peers.options.plugins))
 
     def _hello_fields(self) -> tuple[Any, ...]:
         peers, hard_state = self._peers, self._voter.identity.hard_state
@@ -131,6 +132,20 @@ class Discovery:
         self._set_changed()
 
     # -- other nodes -------------------------------------------------------------------------
+
+    def compare_plugins(self, node: int, hello: Hello) -> None:
+        """Log once that a node has other plugins. It is no error, because they differ for a while
+        when one is added."""
+        mine = self._peers.options.plugins
+        if hello.plugins not in (mine, self._plugins.get(node)):
+            self._log.warn(
+                "the node at {address} has other plugins ({theirs}) than this one ({mine}), so a"
+                " failover changes which writes are taken; give all nodes the same NUN_PLUGINS",
+                address=self._peers.names(node),
+                theirs=", ".join(hello.plugins) or "none",
+                mine=", ".join(mine) or "none",
+            )
+        self._plugins[node] = hello.plugins
 
     def hello_received(self, node: int, hello: Hello) -> None:
         """If a node belongs to another set, decide which of the two sets is given up."""

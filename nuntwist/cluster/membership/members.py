@@ -61,6 +61,7 @@ class Hello(Message):
     :ivar can_write: whether its log takes new entries.
     :ivar since: when the first node of the set was started, in milliseconds since 1970.
     :ivar position: where its log ends.
+    :ivar plugins: the names of its plugins, in their order.
     """
 
     set_id: int
@@ -73,6 +74,7 @@ class Hello(Message):
     can_write: bool
     since: int
     position: Position
+    plugins: tuple[str, ...] = ()
 
 
 class JoinRequest(Message):
@@ -115,6 +117,7 @@ class SetOptions:
     :ivar check_every: seconds between two comparisons of the states.
     :ivar is_alone: whether the node was never in a set with others, and knows of none. Its set has
         no id then and is not logged, so a new machine can start from its snapshots.
+    :ivar plugins: the names of the plugins of this node.
     """
 
     address: str
@@ -125,6 +128,7 @@ class SetOptions:
     key: bytes = field(default=b"", repr=False)
     check_every: float = CHECK_SECONDS
     is_alone: bool = False
+    plugins: tuple[str, ...] = ()
 
     @property
     def size(self) -> int:

@@ -1,0 +1,67 @@
+"""Finds the plugins that are switched on, and checks how they are declared."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Any, Final
+
+from twisted.plugin import getPlugins
+
+from nuntwist.errors import StartError
+from nuntwist.interfaces import IChangeListener, ICommandProvider, IWriteValidator
+
+INTERFACES: Final = (ICommandProvider, IWriteValidator, IChangeListener)
+_PATTERN: Final = re.compile(r"\*|[^\s*$][^\s*]*\*?")
+
+
+def find_plugins(names: Sequence[str]) -> list[Any]:
+    """Return the installed plugins with some names, in that order.
+
+    :raise StartError: if one is not installed.
+    """
+    found = [one for interface in INTERFACES if names for one in getPlugins(interface)]
+    installed = {str(getattr(one, "name", one)): one for one in found}
+    for name in names:
+        if name not in installed:
+            raise StartError(
+                f"There is no plugin {name!r} with commands, a validator or a listener, which"
+                f" NUN_PLUGINS asks for; there are: {', '.join(sorted(installed)) or 'none'}."
+            )
+    return [installed[name] for name in names]
+
+
+def check_plugins(plugins: Sequence[Any]) -> None:
+    """Check the plugins of a node.
+
+    :raise StartError: if one provides no interface, lacks a part of one, or has the name of
+        another.
+    """
+    names = set()
+    for plugin in plugins:
+        about = f"The plugin {getattr(plugin, 'name', type(plugin).__name__)}"
+        provided = [one for one in INTERFACES if one.providedBy(plugin)]
+        if not provided:
+            raise StartError(
+                f"{about} is not an object that provides ICommandProvider, IWriteValidator or"
+                " IChangeListener."
+            )
+        needed = {name for one in provided for name in one.names()}
+        if missing := sorted(name for name in needed if not hasattr(plugin, name)):
+            raise StartError(f"{about} lacks these attributes: {', '.join(missing)}.")
+        if not isinstance(plugin.name, str) or plugin.name in names:
+            raise StartError(f"{about} needs a name that is a text, and that no other plugin has.")
+        names.add(plugin.name)
+        if "patterns" in needed:
+            _check_keys(plugin, about)
+
+
+def _check_keys(plugin: Any, about: str) -> None:
+    is_for_all = plugin.database is None and not IChangeListener.providedBy(plugin)
+    if not (is_for_all or (isinstance(plugin.database, str) and plugin.database[:1] not in "$")):
+        raise StartError(f"{about} needs the name of a database, which does not begin with $.")
+    patterns = plugin.patterns
+    if not isinstance(patterns, list | tuple) or not all(
+        isinstance(one, str) and _PATTERN.fullmatch(one) for one in patterns
+    ):
+        raise StartError(f"{about} needs a list of patterns such as cards/*, none with $ first.")
