@@ -141,11 +141,12 @@ class Writer:
                     text = b"the values to merge into are too long"
                     raise CommandError(text, ErrorKind.TOO_LARGE)
                 value = None if kind.compute is None else kind.compute(held, write)
-                if version is None:
-                    return self._open_conflict(database, write, old, value or b"")
                 if write.source != "node":
                     value = self.validators.run(author.principal, database, write.key, held, value)
                     self.check_size(value)
+                # This follows the validators, because later they see the arbiter as the author.
+                if version is None:
+                    return self._open_conflict(database, write, old, value or b"")
             except CommandError as error:
                 return structs.replace(error.error, index=index)
             lifetime = self._lifetime(author, database, write, old)
