@@ -112,7 +112,7 @@ class Command:
     :ivar run: is called with a :class:`CommandContext`, the key, and the value or None. It returns
         a value for the client, or None. It runs on the primary, and must not wait for anything.
     :ivar right: the letter of the right that the client needs on the key, as in a permission list.
-        A command with ``r`` cannot write, and runs on the node of its client.
+        A command with ``r`` cannot write, and runs on the node of its client unless it is numbered.
     :ivar help: one sentence, for ``help`` and the OpenAPI description.
     :ivar trusted: whether the context may use all keys. Otherwise each of its reads and writes
         needs the rights of the client too.

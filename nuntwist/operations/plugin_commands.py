@@ -29,7 +29,7 @@ from nuntwist.sessions.session import Session
 from nuntwist.values import VALUE
 
 _NAME: Final = re.compile(r"[a-z][a-z0-9-]{0,63}")
-_ROUTES: Final = ("events", "hello")
+_ROUTES: Final = ("events", "hello", "key")
 """Words that REST and the TCP port use themselves, beside the names of methods and commands."""
 
 
@@ -91,12 +91,14 @@ class PluginCommands:
                 raise StartError(f"{about} has a name that is taken.")
             if command.right not in ("r", "w", "i", "x"):
                 raise StartError(f"{about} needs one of the rights r, w, i and x.")
-            operation, right = f"plugin {name}", Action(command.right.encode())
+            writing, right = f"plugin {name}", Action(command.right.encode())
+            plain = f"reading {writing}" if right is Action.READ else writing
             run = partial(self._run, provider.name, command)
-            writes = right is not Action.READ
-            registry.operations[operation] = Operation(run, Needs.DATABASE, right, writes)
-            registry.commands[name.encode()] = plugin_command(name, operation, command.help)
-            registry.methods[name] = plugin_method(name, operation, command.help, writes)
+            for operation in (plain, writing):
+                writes = operation == writing
+                registry.operations[operation] = Operation(run, Needs.DATABASE, right, writes)
+            registry.commands[name.encode()] = plugin_command(name, plain, command.help)
+            registry.methods[name] = plugin_method(name, plain, writing, command.help)
 
     def _run(
         self,

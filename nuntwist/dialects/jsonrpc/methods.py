@@ -262,12 +262,18 @@ def transaction_method(kinds: Container[str]) -> Method:
     return Method(TransactionParams, call, "operations", "version values", help, over_http=True)
 
 
-def plugin_method(name: str, operation: str, help: str, writes: bool) -> Method:
-    """Make the method of a plugin's command; one that does not write ignores a number."""
+def plugin_method(name: str, plain: str, numbered: str, help: str) -> Method:
+    """Make the method of a plugin's command.
+
+    :param plain: the operation for a call without a number.
+    :param numbered: the one for a call with a number. It runs on the primary even if it only reads,
+        because the next write of the session waits for that number.
+    """
 
     def call(params: PluginParams) -> Call:
         arguments = key_of(params.key), bytes(params.value) or None, b"json"
-        numbering = numbering_of(params) if writes else None
+        numbering = numbering_of(params)
+        operation = numbered if numbering else plain
         return Call(operation, arguments, f"json-{name}", _written, numbering=numbering)
 
     return Method(PluginParams, call, "key [value]", "version [value]", help, over_http=True)

@@ -1,0 +1,119 @@
+"""The commands of plugins, by each way in."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+from twisted.internet.defer import succeed
+from twisted.logger import capturedLogs
+
+from nuntwist.errors import StartError
+from nuntwist.plugins import Command, CommandContext, Refused
+from nuntwist.testing import MemoryNode
+from tests.support.plugins import APPEND, Commands, Validator, node_with, result, set_with
+
+
+def test_a_command_works_in_both_dialects_over_rest_and_in_the_process() -> None:
+    node = node_with(Commands())
+    line, page = node.admin("use-db d tok"), node.page("d")
+    assert line.ask("append l two words") == "value 1\nok \n"
+    assert page.call("append", key="l", value={"a": 1})["value"] == 2
+    headers = b"Authorization: Bearer tok", b"Content-Type: application/json"
+    _, body = node.request(b"POST", '{"key":"l","value":3}', b"/v1/db/d/append", *headers)
+    assert json.loads(body)["value"] == 3
+    assert result(node.clock, node.database("d").request("append", key="l"))["value"] == 4
+    assert page.call("get", key="l")["value"] == ["two words", {"a": 1}, 3, None]
+    assert line.ask("length l") == "value 4\nok \n"
+    assert "Appends to a list." in line.ask("help append")
+    assert "unknown command" in MemoryNode().tcp().ask("append l 1")
+
+
+def test_a_secondary_forwards_a_command_and_its_number_makes_it_run_once() -> None:
+    nodes = set_with(lambda me: [Commands()])
+    answers = []
+    for me in nodes.secondaries():
+        page = nodes.nodes[me].page("d", session="secret")
+        page.call("append", key="l", value="x", once=1, again=bool(answers))
+        nodes.run(0.1)
+        answers += [one["result"] for one in page.messages()]
+    assert answers == [{"version": answers[0]["version"], "value": 1}] * 2
+    line = nodes.nodes[nodes.secondaries()[0]].admin("use-db d tok")
+    assert line.ask("length l") == "value 1\nok \n"
+    line.send("append l y")
+    nodes.run(0.1)
+    assert line.received() == "value 2\nok \n"
+
+
+def test_a_primary_without_the_plugin_says_so() -> None:
+    nodes = set_with(lambda me: [] if me == 1 else [Commands()])
+    assert nodes.primary() == 1
+    line = nodes.nodes[2].admin("use-db d tok", "append l 1")
+    nodes.run(0.1)
+    assert "give all nodes the same plugins" in line.received()
+
+
+def test_a_numbered_command_that_only_reads_leaves_no_gap_before_the_next_write() -> None:
+    page = node_with(Commands()).page("d", session="secret")
+    assert page.call("length", key="l", once=1)["value"] == 0
+    assert page.call("append", key="l", once=2, answered=0).get("value") == 1
+
+
+@pytest.mark.parametrize("trusted", [False, True])
+def test_a_command_has_the_rights_of_its_client_unless_it_is_trusted(trusted: bool) -> None:
+    def copy(context: CommandContext, key: str, source: str) -> None:
+        context.set(key, context.get(source))
+
+    def write(context: CommandContext, key: str, target: str) -> None:
+        context.set(target, context.principal.name)
+
+    commands = [Command(run.__name__, run, "w", "", trusted) for run in (copy, write)]
+    node = node_with(Commands(*commands))
+    node.admin("use-db d tok", "set hidden 7", "create-user u p", "set-permissions u rw own")
+    page = node.page("d", "p", user="u")
+    refused = [
+        "data" in page.call(name, key="own", value=other)
+        for name in ("copy", "write")
+        for other in ("hidden", "$$token")
+    ]
+    assert refused == [not trusted, True, not trusted, True]
+    assert page.call("copy", key="other", value="own")["data"]["kind"] == "forbidden"
+    assert node.page("d").call("get", key="hidden")["value"] == ("u" if trusted else 7)
+
+
+def refuse(context: CommandContext) -> None:
+    raise Refused("not\nnow", "conflict")
+
+
+@pytest.mark.parametrize(
+    ("end", "right", "kind"),
+    [
+        (refuse, "w", "conflict"),
+        (lambda context: context.set("b", "bad"), "w", "invalid"),
+        (lambda context: context.set("b", 1, ttl_ms=-1), "w", "invalid"),
+        (lambda context: 1 / 0, "w", "internal"),
+        (lambda context: {1}, "w", "internal"),
+        (lambda context: succeed(1), "w", "internal"),
+        (lambda context: None, "r", "internal"),
+    ],
+)
+def test_a_command_that_fails_changes_nothing(end: Any, right: Any, kind: str) -> None:
+    def run(context: CommandContext, key: str, value: Any) -> Any:
+        context.set(key, 1)
+        return end(context)
+
+    node = node_with(Commands(Command("try", run, right, "")), Validator())
+    page, index = node.page("d"), node.node.journal.index
+    with capturedLogs() as events:
+        assert [page.call("try", key="a")["data"]["kind"] for _ in range(2)] == [kind, kind]
+    assert node.node.journal.index == index
+    assert node.node.counters.plugin_errors == 2 * (kind == "internal")
+    assert len([event for event in events if "log_failure" in event]) == (kind == "internal")
+    assert node.admin("use-db d tok").ask("try a").count("\n") == 1
+
+
+@pytest.mark.parametrize("name", ["set", "merge", "append", "events", "key", "Two words"])
+def test_a_name_that_cannot_be_used_stops_the_start(name: str) -> None:
+    with pytest.raises(StartError, match=f"The command '{name}' of the plugin commands"):
+        MemoryNode(plugins=[Commands(APPEND, Command(name, APPEND.run, "w", ""))])
