@@ -86,6 +86,12 @@ export declare class Database {
         version: string;
         values: number[];
     }>;
+    /** Run the command of a plugin, once and in order with the writes; gives its result.
+     * @param {string} name @param {string} key @param {any} [value]
+     * @param {{signal?: AbortSignal}} [options] @returns {Promise<any>} */
+    call(name: string, key: string, value?: any, options?: {
+        signal?: AbortSignal;
+    }): Promise<any>;
     /** Change a value by a function, again if another page was faster. The function gets a copy of
      * the value, or undefined for a missing key. It returns the new value, or `REMOVE` to remove the
      * key, or undefined to change nothing. Gives the new value; undefined if none was written.

@@ -535,7 +535,7 @@ export class Database {
       if (op === "get" && own && own.value === undefined && !rounded.has(result)) {
         own.value = structuredClone(result.value);
       }
-      if (["get", "check", "remove"].includes(op) || !(own || ephemeral)) continue;
+      if (!["set", "merge", "increment"].includes(op) || !(own || ephemeral)) continue;
       if (op === "merge") next = own?.value === undefined ? undefined : merged(own.value, value);
       const until = ttl_ms ? Date.now() + ttl_ms : own?.until ?? 0;
       this.#ephemeral.set(key, { value: next, until });
@@ -605,6 +605,13 @@ export class Database {
    * @returns {Promise<{version: string, values: number[]}>} */
   async transaction(operations, options) {
     return this.#call("transaction", { operations, ...options });
+  }
+
+  /** Run the command of a plugin, once and in order with the writes; gives its result.
+   * @param {string} name @param {string} key @param {any} [value]
+   * @param {{signal?: AbortSignal}} [options] @returns {Promise<any>} */
+  async call(name, key, value, options) {
+    return (await this.#call(name, { key, ...(value !== undefined && { value }), ...options })).value;
   }
 
   /** Change a value by a function, again if another page was faster. The function gets a copy of

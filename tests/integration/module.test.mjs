@@ -63,6 +63,19 @@ test("a message comes from the id of its page", async () => {
   assert.deepEqual(ids.map((_, at) => heard.get(at)), ids);
 });
 
+test("the command of a plugin runs once, in order with the writes", async () => {
+  const page = open();
+  await online(page);
+  const calls = [page.set("list", ["a"]), page.call("length", "list"), page.call("append", "list", "b")];
+  // The requests were sent, and their answers are lost.
+  sockets[0].cut();
+  assert.deepEqual((await Promise.all(calls)).slice(1), [1, 2]);
+  assert.deepEqual(await page.get("list"), ["a", "b"]);
+  assert.equal(sockets.length, 2);
+  await fails(page.call("unknown", "list"), "invalid");
+  assert.equal(await page.call("append", "list", null), 3);
+});
+
 test("calls before the connection wait for it, in order", async () => {
   const page = open();
   const seen = follow(page, "early/*"), same = follow(page, "early/*");

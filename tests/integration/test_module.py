@@ -30,7 +30,11 @@ def needs_node() -> None:
 
 
 def test_the_module_over_connections_that_fail(tmp_path: Path) -> None:
-    with Process(tmp_path / "node") as node:
+    plugins = (
+        "from nuntwist.server import service; from tests.support.plugins import Commands;"
+        " service.find_plugins = lambda names: [Commands()]"
+    )
+    with Process(tmp_path / "node", setup=plugins) as node:
         node.create("board", "board-token")
         node.create("limited", "limited-token")
         node.admin("use-db limited limited-token", "set-permissions all rwix shown/*")

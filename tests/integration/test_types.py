@@ -31,6 +31,8 @@ const votes: number = await db.increment("votes");
 db.set("here/" + db.id, { votes }, { ephemeral: true }).catch((error) => {
   if (error instanceof NuntwistError) console.log(error.kind);
 });
+const length: number = await db.call("append", "list", { votes });
+console.log(length, await db.call("length", "list"));
 end();
 // @ts-expect-error: there is no such option
 db.set("a", 1, { ttl: 5 });
