@@ -1,0 +1,23 @@
+"""A replica set of three in one process, for development: ``twistd -ny tac/replica_set.tac``.
+
+Each member has its own directory and ports. They end together, so this set survives no crash.
+"""
+
+from twisted.application.service import Application
+
+from nuntwist import NodeConfig, NodeService
+
+HTTP = ["127.0.0.1:3013", "127.0.0.1:3023", "127.0.0.1:3033"]
+TCP = ["127.0.0.1:3014", "127.0.0.1:3024", "127.0.0.1:3034"]
+
+application = Application("replica-set")
+for number, (http, tcp) in enumerate(zip(HTTP, TCP, strict=True), 1):
+    config = NodeConfig(
+        dbs_dir=f"dbs/node-{number}",
+        http_endpoints=[http],
+        tcp_endpoints=[tcp],
+        websocket_endpoints=(),
+        replicate_addresses=TCP,
+        write_concern="majority",
+    )
+    NodeService(config).setServiceParent(application)

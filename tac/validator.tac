@@ -1,0 +1,34 @@
+"""A node that is configured in Python, with a validator: ``twistd -ny tac/validator.tac``.
+
+In the database ``board``, each card needs a text, and the node records who has written it.
+"""
+
+from twisted.application.service import Application
+from zope.interface import implementer
+
+from nuntwist import NodeConfig, NodeService
+from nuntwist.interfaces import IWriteValidator
+from nuntwist.plugins import Refused
+
+
+@implementer(IWriteValidator)
+class Cards:
+    name, database, patterns = "cards", "board", ("cards/*",)
+
+    def validate(self, write):
+        if write.is_removal:
+            return
+        if not isinstance(write.new, dict) or not write.new.get("text"):
+            raise Refused("a card needs a text")
+        write.replace({**write.new, "author": write.principal.name})
+
+
+config = NodeConfig(
+    dbs_dir="dbs",
+    durability="disk",
+    websocket_endpoints=["127.0.0.1:3012"],
+    http_endpoints=["127.0.0.1:3013"],
+    tcp_endpoints=["127.0.0.1:3014"],
+)
+application = Application("board")
+NodeService(config, plugins=[Cards()]).setServiceParent(application)

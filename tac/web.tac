@@ -1,0 +1,55 @@
+"""A node beside a twisted.web application: ``twistd -ny tac/web.tac``.
+
+``curl -X POST 127.0.0.1:8080/tea`` votes, and ``curl 127.0.0.1:8080/tea`` shows the count. The
+application reads and writes inside the process. Pages can watch ``votes/*`` on port 3013.
+"""
+
+from twisted.application import strports
+from twisted.application.service import Application
+from twisted.internet import reactor
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.web.resource import Resource
+from twisted.web.server import NOT_DONE_YET, Site
+
+from nuntwist import NodeConfig, NodeService
+from nuntwist.errors import RequestFailed
+
+
+class Votes(Resource):
+    isLeaf = True
+
+    def __init__(self, db):
+        super().__init__()
+        self.db = db
+
+    def render(self, request):
+        answering = Deferred.fromCoroutine(self.answer(request))
+        # If the client has gone, nothing may be written to it.
+        request.notifyFinish().addErrback(lambda _: answering.cancel())
+        answering.addErrback(lambda failure: failure.trap(CancelledError))
+        return NOT_DONE_YET
+
+    async def answer(self, request):
+        key = "votes" + request.path.decode(errors="replace")
+        try:
+            if request.method == b"POST":
+                answer = await self.db.increment(key)
+            else:
+                answer = await self.db.get(key, 0)
+        except RequestFailed as error:
+            request.setResponseCode(400 if error.kind == "invalid" else 503)
+            answer = error
+        request.setHeader("content-type", "text/plain; charset=utf-8")
+        request.write(f"{answer}\n".encode())
+        request.finish()
+
+
+application = Application("poll")
+config = NodeConfig(http_endpoints=["127.0.0.1:3013"], websocket_endpoints=(), tcp_endpoints=())
+node = NodeService(config)
+node.setServiceParent(application)
+
+db = node.database("poll")
+reactor.callWhenRunning(db.create, "poll-token")
+site = Site(Votes(db))
+strports.service("tcp:8080:interface=127.0.0.1", site).setServiceParent(application)
