@@ -19,8 +19,33 @@ def install(name: str, package: Path) -> None:
     codes = re.findall(r"^```python\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
     names = re.findall(r"`(\w+_plugin\.py)`", page)
     plugins = package / "twisted" / "plugins"
-    plugins.mkdir(parents=True)
+    plugins.mkdir(parents=True, exist_ok=True)
     (plugins / name).write_text(dict(zip(names, codes, strict=True))[name])
+
+
+@pytest.mark.smoke
+def test_a_command_a_validator_and_a_listener(tmp_path: Path) -> None:
+    for name in ("lists", "cards", "titles"):
+        install(f"{name}_plugin.py", tmp_path)
+    variables = {"PYTHONPATH": f"{ROOT}:{tmp_path}", "NUN_PLUGINS": "lists,cards,titles"}
+    with Process(tmp_path / "node", variables=variables) as node:
+        node.create("board")
+        node.admin("use-db board tok", "create-user ana p", "set-permissions ana rwx *")
+        with node.select("board") as other, node.select("board", "ana p") as ana:
+
+            def titles_are(text: bytes) -> None:
+                wait_until(lambda: ana.ask("get titles")[0] == b"value %b\n" % text, "the titles")
+
+            assert ana.ask("append todo buy tea") == [b"value 1\n", OK]
+            assert ana.ask("append cards/1 x") == [b"error a card is an object \n"]
+            assert ana.ask('set cards/1 {"text":"tea"}') == [OK]
+            assert ana.ask("append cards/1 x") == [b"error the key holds no list \n"]
+            assert other.ask("remove cards/1") == [b"error only its author may change a card \n"]
+            titles_are(b'{"cards/1":"tea"}')
+            assert ana.ask("remove cards/1") == [OK]
+            titles_are(b"{}")
+        assert node.stop() == 0
+        no_trace_of_trouble(node.log)
 
 
 @pytest.mark.smoke
