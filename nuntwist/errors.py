@@ -38,9 +38,18 @@ class ErrorKind(Enum):
         return _STATUSES[self]
 
 
-_STATUSES: Final = dict(
-    zip(ErrorKind, (400, 401, 403, 404, 409, 413, 429, 500, 503, 504), strict=True)
-)
+_STATUSES: Final = {
+    ErrorKind.INVALID: 400,
+    ErrorKind.UNAUTHORIZED: 401,
+    ErrorKind.FORBIDDEN: 403,
+    ErrorKind.NOT_FOUND: 404,
+    ErrorKind.CONFLICT: 409,
+    ErrorKind.TOO_LARGE: 413,
+    ErrorKind.RATE_LIMITED: 429,
+    ErrorKind.INTERNAL: 500,
+    ErrorKind.UNAVAILABLE: 503,
+    ErrorKind.OUTCOME_UNKNOWN: 504,
+}
 
 
 class Error(Struct, frozen=True, array_like=True, tag=True, omit_defaults=True):

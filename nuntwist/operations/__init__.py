@@ -12,7 +12,7 @@ All writes of keys take one road, whatever dialect, plugin or timer they come fr
 - ``writer``       that road; a ``merge`` is authorised here, like every other write
 - ``write_kinds``  ``set``, ``merge``, ``increment``, ``remove``: their rights and new values
 - ``conventions``  where the dialects differ on purpose
-- ``writes``       the operations that call the writer, and ``publish``
+- ``write_calls``  the operations that call the writer, and ``publish``
 - ``reads``, ``watches``      keys, listings and subscriptions
 - ``expiry``, ``presence``    the end of keys with a TTL, and of those of a session
 - ``conflicts``               arbiters and their decisions
@@ -24,7 +24,7 @@ All writes of keys take one road, whatever dialect, plugin or timer they come fr
 
 **To add a kind of write**, add its row to ``write_kinds``: it is then a method of the JSON dialect,
 an ``op`` of transactions and a route of REST. For a classic command, add a row with ``write(…)`` to
-:mod:`nuntwist.dialects.classic.commands`.
+:mod:`nuntwist.dialects.classic.commands`. The module for pages needs a method for it.
 
 **To add another operation**, write its method in the class of its subject. Then give it a row in
 the table of each dialect that is to have it, with a function that lays out its result.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import math
 from collections.abc import Callable, Iterable
+from traceback import extract_tb
 from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred
@@ -15,7 +16,7 @@ from nuntwist.access.policy import Principal
 from nuntwist.counters import Counters
 from nuntwist.database.database import Database
 from nuntwist.database.limits import TELL_SECONDS
-from nuntwist.errors import INTERNAL, CommandError
+from nuntwist.errors import CommandError, ErrorKind
 from nuntwist.interfaces import IWriteValidator
 from nuntwist.plugins import ProposedWrite
 
@@ -31,7 +32,7 @@ class PluginCalls:
 
     def __init__(self, counters: Counters, seconds: Callable[[], float]) -> None:
         self._counters, self._seconds = counters, seconds
-        self._logged_at: dict[str, float] = {}
+        self._logged_at: dict[tuple[object, ...], float] = {}
 
     def call(self, name: str, function: Callable[..., _Result], *arguments: Any) -> _Result:
         """Call a function of a plugin.
@@ -49,14 +50,18 @@ class PluginCalls:
             raise
         except Exception:
             self.failed(name, Failure(), "a request was refused")
-            raise CommandError(INTERNAL) from None
+            text = f"the plugin {name} has failed: see the log of the node"
+            raise CommandError(text.encode(), ErrorKind.INTERNAL) from None
         return result
 
     def failed(self, name: str, failure: Failure, effect: str) -> None:
-        """Count an exception of a plugin, and log one a minute; a CommandError in one line."""
+        """Count an exception of a plugin, and log it; a CommandError in one line. The same
+        exception from the same line is logged once a minute."""
         self._counters.plugin_errors += 1
-        if self._seconds() >= self._logged_at.get(name, -math.inf) + TELL_SECONDS:
-            self._logged_at[name] = self._seconds()
+        lines = [(frame.filename, frame.lineno) for frame in extract_tb(failure.tb)]
+        place = name, failure.type, *lines[-1:]
+        if self._seconds() >= self._logged_at.get(place, -math.inf) + TELL_SECONDS:
+            self._logged_at[place] = self._seconds()
             text = "the plugin {name} has failed, so {effect}"
             if failure.check(CommandError):
                 _log.warn(text + ": {why}", name=name, effect=effect, why=str(failure.value))
@@ -73,6 +78,12 @@ class _Selected:
         patterns = [pattern.encode() for pattern in validator.patterns]
         self._keys = {one for one in patterns if not one.endswith(b"*")}
         self._prefixes = tuple(one[:-1] for one in patterns if one.endswith(b"*"))
+
+    def validate(self, write: ProposedWrite) -> None:
+        # A validator that returns False or a value does not mean to allow the write as it is.
+        validate: Callable[[ProposedWrite], object] = self.validator.validate
+        if validate(write) is not None:
+            raise TypeError("a validator returns nothing: raise Refused, or call write.replace")
 
     def covers(self, database: bytes, key: bytes) -> bool:
         is_here = self.database in (b"", database)
@@ -110,6 +121,6 @@ class Validators:
             if one.covers(database.name, key) and key[:2] != b"$$" and database.name[:1] != b"$":
                 name, text = database.name.decode(), key.decode("utf-8", "replace")
                 write = ProposedWrite(principal, name, text, held, value)
-                self._calls.call(one.validator.name, one.validator.validate, write)
+                self._calls.call(one.validator.name, one.validate, write)
                 value = write.text
         return value

@@ -19,7 +19,9 @@ from nuntwist.operations.conventions import CONVENTIONS
 
 Compute: TypeAlias = Callable[[bytes | None, Write], bytes]
 """Takes the stored text of the key, or None if it has none, and the write. It returns the text to
-store, or raises CommandError."""
+store, or raises CommandError. A stored string is bare or quoted, depending on its content, so work
+on values: ``json.decode(to_json(text))`` gives one, and ``stored_text(value)`` the text for one
+(:mod:`nuntwist.database.json_values`)."""
 
 
 @dataclass(frozen=True, slots=True)

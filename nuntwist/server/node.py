@@ -50,9 +50,9 @@ from nuntwist.operations.status import Status
 from nuntwist.operations.users import Users
 from nuntwist.operations.validators import PluginCalls, Validators
 from nuntwist.operations.watches import Watches
+from nuntwist.operations.write_calls import Writes
 from nuntwist.operations.write_kinds import add_methods
 from nuntwist.operations.writer import Writer
-from nuntwist.operations.writes import Writes
 from nuntwist.server.plugins import check_plugins
 from nuntwist.snapshots.snapshotter import Snapshotter
 from nuntwist.values import Epoch, StampClock

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import inspect
 import re
 from collections.abc import Sequence
 from typing import Any, Final
 
+from twisted.logger import Logger
 from twisted.plugin import getPlugins
 
 from nuntwist.errors import StartError
 from nuntwist.interfaces import IChangeListener, ICommandProvider, IWriteValidator
+from nuntwist.plugins import Command
 
+_log = Logger()
 INTERFACES: Final = (ICommandProvider, IWriteValidator, IChangeListener)
 _PATTERN: Final = re.compile(r"\*|[^\s*$][^\s*]*\*?")
 
@@ -27,6 +31,8 @@ def find_plugins(names: Sequence[str]) -> list[Any]:
             raise StartError(
                 f"There is no plugin {name!r} with commands, a validator or a listener, which"
                 f" NUN_PLUGINS asks for; there are: {', '.join(sorted(installed)) or 'none'}."
+                " A plugin is an instance in a module of twisted/plugins, of a class with"
+                " @implementer(IPlugin, ...)."
             )
     return [installed[name] for name in names]
 
@@ -54,6 +60,19 @@ def check_plugins(plugins: Sequence[Any]) -> None:
         names.add(plugin.name)
         if "patterns" in needed:
             _check_keys(plugin, about)
+        _check_functions(plugin, about)
+        _log.info("the plugin {name} is on", name=plugin.name)
+
+
+def _check_functions(plugin: Any, about: str) -> None:
+    functions = [plugin.validate] if IWriteValidator.providedBy(plugin) else []
+    if ICommandProvider.providedBy(plugin):
+        commands = plugin.commands
+        if not isinstance(commands, Sequence) or not all(type(one) is Command for one in commands):
+            raise StartError(f"{about} needs a list of nuntwist.plugins.Command as its commands.")
+        functions += [one.run for one in commands]
+    if any(map(inspect.iscoroutinefunction, functions)):
+        raise StartError(f"{about} has a validator or a command that is async, but none may wait.")
 
 
 def _check_keys(plugin: Any, about: str) -> None:
@@ -64,4 +83,7 @@ def _check_keys(plugin: Any, about: str) -> None:
     if not isinstance(patterns, list | tuple) or not all(
         isinstance(one, str) and _PATTERN.fullmatch(one) for one in patterns
     ):
-        raise StartError(f"{about} needs a list of patterns such as cards/*, none with $ first.")
+        raise StartError(
+            f"{about} needs a list of patterns such as cards/*. A * may stand only at the end of"
+            " one, and none may begin with $."
+        )

@@ -6,7 +6,9 @@ import re
 from typing import Any
 
 import pytest
+from twisted.logger import capturedLogs
 
+from nuntwist.errors import StartError
 from nuntwist.plugins import ProposedWrite, Refused
 from tests.support.plugins import Validator, node_with, result, set_with
 
@@ -68,7 +70,23 @@ async def waits(write: ProposedWrite) -> None:
     raise Refused("too late")
 
 
-@pytest.mark.parametrize("validate", [lambda w: 1 / 0, lambda w: w.replace(float("nan")), waits])
+def test_a_validator_that_is_async_stops_the_start() -> None:
+    with pytest.raises(StartError, match="async"):
+        node_with(Validator(waits))
+
+
+def test_each_new_exception_is_logged_and_a_repeated_one_is_not() -> None:
+    page = node_with(Validator(lambda w: 1 / w.new)).page("d")
+    with capturedLogs() as events:
+        for value in (0, 0, "text"):
+            assert "the plugin validator" in page.call("set", key="a", value=value)["message"]
+    logged = [event["log_failure"].type for event in events if "log_failure" in event]
+    assert logged == [ZeroDivisionError, TypeError]
+
+
+@pytest.mark.parametrize(
+    "validate", [lambda w: 1 / 0, lambda w: w.replace(float("nan")), lambda w: False]
+)
 def test_a_faulty_validator_refuses_the_write(validate: Any) -> None:
     node = node_with(Validator(validate))
     page = node.page("d")

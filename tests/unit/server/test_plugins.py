@@ -21,7 +21,9 @@ def test_installed_plugins_are_found_by_name_only(monkeypatch: pytest.MonkeyPatc
     config = NodeConfig.from_environment({"NUN_PLUGINS": "listener, commands"})
     assert plugins.find_plugins(config.plugins) == [installed[2], installed[0]]
     assert plugins.find_plugins(NodeConfig().plugins) == []
-    with pytest.raises(StartError, match=r"no plugin 'x' .* are: commands, listener, validator\.$"):
+    with pytest.raises(
+        StartError, match=r"no plugin 'x' .* are: commands, listener, validator\. A plugin is"
+    ):
         plugins.find_plugins(["x"])
 
 
