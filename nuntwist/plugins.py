@@ -15,9 +15,12 @@ from msgspec import json
 
 from nuntwist.access.policy import Principal
 from nuntwist.database.json_values import stored_text, to_json
-from nuntwist.errors import CommandError, ErrorKind
+from nuntwist.errors import CommandError, ErrorKind, shorten
 
 __all__ = ["Changes", "Command", "CommandContext", "Principal", "ProposedWrite", "Refused"]
+
+LONGEST_REASON = 500
+"""Bytes of the reason of a refusal that the client is sent."""
 
 
 class Refused(CommandError):
@@ -35,7 +38,8 @@ class Refused(CommandError):
         kind: Literal["invalid", "forbidden", "not_found", "conflict", "rate_limited"] = "invalid",
     ) -> None:
         # A line break in the text would end the answer of the classic language early.
-        super().__init__(" ".join(reason.split()).encode("utf-8", "replace"), ErrorKind(kind))
+        text = " ".join(reason.split()).encode("utf-8", "replace")
+        super().__init__(shorten(text, LONGEST_REASON), ErrorKind(kind))
 
 
 class ProposedWrite:
@@ -46,15 +50,29 @@ class ProposedWrite:
     :ivar key: the key.
     :ivar is_new: whether the key has no value yet.
     :ivar is_removal: whether the key is removed.
-    :ivar text: the new value as it will be stored; None for a removal.
+    :ivar ttl_ms: after how many milliseconds the write lets the key end; None if it sets no time.
+    :ivar ephemeral: whether the write lets the key end with its session.
     """
 
     def __init__(
-        self, principal: Principal, database: str, key: str, held: bytes | None, text: bytes | None
+        self,
+        principal: Principal,
+        database: str,
+        key: str,
+        held: bytes | None,
+        text: bytes | None,
+        ttl_ms: int | None = None,
+        ephemeral: bool = False,
     ) -> None:
         self.principal, self.database, self.key = principal, database, key
         self.is_new, self.is_removal = held is None, text is None
-        self._held, self.text = held, text
+        self.ttl_ms, self.ephemeral = ttl_ms, ephemeral
+        self._held, self._text = held, text
+
+    @property
+    def text(self) -> bytes | None:
+        """The new value as it will be stored; None for a removal."""
+        return self._text
 
     @cached_property
     def old(self) -> Any:
@@ -72,9 +90,9 @@ class ProposedWrite:
 
         :raise ValueError: if the write is a removal, or the value is not JSON.
         """
-        if self.is_removal:
+        if self._text is None:
             raise ValueError("a removal has no value to replace")
-        self.text, self.new = stored_text(value), value
+        self._text, self.new = stored_text(value), value
 
 
 class CommandContext(Protocol):

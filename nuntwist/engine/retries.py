@@ -41,10 +41,15 @@ its database, and every visitor can open sessions."""
 FEW_BYTES: Final = 1 << 10
 KEPT_VALUE: Final = 256
 """Bytes of the current key and value above which a conflict is kept without them."""
+KEPT_RESULT: Final = 20 << 10
+"""Bytes of the values of a result that is kept. Only the command of a plugin can return more."""
 RESTORED: Final = SESSION_PREFIX + b"restored"
 """This key is written by a restore, which brings the changes of sessions but not their answers."""
 _UNKNOWN: Final = Error(
     ErrorKind.OUTCOME_UNKNOWN, b"this write may have been done, and its session is not kept"
+)
+_NOT_KEPT: Final = Error(
+    ErrorKind.TOO_LARGE, b"it was done, but its result was too long to be kept"
 )
 _UNNAMED: Final = Error(ErrorKind.INVALID, b"`once` needs a session, named in the login")
 _MISSING: Final = b"write %d of this session is missing; repeat it first, or count it as `answered`"
@@ -86,13 +91,15 @@ class Kept(Struct, array_like=True):
 
 def encode_results(results: Sequence[WriteResult]) -> bytes:
     """Encode results for the table."""
-    return json.encode([_shortened(one) if isinstance(one, Error) else one for one in results])
+    return json.encode([_shortened(one) for one in results])
 
 
-def _shortened(error: Error) -> Error:
-    entry = error.current
+def _shortened(result: WriteResult) -> WriteResult:
+    if not isinstance(result, Error):
+        return _NOT_KEPT if result and sum(map(len, result.values)) > KEPT_RESULT else result
+    entry = result.current
     is_long = entry is not None and len(entry[KEY]) + len(entry[VALUE] or b"") > KEPT_VALUE
-    return structs.replace(error, current=None) if is_long else error
+    return structs.replace(result, current=None) if is_long else result
 
 
 _decode = json.Decoder(Kept).decode

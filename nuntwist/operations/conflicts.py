@@ -27,7 +27,7 @@ from nuntwist.database.limits import RESOLVED_SECONDS, Limits
 from nuntwist.database.versions import refuse_jump, version_of
 from nuntwist.engine.arbitration import AT_ONCE, Arbitration
 from nuntwist.engine.journal import Journal
-from nuntwist.errors import DENIED, NO_DATABASE, CommandError, Error, ErrorKind
+from nuntwist.errors import DENIED, NO_DATABASE, CommandError, Error, ErrorKind, shorten
 from nuntwist.operations.common import depends_on_all, named, selected
 from nuntwist.operations.writer import Author, Writer
 from nuntwist.sessions.session import Session
@@ -76,7 +76,7 @@ class Conflicts:
         conflict = b"%b%b_%b" % (CONFLICT_PREFIX, key, number)
         pending = database.conflicts.get(key, ())
         if version_of(database.find(key)) != IN_RESOLUTION or conflict not in pending:
-            raise CommandError(b"no such conflict: " + conflict, ErrorKind.NOT_FOUND)
+            raise CommandError(b"no such conflict: " + shorten(conflict, 256), ErrorKind.NOT_FOUND)
         refuse_jump(IN_RESOLUTION, version)
         kept = version_of(database.find(conflict))
         stored = max(version + 1, kept) if len(pending) == 1 else IN_RESOLUTION

@@ -13,6 +13,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from nuntwist.access.policy import Principal
+from nuntwist.calls.requests import Write
 from nuntwist.counters import Counters
 from nuntwist.database.database import Database
 from nuntwist.database.limits import TELL_SECONDS
@@ -48,7 +49,8 @@ class PluginCalls:
                 raise TypeError("a validator or a command must not wait, but this one does")
         except CommandError:
             raise
-        except Exception:
+        except BaseException:
+            # Even SystemExit must not leave a request half done and unanswered.
             self.failed(name, Failure(), "a request was refused")
             text = f"the plugin {name} has failed: see the log of the node"
             raise CommandError(text.encode(), ErrorKind.INTERNAL) from None
@@ -106,7 +108,7 @@ class Validators:
         self,
         principal: Principal,
         database: Database,
-        key: bytes,
+        asked: Write,
         held: bytes | None,
         value: bytes | None,
     ) -> bytes | None:
@@ -117,10 +119,13 @@ class Validators:
         :return: the text to store, which a validator may have replaced.
         :raise CommandError: if one refuses the write, or fails.
         """
+        key = asked.key
         for one in self._selected:
             if one.covers(database.name, key) and key[:2] != b"$$" and database.name[:1] != b"$":
                 name, text = database.name.decode(), key.decode("utf-8", "replace")
-                write = ProposedWrite(principal, name, text, held, value)
+                write = ProposedWrite(
+                    principal, name, text, held, value, asked.ttl_ms, asked.ephemeral
+                )
                 self._calls.call(one.validator.name, one.validate, write)
                 value = write.text
         return value

@@ -142,10 +142,12 @@ class Writer:
                     raise CommandError(text, ErrorKind.TOO_LARGE)
                 value = None if kind.compute is None else kind.compute(held, write)
                 if write.source != "node":
-                    value = self.validators.run(author.principal, database, write.key, held, value)
+                    value = self.validators.run(author.principal, database, write, held, value)
                     self.check_size(value)
                 # This follows the validators, because later they see the arbiter as the author.
                 if version is None:
+                    if old is None:  # The conflict creates the key with an empty value.
+                        self.validators.run(author.principal, database, write, None, b"")
                     return self._open_conflict(database, write, old, value or b"")
             except CommandError as error:
                 return structs.replace(error.error, index=index)

@@ -17,6 +17,7 @@ def install(name: str, package: Path) -> None:
     """Paste the plugin of a name from the page into a package."""
     page = (ROOT / "docs" / "extend.md").read_text()
     codes = re.findall(r"^```python\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
+    codes = [code for code in codes if "IPlugin" in code]
     names = re.findall(r"`(\w+_plugin\.py)`", page)
     plugins = package / "twisted" / "plugins"
     plugins.mkdir(parents=True, exist_ok=True)

@@ -8,8 +8,10 @@ from typing import Any
 import pytest
 from twisted.internet.defer import succeed
 from twisted.logger import capturedLogs
+from zope.interface import implementer
 
 from nuntwist.errors import StartError
+from nuntwist.interfaces import ICommandProvider
 from nuntwist.plugins import Command, CommandContext, Refused
 from nuntwist.testing import MemoryNode
 from tests.support.plugins import APPEND, Commands, Validator, node_with, result, set_with
@@ -117,3 +119,15 @@ def test_a_command_that_fails_changes_nothing(end: Any, right: Any, kind: str) -
 def test_a_name_that_cannot_be_used_stops_the_start(name: str) -> None:
     with pytest.raises(StartError, match=f"The command '{name}' of the plugin commands"):
         MemoryNode(plugins=[Commands(APPEND, Command(name, APPEND.run, "w", ""))])
+
+
+def test_a_long_result_is_sent_and_is_not_kept_in_the_log() -> None:
+    @implementer(ICommandProvider)
+    class Long:
+        name, commands = "long", (Command("long", lambda *_: "x" * 100_000, "w", "Is long."),)
+
+    node = node_with(Long())
+    page, logged = node.page("d", session="secret"), node.oplog.size
+    assert len(page.call("long", key="a", once=1)["value"]) == 100_000
+    assert page.call("long", key="a", once=1, again=True)["data"]["kind"] == "too_large"
+    assert node.oplog.size - logged < 1_000

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import sys
 from typing import Any
 
 import pytest
@@ -70,6 +71,27 @@ async def waits(write: ProposedWrite) -> None:
     raise Refused("too late")
 
 
+def test_it_sees_a_lifetime_that_would_remove_the_key() -> None:
+    seen: list[Any] = []
+    page = node_with(Validator(lambda w: seen.append((w.ttl_ms, w.ephemeral)))).page(
+        "d", session="s"
+    )
+    page.call("set", key="a", value=1, ttl_ms=5)
+    page.call("set", key="a", value=1, ephemeral=True)
+    assert seen == [(5, False), (None, True)]
+
+
+def test_a_conflict_does_not_create_a_key_with_a_value_that_it_refuses() -> None:
+    def not_empty(write: ProposedWrite) -> None:
+        if write.new == "":
+            raise Refused("it is empty")
+
+    node = node_with(Validator(not_empty, database="e"))
+    line = node.admin("create-db e tok arbiter", "use-db e tok", "arbiter")
+    assert line.ask("set-safe a -2 good") == "error it is empty \n"
+    assert line.ask("get a") == "value <Empty>\nok \n"
+
+
 def test_a_validator_that_is_async_stops_the_start() -> None:
     with pytest.raises(StartError, match="async"):
         node_with(Validator(waits))
@@ -85,7 +107,15 @@ def test_each_new_exception_is_logged_and_a_repeated_one_is_not() -> None:
 
 
 @pytest.mark.parametrize(
-    "validate", [lambda w: 1 / 0, lambda w: w.replace(float("nan")), lambda w: False]
+    "validate",
+    [
+        lambda w: 1 / 0,
+        lambda w: w.replace(float("nan")),
+        lambda w: False,
+        lambda w: (yield),
+        lambda w: sys.exit(),
+        lambda w: setattr(w, "text", "no bytes"),
+    ],
 )
 def test_a_faulty_validator_refuses_the_write(validate: Any) -> None:
     node = node_with(Validator(validate))
