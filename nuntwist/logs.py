@@ -188,14 +188,16 @@ class AuditFile:
 
     :param path: the path of the file; it is created with mode 600.
     :param seconds: gives monotonic time, in seconds.
+    :param source: only events with this ``log_source`` are written, because other nodes of the
+        process have their own files.
     :ivar writer: writes the lines, once it was started.
     :raise OSError: if the file cannot be opened.
     """
 
     _log = Logger()
 
-    def __init__(self, path: str, seconds: Callable[[], float]) -> None:
-        self._path, self._seconds = path, seconds
+    def __init__(self, path: str, seconds: Callable[[], float], source: object = None) -> None:
+        self._path, self._seconds, self._source = path, seconds, source
         is_fifo = os.path.exists(path) and stat.S_ISFIFO(os.stat(path).st_mode)
         # To open a FIFO only for writing would block until there is a reader.
         access = os.O_RDWR if is_fifo else os.O_WRONLY
@@ -212,7 +214,7 @@ class AuditFile:
 
     def __call__(self, event: LogEvent) -> None:
         """Write an event of the audit."""
-        if event.get("log_namespace") != AUDIT:
+        if event.get("log_namespace") != AUDIT or event.get("log_source") is not self._source:
             return
         self.writer.write(render_json(event))
         if self.writer.lost > self._told and self._seconds() >= self._again:

@@ -110,7 +110,7 @@ def to_text(value: bytes) -> bytes:
     :param value: as it was sent; only its structure has been checked.
     :raise CommandError: it is no value that could be read back.
     """
-    if value[0] == _QUOTE:
+    if len(value) > 1 and value[0] == _QUOTE:
         if value.isascii() and _BACKSLASH not in value and _DELETE not in value:
             text = value[1:-1]
             return value if text == EMPTY or (value[1] in _FIRST and is_json(text)) else text

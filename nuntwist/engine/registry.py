@@ -19,12 +19,14 @@ class Registry:
     :ivar operations: by name.
     :ivar commands: the classic commands, by each of their words.
     :ivar methods: the methods of the JSON dialect, by name.
+    :ivar write_kinds: the names of the kinds of writes.
     """
 
     def __init__(self) -> None:
         self.operations = {INVALID: Operation(lambda client: None)}
         self.commands: dict[bytes, Command] = dict(BY_WORD)
         self.methods: dict[str, Method] = dict(METHODS)
+        self.write_kinds: set[str] = set()
 
     def add(self, *subjects: object) -> None:
         """Add the methods of objects that :func:`nuntwist.calls.call.operation` has declared."""

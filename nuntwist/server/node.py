@@ -51,7 +51,7 @@ from nuntwist.operations.users import Users
 from nuntwist.operations.validators import PluginCalls, Validators
 from nuntwist.operations.watches import Watches
 from nuntwist.operations.write_calls import Writes
-from nuntwist.operations.write_kinds import add_methods
+from nuntwist.operations.write_kinds import KINDS, add_methods
 from nuntwist.operations.writer import Writer
 from nuntwist.server.plugins import check_plugins
 from nuntwist.snapshots.snapshotter import Snapshotter
@@ -212,6 +212,7 @@ class Node:
             ),
         )
         add_methods(self.registry.methods)
+        self.registry.write_kinds.update(KINDS)
         commands = PluginCommands(self.registry, reads, writer, self.plugin_calls)
         for provider in filter(ICommandProvider.providedBy, self.plugins):
             commands.add(provider)

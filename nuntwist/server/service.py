@@ -293,7 +293,7 @@ class NodeService(Service):
         if not self.config.audit_file:
             return
         try:
-            file = AuditFile(self.config.audit_file, time.monotonic)
+            file = AuditFile(self.config.audit_file, time.monotonic, source=self)
         except OSError as error:
             raise StartError(
                 f"The audit cannot be written to {self.config.audit_file}: {error.strerror}."
@@ -301,7 +301,7 @@ class NodeService(Service):
         file.writer.start()
         self._closing.callback(file.close)
         self.node.pipeline.dispatcher.audit = Audit(
-            self.node.catalogue, self.node.registry.operations
+            self.node.catalogue, self.node.registry.operations, source=self
         )
 
     def _listen(self) -> None:

@@ -34,7 +34,6 @@ NAMESPACE: Final = "nuntwist.audit"
 HIDDEN: Final = "***"
 LONGEST_LIST: Final = 4_096
 """Bytes of a permission list that are logged; other arguments are cut earlier."""
-_log = Logger(namespace=NAMESPACE)
 _LOGINS: Final = {"auth": "auth", "use_db": "use-db", "login": "use-db"}
 """The operations that log in, each with the command as which it is shown."""
 _Outcome = TypeVar("_Outcome")
@@ -45,9 +44,14 @@ class Audit:
 
     :param catalogue: of the node.
     :param operations: those of the node, by name.
+    :param source: becomes the ``log_source`` of the events, which tells the nodes of one process
+        apart.
     """
 
-    def __init__(self, catalogue: Catalogue, operations: Mapping[str, Operation]) -> None:
+    def __init__(
+        self, catalogue: Catalogue, operations: Mapping[str, Operation], source: object = None
+    ) -> None:
+        self._log = Logger(namespace=NAMESPACE, source=source)
         self._catalogue = catalogue
         self._operations = operations
 
@@ -62,7 +66,7 @@ class Audit:
 
         def log(result: Any) -> Any:
             who, database = _identity(client) if call.operation in _LOGINS else before
-            _log.info(
+            self._log.info(
                 "{peer} ({who}, {database}): {command} {arguments}: {outcome}",
                 peer=client.peer,
                 who=who,

@@ -9,12 +9,12 @@ from nuntwist.archives import sources
 from nuntwist.archives.entries import HIGHEST_VERSION
 from nuntwist.archives.format import DatabaseHead, Head, Piece, Reader, Writer
 from nuntwist.archives.sources import WrongLine, line_of, read_lines
-from nuntwist.dialects.classic.parser import parse_number
 from nuntwist.errors import CorruptData
 from nuntwist.files import MemoryFiles
 from nuntwist.oplog.log import FileOplog
 from nuntwist.testing import MemoryNode
 from nuntwist.values import IN_RESOLUTION, KEY, SET, VALUE, VERSION, Op
+from tests.fuzz.language import parse_number
 from tests.fuzz.oplog import CHEAP, content_of, use
 from tests.fuzz.target import nothing_fails, put, tried, unbundle, ways_to_cut
 from tests.support.archives import archive_of

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import io
+import json
 import random
 
 from twisted.internet.error import ConnectionDone
 from twisted.python.failure import Failure
 
+from nuntwist.access.policy import Principal
+from nuntwist.calls.results import WriteResult
 from nuntwist.cluster.election.hard_state import FILE_NAME, Identity
+from nuntwist.cluster.forwarding.requests import ClientIdentity, Outcome
 from nuntwist.cluster.membership.members import MOST_MEMBERS, decode_members
 from nuntwist.cluster.transport.frames import FrameError, FrameReader, Message, encode
 from nuntwist.cluster.transport.handshake import Handshake, Peer
@@ -16,9 +20,11 @@ from nuntwist.errors import CorruptData, StartError
 from nuntwist.files import MemoryFiles
 from nuntwist.net.peer import PeerProtocol
 from nuntwist.oplog import record
-from nuntwist.testing import HeapClock, MemoryTransport
+from nuntwist.sessions.audit import Audit
+from nuntwist.testing import HeapClock, MemoryNode, MemoryTransport
 from tests.fuzz import repairs
 from tests.fuzz.target import nothing_fails, tried, ways_to_cut
+from tests.support.forwarding_set import executor_of, run
 
 KEY = b"k" * 32
 U64 = 1 << 64
@@ -110,6 +116,27 @@ def handshake_lines() -> tuple[bytes, bytes]:
     assert accepting.peer
     assert connecting.peer
     return b"".join(answered), b"".join(said)
+
+
+def forwarded(data: bytes) -> None:
+    """A call of another node gets one result, and the keys can be read afterwards."""
+    for is_admin in (False, True):
+        with nothing_fails():
+            node = MemoryNode()
+            reader = node.admin("create-db d t arbiter", "use-db d t", 'set k {"a":1}', "watch k")
+            page = node.page("d", "t")
+            page.call("watch", patterns=["*"])
+            database, dispatcher = node.node.catalogue.by_name[b"d"], node.node.pipeline.dispatcher
+            dispatcher.audit = Audit(node.node.catalogue, dispatcher.operations)
+            who = ClientIdentity(database.number, Principal(admin=is_admin), b"name", b"name@1")
+            results: list[WriteResult] = []
+            run(executor_of(node), [(who, data)], results)
+            node.settle()
+            assert len(results) == 1
+            FrameReader().feed(encode(Outcome(1, 1, 1, 1, tuple(results))))
+            for code, text in page.received_frames():
+                assert code != 1 or json.loads(text)
+            reader.ask("get k\nkeys")
 
 
 def records(data: bytes) -> None:

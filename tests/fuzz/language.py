@@ -2,21 +2,20 @@
 
 from __future__ import annotations
 
-from nuntwist.access.permissions import Permissions, matches
-from nuntwist.dialects.classic.commands import (
-    BY_WORD,
-    INT64_MAX,
-    INT64_MIN,
-    VERSION_MAX,
-    VERSION_MIN,
-    Kind,
-)
+from nuntwist.access.permissions import Permissions
+from nuntwist.database.json_values import whole_number
+from nuntwist.database.patterns import matches
+from nuntwist.database.versions import VERSION_MAX, VERSION_MIN
+from nuntwist.dialects.classic import parser
+from nuntwist.dialects.classic.commands import BY_WORD, Kind
 from nuntwist.dialects.classic.framing import TOO_LONG, LineFramer, split_commands
-from nuntwist.dialects.classic.parser import LONGEST_MS, parse, parse_concern, parse_number
+from nuntwist.dialects.classic.messages import write_concern
 from nuntwist.errors import CommandError
+from nuntwist.operations.connection import LONGEST_MS, parse_concern
 from tests.fuzz.target import tried, ways_to_cut
 
 LIMIT = 64
+INT64_MIN, INT64_MAX = -(2**63), 2**63 - 1
 LONGEST_ERROR = 400
 """Bytes of an error text, at most, whatever was sent."""
 _LIMITS = {Kind.VERSION: (VERSION_MIN, VERSION_MAX), Kind.NUMBER: (INT64_MIN, INT64_MAX)}
@@ -59,17 +58,22 @@ def split(data: bytes) -> None:
 
 def command(data: bytes) -> None:
     """A command is refused with a text that fits the wire, or written and read again the same."""
-    try:
-        request = parse(data)
-    except CommandError as error:
-        error.message.decode()
-        assert len(error.message) <= LONGEST_ERROR
+    call = parser.parse(data)
+    if call.error is not None:
+        call.error.message.decode()
+        assert len(call.error.message) <= LONGEST_ERROR
         return
-    for argument, value in zip(request.command.arguments, request.arguments, strict=True):
+    found, words = parser.split(data)
+    for argument, value in zip(found.arguments, words, strict=True):
         limits = _LIMITS.get(argument.kind)
         assert isinstance(value, bytes if limits is None else int)
         assert limits is None or limits[0] <= value <= limits[1]  # type: ignore[operator]
-    assert BY_WORD[request.command.word.encode()] is request.command
+    assert BY_WORD[found.word.encode()] is found
+
+
+def parse_number(data: bytes) -> int | None:
+    """Read a number as a command does; None if it is none."""
+    return whole_number(data, INT64_MIN, INT64_MAX)
 
 
 def number(data: bytes) -> None:
@@ -90,7 +94,8 @@ def concern(data: bytes) -> None:
     if found is None:
         return
     assert found.milliseconds is None or 0 < found.milliseconds <= LONGEST_MS
-    assert parse_concern(found.encode()) == found
+    (shown,) = write_concern(found)
+    assert parse_concern(shown.removeprefix(b"write-concern ").rstrip()) == found
 
 
 def permissions(data: bytes) -> None:

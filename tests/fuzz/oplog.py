@@ -5,7 +5,6 @@ from __future__ import annotations
 from nuntwist.access import secrets as security
 from nuntwist.database.database import CONNECTIONS_KEY, SHARDS
 from nuntwist.database.limits import Limits
-from nuntwist.dialects.classic.parser import parse_number
 from nuntwist.errors import CorruptData, StartError
 from nuntwist.files import MemoryFiles
 from nuntwist.oplog.inspect import Logged, operations, segment_reports
@@ -27,6 +26,7 @@ from nuntwist.values import (
     Epoch,
     Op,
 )
+from tests.fuzz.language import parse_number
 from tests.fuzz.target import nothing_fails, put, tried
 
 NAME = segment_name(1)

@@ -28,6 +28,7 @@ _ROWS: Final = (
     # What other nodes send.
     Target("link", "a connection of another node", cluster.link, cluster.link_repair, 1 << 16),
     Target("peer-frames", "frames between nodes", cluster.frames, repairs.peer_frames),
+    Target("forwarded", "a forwarded call, to a primary", cluster.forwarded, None, 1 << 13),
     Target("records", "records of the log from a node", cluster.records, repairs.records),
     Target("members", "the members of a set", cluster.members),
     # What is on the disk, or in S3.

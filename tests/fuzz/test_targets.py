@@ -30,6 +30,7 @@ NODES = (
     "restore",
     "entries",
     "link",
+    "forwarded",
 )
 """Those that make a node, or a link, several times for each input."""
 MOST_MEMORY = 24 << 20
@@ -78,8 +79,10 @@ def test_a_length_that_claims_too_much_takes_no_memory(name: str) -> None:
     tracemalloc.start()
     try:
         for data in inputs:
+            # Each input is measured alone, because the node of an earlier one is never collected.
+            tracemalloc.clear_traces()
             target.run(data)
-        assert tracemalloc.get_traced_memory()[1] < MOST_MEMORY
+            assert tracemalloc.get_traced_memory()[1] < MOST_MEMORY
     finally:
         tracemalloc.stop()
 

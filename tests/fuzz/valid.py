@@ -9,11 +9,13 @@ from pathlib import Path
 
 from twisted.internet.defer import execute
 
+from nuntwist.access.policy import Principal
 from nuntwist.access.secrets import hash_secret
 from nuntwist.access.signed_tokens import keys_from
 from nuntwist.archives import sources
 from nuntwist.archives.entries import entry
 from nuntwist.archives.format import DatabaseHead
+from nuntwist.calls.results import Written
 from nuntwist.cluster.election.hard_state import FILE_NAME, Identity
 from nuntwist.cluster.election.messages import Alive, Heartbeat, HeartbeatReply, PreVote, Rank
 from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward, Outcome
@@ -21,7 +23,7 @@ from nuntwist.cluster.full_sync.messages import SyncBegin
 from nuntwist.cluster.membership.members import Hello, MemberList, Membership
 from nuntwist.cluster.replication.messages import Append, LogSummary
 from nuntwist.cluster.transport.frames import encode as framed
-from nuntwist.dialects.classic.encoding import OK, Reply
+from nuntwist.errors import Error, ErrorKind
 from nuntwist.files import MemoryFiles
 from nuntwist.interfaces import SnapshotHeader
 from nuntwist.oplog.record import encode
@@ -37,6 +39,7 @@ from tests.fuzz.signing import SECRET as SECRET_KEY
 from tests.fuzz.storage import NUMBER
 from tests.fuzz.target import bundle
 from tests.support.archives import archive_of
+from tests.support.forwarding_set import encoded
 
 EPOCH = Epoch(3, 0x0123456789ABCDEF)
 POSITION = Position(EPOCH, 9)
@@ -72,6 +75,8 @@ def _records() -> bytes:
 
 def _messages() -> list[bytes]:
     rank = Rank(POSITION, -5, 7)
+    write, signed = encoded(b"set k v"), Principal(b"ann", False, b"w *", 1.5)
+    refusal = Error(ErrorKind.CONFLICT, b"no", index=1, current=OPS[3])
     return [
         framed(message)
         for message in (
@@ -82,9 +87,9 @@ def _messages() -> list[bytes]:
             LogSummary(4, POSITION, ((EPOCH, 1), (Epoch(4, 2), 5))),
             Append(4, POSITION, 8, _records()),
             SyncBegin(4, POSITION, STAMP, ((0, 9), (1, 5))),
-            Forward(4, 7, 2, 1, ((ClientIdentity(1, b"ann", False), b"set k v"),)),
-            Forward(4, 7, 2, 1, ((ClientIdentity(1, b"ann", False, b"w *", 1.5), b"set k v"),)),
-            Outcome(4, 7, 2, 12, (OK, Reply((b"x",), b"no"))),
+            Forward(4, 7, 2, 1, ((ClientIdentity(1, Principal(b"ann")), write),)),
+            Forward(4, 7, 2, 1, ((ClientIdentity(1, signed, b"name", b"name@7"), write),)),
+            Outcome(4, 7, 2, 12, (None, Written("3-9", ("5",)), refusal)),
             Hello(4, 7, True, True, True, True, False, True, True, -3, POSITION),
             MemberList(4, Membership(7, {1: "a:3014"}).encode()),
         )
@@ -285,6 +290,20 @@ _OF_AN_ADMIN = [
     ],
 ]
 
+_FORWARDED = [
+    *(b"set k v", b"set-safe k 3 v", b"increment n 2", b"remove k", b"rp 1 set k v"),
+    *(b"set $$user_ann s", b"create-db e t newer", b"drop-db d", b"create-user ann s"),
+    *(b"set-permissions ann rw k*", b"set-token close u", b"drop-user ann", b"replicate d k 7 v"),
+    *(b"resolve 1 d k 3 v", b"set $$permission_$ann r *"),
+    b'{"method":"set","params":{"key":"k","value":{"a":[1]},"ttl_ms":5,"once":1}}',
+    b'{"method":"set","params":{"key":"e","value":"text","ephemeral":true,"if_exists":false}}',
+    b'{"method":"set","params":{"key":5,"once":1}}',
+    b'{"method":"merge","params":{"key":"k","value":{"a":null,"b":"x"}}}',
+    b'{"method":"publish","params":{"key":"k","value":[1,"x"]}}',
+    b'{"method":"transaction","params":{"operations":'
+    b'[{"op":"increment","key":"n"},{"op":"check","key":"k","if_version":"1-2"}]}}',
+]
+
 
 def valid() -> dict[str, list[bytes]]:
     """Some inputs of each target."""
@@ -324,6 +343,7 @@ def valid() -> dict[str, list[bytes]]:
         "signing-keys": [SECRET_KEY, keys_from(SECRET_KEY).text, _RSA, _EC, _PEM],
         "link": [by_peer[0] + frames, by_peer[1] + frames, b"ok \nrefused no such thing\n"],
         "peer-frames": [*_messages(), frames],
+        "forwarded": [encoded(text) for text in _FORWARDED],
         "records": [records],
         "members": [Membership(7, {1: "a:3014", 2: "[::1]:3014"}).encode()],
         "segment": [SEGMENT_HEAD + records, *golden],

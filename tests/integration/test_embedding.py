@@ -8,9 +8,9 @@ import sys
 from pathlib import Path
 
 import pytest
-from tests.ports import free_ports
 
 from tests.support.harness import LIMIT, clean_environment
+from tests.support.ports import free_ports
 
 SET_OF_THREE = """
 import gc, signal, sys
@@ -25,7 +25,8 @@ from nuntwist import NodeConfig, NodeService
 
 def process():
     handlers = [signal.getsignal(n) for n in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)]
-    return handlers, gc.get_threshold(), list(globalLogPublisher._observers)
+    observers = [o for o in globalLogPublisher._observers if type(o).__name__ != "AuditFile"]
+    return handlers, gc.get_threshold(), observers
 
 async def ask(reactor, port, commands, expected):
     post = lambda: urlopen(f"http://127.0.0.1:{port}/", b"auth nun nun-pwd;" + commands).read()
@@ -41,7 +42,7 @@ async def main(reactor):
         config = NodeConfig(
             dbs_dir=f"node-{number}", tcp_endpoints=[address], replicate_addresses=members,
             http_endpoints=[f"127.0.0.1:{ports[3 + number]}"], websocket_endpoints=(),
-            write_concern="majority", election_timeout_ms=400,
+            write_concern="majority", election_timeout_ms=400, audit_file=f"audit-{number}",
         )
         NodeService(config).setServiceParent(parent)
     parent.startService()
@@ -134,6 +135,10 @@ def test_a_set_of_three_runs_in_one_process_and_leaves_it_alone(tmp_path: Path) 
         run(SET_OF_THREE, tmp_path, NOTIFY_SOCKET="notify")
         with pytest.raises(BlockingIOError):
             systemd.recv(100, socket.MSG_DONTWAIT)
+    # Each audit file has the events of its own node, and of no other.
+    audits = [set((tmp_path / f"audit-{n}").read_text().splitlines()) for n in range(3)]
+    assert all(audits)
+    assert len(set.union(*audits)) == sum(map(len, audits))
 
 
 def test_an_autobahn_service_beside_a_node_is_unaffected(tmp_path: Path) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from functools import cache
+from functools import cache, wraps
 from typing import Any, Final
 
 import pytest
@@ -28,14 +28,13 @@ from nuntwist.cluster.replication.read_index import ReadIndex
 from nuntwist.cluster.replication.receiver import LogReceiver
 from nuntwist.cluster.replication.replica import Replica
 from nuntwist.cluster.replication.sender import last_index
-from nuntwist.dialects.classic.encoding import OK
 from nuntwist.engine.arbitration import Arbitration
 from nuntwist.engine.changes import Changes
 from nuntwist.engine.history import History
 from nuntwist.engine.journal import Journal
-from nuntwist.engine.pipeline import Pipeline
 from nuntwist.engine.recovery import Recovery
 from nuntwist.engine.retries import Kept
+from nuntwist.engine.state_machine import StateMachine
 from nuntwist.errors import CommandError
 from nuntwist.files import Files, MemoryFiles
 from nuntwist.interfaces import IOplog, Received
@@ -43,7 +42,7 @@ from nuntwist.net.tcp import TcpProtocol
 from nuntwist.operations.conflicts import Conflicts
 from nuntwist.oplog.segment import Segment
 from nuntwist.sessions.session import Audience
-from nuntwist.values import NO_EPOCH, SET, Epoch, Position
+from nuntwist.values import KEY, NO_EPOCH, SET, Epoch, Op, Position
 from tests.simulation.clients.pages import Page
 from tests.simulation.plan import PLANS, Plan
 from tests.simulation.run import Run, simulate
@@ -303,9 +302,9 @@ def count_what_is_decided(patch: Patch) -> None:
     """A decided conflict stays in the windows of arbiters."""
     usual = Arbitration._conflict_changed
 
-    def changed(self: Arbitration, database: Any, key: bytes, conflict: bytes) -> None:
-        if conflict not in database.resolved:
-            usual(self, database, key, conflict)
+    def changed(self: Arbitration, database: Any, op: Op) -> None:
+        if op[KEY] not in database.resolved:
+            usual(self, database, op)
 
     patch.setattr(Arbitration, "_conflict_changed", changed)
 
@@ -314,27 +313,28 @@ def decide_what_is_decided(patch: Patch) -> None:
     """An answer that comes too late counts, too."""
     usual = Conflicts.resolve
 
+    @wraps(usual)
     def resolve(self: Any, client: Any, *arguments: Any) -> Any:
         try:
             return usual(self, client, *arguments)
         except CommandError:
             _, _, key, version, value = arguments
-            self.pipeline.state.change(client.database, SET, key, value, version + 1)
-            return OK
+            self.writer.state.change(client.database, SET, key, value, version + 1)
+            return None
 
     patch.setattr(Conflicts, "resolve", resolve)
 
 
 def forget_the_version_before(patch: Patch) -> None:
     """What a key had before its conflicts is not kept with them."""
-    usual = Pipeline.change
+    usual = StateMachine.change
 
-    def change(self: Pipeline, database: Any, kind: int, key: bytes, *rest: Any) -> Any:
-        if rest and rest[0].startswith(b"resolve "):
+    def change(self: StateMachine, database: Any, kind: int, key: bytes, *rest: Any) -> Any:
+        if rest and (rest[0] or b"").startswith(b"resolve "):
             rest = rest[0], 0
         return usual(self, database, kind, key, *rest)
 
-    patch.setattr(Pipeline, "change", change)
+    patch.setattr(StateMachine, "change", change)
 
 
 def trust_restored_files(patch: Patch) -> None:

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cache
 
 from nuntwist.calls.results import WriteResult
 from nuntwist.cluster.forwarding.executor import Executor
 from nuntwist.cluster.forwarding.forwarder import Forwarder
-from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward
-from nuntwist.testing import LineConnection
+from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward, encode_call
+from nuntwist.dialects.classic import parser as classic
+from nuntwist.dialects.jsonrpc import parser as jsonrpc
+from nuntwist.engine.registry import Registry
+from nuntwist.testing import LineConnection, MemoryNode
 from tests.support.memory_set import MemorySet
 
 NO_DATABASE = "error no-db-selected\nerror error no-db-selected\n \n"
@@ -47,6 +51,34 @@ def until_current(nodes: MemorySet, me: int) -> None:
 def forwarder(nodes: MemorySet, me: int) -> Forwarder:
     """What sends the writes of a node's clients."""
     return nodes.members[me].forwarding.forwarder
+
+
+def executor_of(node: MemoryNode) -> Executor:
+    """Make an executor for a node that runs alone."""
+    pipeline = node.node.pipeline
+    return Executor(
+        pipeline.dispatcher,
+        pipeline.retries,
+        node.node.catalogue,
+        pipeline.journal,
+        pipeline.scheduler,
+        pipeline.limits,
+    )
+
+
+@cache
+def _registry() -> Registry:
+    return MemoryNode().node.registry
+
+
+def encoded(text: bytes) -> bytes:
+    """Encode a classic command, or a message of the JSON dialect, as a secondary forwards it."""
+    registry = _registry()
+    if text.startswith(b"{"):
+        call = jsonrpc.parse(text, registry.methods, registry.commands)
+    else:
+        call = classic.parse(text)
+    return encode_call(call, registry.operations[call.operation])
 
 
 def run(

@@ -9,7 +9,6 @@ import pytest
 from twisted.internet.defer import maybeDeferred
 
 from nuntwist.cluster.full_sync.exchange import StateSwap
-from nuntwist.cluster.full_sync.install import Installer
 from nuntwist.cluster.full_sync.messages import (
     SyncAck,
     SyncBegin,
@@ -33,7 +32,7 @@ from nuntwist.cluster.transport.frames import FrameReader, Message, encode
 from nuntwist.files import MemoryFiles
 from nuntwist.interfaces import IOplog
 from nuntwist.oplog.log import FileOplog
-from nuntwist.server.replicas import replica_of
+from nuntwist.server.replicas import installer_of, replica_of
 from nuntwist.snapshots.schedule import Schedule
 from nuntwist.snapshots.storage.disk import DiskStorage
 from nuntwist.testing import HeapClock, MemoryNode
@@ -81,7 +80,16 @@ def small_pieces(monkeypatch: pytest.MonkeyPatch, window: int = WINDOW) -> None:
 def swap_of(node: MemoryNode) -> StateSwap:
     """Exchanges the state of a node."""
     one = node.node
-    return StateSwap(one.catalogue, one.pipeline, one.foreign_stamps, one.access)
+    pipeline = one.pipeline
+    return StateSwap(
+        one.catalogue,
+        one.journal,
+        pipeline.scheduler,
+        pipeline.batches,
+        pipeline.connections,
+        one.foreign_stamps,
+        one.access,
+    )
 
 
 def own_writes(pair: FullSyncPair) -> None:
@@ -125,7 +133,10 @@ class FullSyncPair:
         node = self.primary.node
         self.sender = SyncSender(
             node.catalogue,
-            node.pipeline,
+            node.journal,
+            node.pipeline.scheduler,
+            node.pipeline.batches.commit,
+            node.limits,
             lambda: NUMBER,
             self._to_secondary,
             self.clock.callLater,
@@ -155,13 +166,11 @@ class FullSyncPair:
         self.following = replica_of(self.secondary.node)
         self.following.stand_by("there")
         node = self.secondary.node
-        self.installing = Installer(
-            swap_of(self.secondary), node.pipeline, node.snapshots, self.files, maybeDeferred
-        )
+        self.installing = installer_of(node, self.files, maybeDeferred)
         self.schedule = Schedule(node.snapshots, self.clock, 3600.0)
         self.schedule.start()
         self.receiver = SyncReceiver(
-            node.pipeline,
+            node.pipeline.scheduler,
             self.installing,
             self._to_primary,
             self._note_placed,

@@ -17,13 +17,12 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from msgspec import MsgspecError
 from twisted.internet.defer import Deferred
 
 from nuntwist.access.policy import Principal
-from nuntwist.calls.call import Call
 from nuntwist.calls.results import WriteResult, Written
-from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward, decode_call
+from nuntwist.cluster.forwarding.checks import CallChecker
+from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.limits import Limits
 from nuntwist.dialects.classic.encoding import LINES
@@ -38,7 +37,8 @@ from nuntwist.values import VALUE, stamp_milliseconds
 Answer = Callable[[int, int, tuple[WriteResult, ...]], None]
 """Called with the session, the index that the results depend on, and the results."""
 NOT_KNOWN: Final = Error(
-    ErrorKind.INVALID, b"the primary does not know this command: give all nodes the same plugins"
+    ErrorKind.INVALID,
+    b"the primary does not know this command: give all nodes the same plugins and version",
 )
 REQUEST_TURNS: Final = 3
 """The time of a request, in turns. A full request of small writes fits, so it is sent once."""
@@ -58,6 +58,7 @@ class Executor:
     ) -> None:
         self._dispatcher, self._retries, self._catalogue = dispatcher, retries, catalogue
         self._journal, self._scheduler, self._limits = journal, scheduler, limits
+        self._checker = CallChecker(dispatcher.registry)
         # Requests that wait for a hash, with the client.
         self._waiting: dict[tuple[int, int], Session] = {}
 
@@ -108,7 +109,7 @@ class Executor:
             client = clients.get(identity)
             if client is None:
                 client = clients[identity] = self._client(sender, identity)
-            call = self._call(data, len(message.items) == 1)
+            call = self._checker.decode(data, len(message.items) == 1)
             outcome = NOT_KNOWN if call is None else self._dispatcher.outcome(client, call)
             if isinstance(outcome, Deferred):
                 self._wait(client, outcome, message, answer)
@@ -116,17 +117,6 @@ class Executor:
             results.append(outcome)
             room -= _size(outcome)
         self._answer(message, answer, results, self._journal.index > before)
-
-    def _call(self, data: bytes, is_alone: bool) -> Call | None:
-        """Decode a call; None if it is not one that may be forwarded in this request."""
-        try:
-            call = decode_call(data)
-        except MsgspecError:
-            return None
-        operation = self._dispatcher.operations.get(call.operation)
-        if operation is None or not operation.writes or operation.is_local:
-            return None
-        return call if is_alone or not operation.waits else None
 
     def _wait(
         self, client: Session, outcome: Deferred[WriteResult], message: Forward, answer: Answer

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESSIV
-from msgspec import Struct, msgpack, structs
+from msgspec import MsgspecError, Struct, msgpack, structs
 
 from nuntwist.access.policy import Principal
 from nuntwist.calls.call import Call, Operation
@@ -50,6 +50,7 @@ class _SentCall(Struct, array_like=True, omit_defaults=True, gc=False):
     error: Error | None = None
     name: str = ""
     words: tuple[bytes | int, ...] = ()
+    as_admin: bool = False
 
 
 _decode_call = msgpack.Decoder(_SentCall).decode
@@ -57,17 +58,20 @@ _decode_call = msgpack.Decoder(_SentCall).decode
 
 def encode_call(call: Call, operation: Operation) -> bytes:
     """Encode a call for the primary."""
-    audited = (call.name, call.words) if is_audited(call, operation) else ("", ())
+    audited = (call.name, call.words, call.as_admin) if is_audited(call, operation) else ()
     sent = _SentCall(call.operation, call.arguments, call.numbering, call.error, *audited)
     return msgpack.encode(sent)
 
 
-def decode_call(data: bytes) -> Call:
+def decode_call(data: bytes) -> Call | None:
     """Decode a call of another node.
 
-    :raise msgspec.MsgspecError: if it is none.
+    :return: None if the bytes are no call.
     """
-    sent = _decode_call(data)
+    try:
+        sent = _decode_call(data)
+    except (MsgspecError, UnicodeDecodeError, RecursionError):
+        return None
     return Call(
         sent.operation,
         sent.arguments,
@@ -77,6 +81,7 @@ def decode_call(data: bytes) -> Call:
         None,
         sent.numbering,
         sent.error,
+        sent.as_admin,
     )
 
 

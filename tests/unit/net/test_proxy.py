@@ -434,7 +434,7 @@ def post(body: bytes, head: bytes) -> bytes:
 
 def test_requests_of_one_address_behind_a_proxy_are_counted_while_they_are_under_way() -> None:
     place = Place(most_of_one=1)
-    place.node.node.pipeline.blocking.run = lambda client, request: setattr(client, "waiting", True)  # type: ignore[method-assign]
+    place.node.node.pipeline._blocking.run = lambda client, *_: setattr(client, "waiting", True)  # type: ignore[method-assign]
     ones = [place.connect("http") for _ in range(3)]
     answers = []
     for one, head in zip(

@@ -12,6 +12,7 @@ from twisted.internet.error import ConnectionLost
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
+from nuntwist.calls.call import Operation
 from nuntwist.net.limits import PolicySettings
 from nuntwist.net.timeouts import CLOSING_SECONDS, EXPIRED_AT_ONCE, Closing, Timeout
 from nuntwist.testing import Connection, HeapClock, MemoryNode, MemoryTransport, client_frame
@@ -116,7 +117,7 @@ def test_a_node_that_has_stopped_waits_for_nobody() -> None:
 
 def test_an_error_over_http_leaves_no_count_behind() -> None:
     node = MemoryNode()
-    node.node.pipeline.dispatcher.handlers["ping"] = lambda client: 1 / 0
+    node.node.registry.operations["ping"] = Operation(lambda client: 1 / 0)
     assert b" 500 " in node.request(b"POST", "ping")[0]
     assert node.node.counters.connections == 0
 

@@ -3,25 +3,37 @@
 from __future__ import annotations
 
 import binascii
+import inspect
+from pathlib import Path
+from unittest.mock import ANY
 
 import pytest
+from msgspec import msgpack
+from msgspec.structs import replace
 
+from nuntwist.access.policy import Principal
 from nuntwist.archives.format import Reader
+from nuntwist.calls.requests import Numbering, Transaction, Write
+from nuntwist.calls.results import WriteResult, Written
 from nuntwist.cluster.election.kinds import FIXED
-from nuntwist.cluster.forwarding.executor import Executor
+from nuntwist.cluster.forwarding.executor import NOT_KNOWN
 from nuntwist.cluster.forwarding.forwarder import NOT_KEPT
 from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward, Outcome, RequestCipher
-from nuntwist.dialects.classic.encoding import OK, Reply, failure
 from nuntwist.engine import retries
+from nuntwist.errors import NO_DATABASE, Error, ErrorKind
 from nuntwist.files import MemoryFiles
+from nuntwist.logs import AuditFile
+from nuntwist.sessions.audit import Audit
+from nuntwist.sessions.session import Session
 from nuntwist.testing import MemoryNode
 from nuntwist.values import KEY
-from tests.support.forwarding_set import answers, at, formed, forwarder
+from tests.support.forwarding_set import answers, at, encoded, executor_of, formed, forwarder
 from tests.support.held_threads import Threads
 from tests.support.memory_set import MemorySet, Pipe
 from tests.support.restarts import killed, snapshot, start, state
 
-CREATED = Reply((b"create-db success\n",))
+CREATED = None
+OK = Written(ANY)
 
 
 @pytest.fixture
@@ -38,7 +50,7 @@ class Primary:
 
     def __init__(self, on: MemoryFiles | MemoryNode, session: int = 0) -> None:
         self.node = on if isinstance(on, MemoryNode) else start(on)
-        self.executor = Executor(self.node.node.pipeline, self.node.node.catalogue)
+        self.executor = executor_of(self.node)
         self.session = session or self.open()
 
     def open(self) -> int:
@@ -47,12 +59,23 @@ class Primary:
         self.executor.run("x", Forward(0, 0, 0, 0, ()), lambda session, *_: opened.append(session))
         return opened[0]
 
-    def run(self, request: int, *texts: bytes, lowest: int = 1) -> tuple[Reply, ...] | None:
-        """Run a request; gives the replies, or None if there are none yet."""
+    def kept(self, session: int) -> retries.Kept | None:
+        """What the table holds of a session."""
+        node = self.node.node
+        return node.pipeline.retries.find(node.catalogue.admin, session)
+
+    def run(self, request: int, *texts: bytes, lowest: int = 1) -> tuple[WriteResult, ...] | None:
+        """Run a request of commands; gives the results, or None if there are none yet."""
+        return self.send(request, *map(encoded, texts), lowest=lowest)
+
+    def send(self, request: int, *calls: bytes, lowest: int = 1) -> tuple[WriteResult, ...] | None:
+        """Run a request of encoded calls."""
         database = self.node.node.catalogue.by_name.get(b"d")
-        identity = ClientIdentity(None if database is None else database.number, None, True)
-        items = tuple((identity, text) for text in texts)
-        answered: list[tuple[int, tuple[Reply, ...]]] = []
+        identity = ClientIdentity(
+            None if database is None else database.number, Principal(admin=True)
+        )
+        items = tuple((identity, call) for call in calls)
+        answered: list[tuple[int, tuple[WriteResult, ...]]] = []
         self.executor.run(
             "x",
             Forward(0, self.session, request, lowest, items),
@@ -70,9 +93,12 @@ def test_a_request_runs_once_even_after_a_restart(with_snapshot: bool) -> None:
     files = MemoryFiles()
     first = Primary(files)
     assert first.run(1, b"create-db d t") == (CREATED,)
-    texts = (b"increment n", b"increment n x", b"set-safe n 9 1", b"set-safe n 1 1")
-    replies = (OK, failure(b"invalid number: x"), OK, failure(b"Invalid version!"))
-    assert first.run(2, *texts) == replies
+    texts = (b"increment n", b"increment $connections", b"set-safe n 9 1", b"set-safe n 1 1")
+    replies = first.run(2, *texts)
+    assert replies is not None
+    assert [one.text if isinstance(one, Error) else type(one) for one in replies] == [
+        *(Written, "$connections cannot be changed", Written, "Invalid version!")
+    ]
     if with_snapshot:
         snapshot(first.node)
     again = Primary(killed(files), first.session)
@@ -80,7 +106,7 @@ def test_a_request_runs_once_even_after_a_restart(with_snapshot: bool) -> None:
     assert again.run(1, b"create-db d t") == (CREATED,)
     assert again.run(2, *texts) == replies
     assert again.node.oplog.last.index == last
-    assert again.run(3, b"increment n") == (OK,)
+    assert again.run(3, b"increment n") == (Written(ANY, ("2",)),)
     assert state(again.node)[b"d"][b"n"][0] == b"2"
 
 
@@ -88,8 +114,8 @@ def test_answers_are_dropped_when_their_sender_has_them() -> None:
     primary = Primary(MemoryFiles())
     primary.run(1, b"create-db d t")
     for number in range(2, 9):
-        assert primary.run(number, b"increment n", lowest=number - 1) == (OK,)
-    kept = primary.executor._retries.find(primary.session)
+        assert primary.run(number, b"increment n", lowest=number - 1) == (Written(ANY, ANY),)
+    kept = primary.kept(primary.session)
     assert kept is not None
     assert (kept.lowest, kept.answers.keys()) == (7, {7, 8})
     # It has been answered, so it comes late.
@@ -101,12 +127,68 @@ def test_what_changed_nothing_is_not_kept() -> None:
     primary = Primary(MemoryFiles())
     primary.node.settle()
     last = primary.node.oplog.last.index
-    assert primary.run(1, b"set") == (failure(b"set must contain a key"),)
-    wrong = failure(b"this is no command to forward")
+    assert primary.run(1, b"set k v") == (NO_DATABASE,)
     assert primary.run(2, b"get k", b"create-user ann t", b"use-db d t", b"auth a b") == (
-        *[wrong] * 4,
+        *[NOT_KNOWN] * 4,
     )
     assert primary.node.oplog.last.index == last
+
+
+SET = Write("classic", "set", b"k", b"v")
+FOREIGN = {
+    "no call": b"\xc1",
+    "operation": msgpack.encode(["plugin append", [b"k", b"v", b"json"]]),
+    "operation not text": b"\x92\xa1\xff\x90",
+    "no argument": msgpack.encode(["write", []]),
+    "more arguments": msgpack.encode(["write", [SET, 1]]),
+    "type": msgpack.encode(["publish", [1, b"1"]]),
+    "kind": msgpack.encode(["write", [replace(SET, kind="append")]]),
+    "kind in a transaction": msgpack.encode(
+        ["transaction", [Transaction([SET, replace(SET, key=b"l", kind="append")])]]
+    ),
+    "source": msgpack.encode(["write", [replace(SET, source="node", key=b"$$session_1")]]),
+    "key not text": msgpack.encode(["write", [replace(SET, source="json", key=b"\xff")]]),
+    "name not text": msgpack.encode(["create_db", [b"\xff", b"t", b"none"]]),
+    "numbered and waits": msgpack.encode(["drop_db", [b"d"], Numbering(1)]),
+    "words": msgpack.encode(["drop_db", [b"d"], None, None, "drop-db", []]),
+}
+
+
+@pytest.mark.parametrize("name", FOREIGN)
+def test_a_call_that_this_node_does_not_know_is_refused_and_changes_nothing(name: str) -> None:
+    primary = Primary(MemoryFiles())
+    primary.run(1, b"create-db d t")
+    last = primary.node.oplog.last.index
+    assert primary.send(2, FOREIGN[name]) == (NOT_KNOWN,)
+    assert primary.node.oplog.last.index == last
+    assert primary.send(3, FOREIGN[name], msgpack.encode(["write", [SET]])) == (NOT_KNOWN, OK)
+
+
+@pytest.mark.parametrize("value", [b"", b'"', b"{", b"\xff"])
+def test_a_value_that_is_no_json_is_refused(value: bytes) -> None:
+    primary = Primary(MemoryFiles())
+    primary.run(1, b"create-db d t")
+    results = primary.send(2, msgpack.encode(["write", [Write("json", "set", b"k", value)]]))
+    assert results == (Error(ErrorKind.INVALID, ANY),)
+
+
+def test_every_operation_that_is_forwarded_has_arguments_that_can_be_checked() -> None:
+    for operation in MemoryNode().node.registry.operations.values():
+        if operation.writes and not operation.is_local:
+            for parameter in inspect.signature(operation.run, eval_str=True).parameters.values():
+                assert parameter.annotation in (Session, bytes, int, Write, Transaction)
+
+
+def test_the_primary_audits_what_only_an_admin_may_forward(
+    three: MemorySet, tmp_path: Path
+) -> None:
+    client, node = three.nodes[2].admin("use-db d t"), three.nodes[1].node
+    file = AuditFile(str(tmp_path / "audit"), three.clock.seconds, node)
+    node.pipeline.dispatcher.audit = Audit(node.catalogue, node.registry.operations, node)
+    heard = answers(three, client, "rp 1 set k v")
+    file.close()
+    assert heard == "ok \n"
+    assert "set k ***: ok" in (tmp_path / "audit").read_text()
 
 
 def test_the_sessions_that_were_used_last_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -116,7 +198,7 @@ def test_the_sessions_that_were_used_last_are_kept(monkeypatch: pytest.MonkeyPat
     others = [primary.open() for _ in range(2)]
     assert primary.run(2, b"set k 1") == (OK,)
     primary.open()
-    find = primary.executor._retries.find
+    find = primary.kept
     assert [find(one) is None for one in (primary.session, *others)] == [False, True, False]
     primary.session = others[0]
     assert primary.run(1, b"set k 2") == ()
@@ -126,7 +208,7 @@ def test_a_node_whose_session_is_gone_opens_another(three: MemorySet) -> None:
     client = at(three, 2)
     assert answers(three, client, "set k 1") == "ok \n"
     forwarder(three, 2)._session = 1
-    assert answers(three, client, "set k 2") == f"error {NOT_KEPT.decode()} \n"
+    assert answers(three, client, "set k 2") == f"error {NOT_KEPT.text} \n"
     assert answers(three, client, "set k 3\nget k") == "ok \nvalue 3\nok \n"
 
 
@@ -194,9 +276,9 @@ def test_an_answer_of_another_epoch_or_of_another_node_does_not_count(three: Mem
     number, session = three.members[2].voter.election.number, forwarder(three, 2)._session
     ((request, _),) = forwarder(three, 2)._requests.items()
     handle = three.members[2].peers.handlers[Outcome]
-    handle(1, Outcome(number - 1, session, request, 0, (OK,)))
-    handle(3, Outcome(number, session, request, 0, (OK,)))
-    handle(1, Outcome(number, session, request + 1, 0, (OK,)))
+    handle(1, Outcome(number - 1, session, request, 0, (Written(None),)))
+    handle(3, Outcome(number, session, request, 0, (Written(None),)))
+    handle(1, Outcome(number, session, request + 1, 0, (Written(None),)))
     three.run(0.0)
     assert client.received() == ""
     assert answers(three, client, "get n") == "ok \nvalue 1\nok \n"
@@ -212,8 +294,7 @@ def test_the_sessions_used_last_stay_after_a_restart(monkeypatch: pytest.MonkeyP
     second = Primary(files, opened[-1])
     for _ in range(10):
         second.open()
-    table = retries.Retries(second.node.node.pipeline, second.node.node.catalogue.admin)
-    assert [one for one in opened if table.find(one)] == opened[10:]
+    assert [one for one in opened if second.kept(one)] == opened[10:]
 
 
 def test_a_session_that_cannot_be_opened_is_opened_with_the_next_write() -> None:
@@ -258,7 +339,8 @@ def test_no_secret_is_forwarded_in_clear_text(
 
 
 def test_a_request_is_decrypted_with_its_key_only() -> None:
-    request = Forward(1, 2, 3, 3, ((ClientIdentity(None, None, True), b"create-db d t"),))
+    identity = ClientIdentity(None, Principal(admin=True))
+    request = Forward(1, 2, 3, 3, ((identity, encoded(b"create-db d t")),))
     encrypted = RequestCipher(b"one").encrypt(request)
     assert RequestCipher(b"one").decrypt(encrypted) == request
     assert RequestCipher(b"other").decrypt(encrypted) is None

@@ -131,21 +131,21 @@ def test_a_conversation_reads_as_on_a_node_alone(seed: int) -> None:
 # -- what is refused -------------------------------------------------------------------------------
 
 
-def test_rights_are_looked_at_here_and_there(three: MemorySet) -> None:
+def test_the_primary_decides_by_the_rights_that_it_knows(three: MemorySet) -> None:
     admin = three.nodes[1].admin("use-db d t", "create-user ann pwd")
     admin.send("set-permissions ann rw a*")
     three.run(0.1)
     ann = at(three, 2, "use-db d ann pwd")
     assert answers(three, ann, "set a1 x") == "ok \n"
     denied = "permission denied\nerror permission denied\n \n"
-    ann.received()
-    # Known here: the primary is not asked.
-    assert ann.ask("set b1 x") == denied
-    # Not known here yet.
+    assert answers(three, ann, "set b1 x") == denied
+    # The secondary does not know of these changes yet when it is sent the writes.
+    admin.send("set-permissions ann rw a*,b*")
+    assert answers(three, ann, "set b1 x") == "ok \n"
     admin.send("set-permissions ann r a*")
     assert answers(three, ann, "set a2 x\nincrement a1") == denied * 2
     three.run(0.1)
-    assert ann.ask("set a2 x") == denied
+    assert answers(three, ann, "set a2 x") == denied
 
 
 def test_a_database_that_is_gone_is_none(three: MemorySet) -> None:

@@ -46,6 +46,27 @@ def test_large_refusals_are_not_logged_and_do_not_delay_others(place: int, metho
     assert nodes.nodes[1].oplog.size - logged < 10_000
 
 
+def test_a_writer_is_not_starved_by_many_sessions_whose_writes_keep_failing() -> None:
+    # One refusal uses up the room of a request, so the primary runs only its first call.
+    nodes = formed(MemorySet(limits=Limits(output_high_water=1_000)))
+    assert answers(nodes, at(nodes, 1), f"set big {'x' * 2_000}") == "ok \n"
+    writer, pages = at(nodes, 2), [nodes.nodes[2].page("d", "t") for _ in range(50)]
+    failing = json.dumps({"id": 1, "method": "transaction", "params": FAILING["transaction"]})
+    for page in pages:
+        page.protocol.dataReceived(client_frame(failing.encode()) * 40)
+    refused = 0
+    for number in range(3):
+        writer.send(f"set other {number}")
+        before = refused
+        while not writer.transport.value():
+            nodes.run(0.001)
+            refused += sum(len(page.messages()) for page in pages)
+            # The writer may wait for a few turns of each session, but not for all their writes.
+            assert refused - before <= 3 * len(pages)
+        assert writer.received() == "ok \n"
+    assert 0 < refused < 40 * len(pages)
+
+
 def test_no_answers_are_made_for_a_client_that_does_not_read() -> None:
     nodes, page = attack(2, "set", 256)
     page.protocol.pauseProducing()

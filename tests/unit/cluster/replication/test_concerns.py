@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from nuntwist.calls.requests import Concern
 from nuntwist.cluster.replication.read_index import ReadIndexReply, ReadIndexRequest
-from nuntwist.dialects.classic.parser import Concern, parse_concern
+from nuntwist.dialects.classic.messages import write_concern
 from nuntwist.errors import CommandError
+from nuntwist.operations.connection import parse_concern
 from nuntwist.testing import LineConnection, MemoryNode
 from tests.support.memory_set import MemorySet
 
@@ -38,7 +40,7 @@ def client(nodes: MemorySet, me: int, *commands: str) -> LineConnection:
 )
 def test_a_concern_is_read_and_written(text: bytes, concern: Concern) -> None:
     assert parse_concern(text) == concern
-    assert concern.encode() == text
+    assert write_concern(concern) == (b"write-concern %b\n" % text,)
 
 
 @pytest.mark.parametrize(

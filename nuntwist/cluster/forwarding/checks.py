@@ -1,0 +1,87 @@
+"""Decides whether the primary can run a call that another node has sent.
+
+Operations rely on their dialect for the shape of their arguments. A forwarded call was parsed by
+another node, which may have other plugins or be of another version, so that is checked again here.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Container
+from typing import Final
+
+from nuntwist.calls.call import Call, Operation
+from nuntwist.calls.requests import Transaction, Write
+from nuntwist.cluster.forwarding.requests import decode_call
+from nuntwist.dialects.classic.commands import BY_WORD, Kind
+from nuntwist.dialects.classic.framing import is_text
+from nuntwist.engine.registry import Registry
+
+_NUMBERS: Final = (Kind.VERSION, Kind.NUMBER)
+
+
+class CallChecker:
+    """Decodes and checks forwarded calls.
+
+    :param registry: of this node.
+    """
+
+    def __init__(self, registry: Registry) -> None:
+        self._operations, self._kinds = registry.operations, registry.write_kinds
+        self._parameters: dict[str, list[tuple[str, type]]] = {}
+
+    def decode(self, data: bytes, is_alone: bool) -> Call | None:
+        """Decode a call; None if it is not one that this node runs for others.
+
+        :param is_alone: whether it is the only call of its request, as one that waits must be.
+        """
+        call = decode_call(data)
+        if call is None:
+            return None
+        operation = self._operations.get(call.operation)
+        if operation is None or not operation.writes or operation.is_local:
+            return None
+        if operation.waits and (not is_alone or call.numbering is not None):
+            return None
+        # A numbered write that its dialect has refused comes without arguments.
+        is_refused = call.error is not None and call.operation == "write"
+        fits = is_refused or self._arguments_fit(call, operation)
+        return call if fits and (not call.name or _words_fit(call)) else None
+
+    def _arguments_fit(self, call: Call, operation: Operation) -> bool:
+        """Whether the arguments have the types with which the operation is annotated."""
+        parameters = self._parameters.get(call.operation)
+        if parameters is None:
+            _session, *rest = inspect.signature(operation.run, eval_str=True).parameters.values()
+            parameters = [(one.name, one.annotation) for one in rest]
+            self._parameters[call.operation] = parameters
+        if len(call.arguments) != len(parameters):
+            return False
+        for argument, (name, expected) in zip(call.arguments, parameters, strict=True):
+            if not isinstance(argument, expected) or not _is_valid(name, argument, self._kinds):
+                return False
+        return True
+
+
+def _is_valid(name: str, argument: object, kinds: Container[str]) -> bool:
+    """Whether a dialect of this node could have made an argument."""
+    if isinstance(argument, Write):
+        return (
+            argument.kind in kinds
+            and argument.source in ("classic", "json")
+            and argument.lifetime is None
+            and is_text(argument.key)
+            and (argument.source == "json" or is_text(argument.value or b""))
+        )
+    if isinstance(argument, Transaction):
+        return all(_is_valid(name, write, kinds) for write in argument.writes)
+    # Keys and names are text. A value comes as its client has sent it, and the writer checks it.
+    return not isinstance(argument, bytes) or name == "value" or is_text(argument)
+
+
+def _words_fit(call: Call) -> bool:
+    """Whether the audit log can tell which words of a command are secret."""
+    command = BY_WORD.get(call.name.encode())
+    return command is None or [isinstance(word, int) for word in call.words] == [
+        argument.kind in _NUMBERS for argument in command.arguments
+    ]
