@@ -53,7 +53,10 @@ def test_a_writer_is_not_starved_by_many_sessions_whose_writes_keep_failing() ->
     writer, pages = at(nodes, 2), [nodes.nodes[2].page("d", "t") for _ in range(50)]
     failing = json.dumps({"id": 1, "method": "transaction", "params": FAILING["transaction"]})
     for page in pages:
-        page.protocol.dataReceived(client_frame(failing.encode()) * 40)
+        page.protocol.dataReceived(client_frame(failing.encode()) * 256)
+    nodes.run(0.02)
+    for page in pages:
+        page.messages()
     refused = 0
     for number in range(3):
         writer.send(f"set other {number}")
@@ -64,7 +67,7 @@ def test_a_writer_is_not_starved_by_many_sessions_whose_writes_keep_failing() ->
             # The writer may wait for a few turns of each session, but not for all their writes.
             assert refused - before <= 3 * len(pages)
         assert writer.received() == "ok \n"
-    assert 0 < refused < 40 * len(pages)
+    assert 0 < refused < 256 * len(pages)
 
 
 def test_no_answers_are_made_for_a_client_that_does_not_read() -> None:
