@@ -22,6 +22,7 @@ from benchmarks import (
     oplog_position,
     pages,
     plot,
+    processor,
     reconnect,
     replication,
     report,
@@ -42,6 +43,7 @@ GROUPS = (
     *("durability", "snapshot", "position", "replication", "lag", "failover", "sync"),
     "hostile",
     "reconnect",
+    "processor",
     *pages.GROUPS,
 )
 SETS: dict[str, Callable[[Bench], Iterator[Row]]] = {
@@ -125,6 +127,8 @@ def stages(bench: Bench, groups: set[str]) -> Iterator[Iterator[Row]]:
         yield hostile.run(bench)
     if "reconnect" in groups:
         yield reconnect.run(bench)
+    if "processor" in groups:
+        yield processor.run(bench)
     yield from (pages.run(bench, name) for name in pages.GROUPS if name in groups)
     for name, group in SETS.items():
         if name in groups:

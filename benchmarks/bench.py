@@ -126,13 +126,17 @@ class Bench:
 
     @contextlib.contextmanager
     def made_node(
-        self, variables: Mapping[str, str] | None = None, pinned: bool = True
+        self,
+        variables: Mapping[str, str] | None = None,
+        pinned: bool = True,
+        tree: Path | None = None,
     ) -> Iterator[Node]:
         """A node that is not started yet; removed at the end of the block.
 
         :param pinned: whether it has to be on the servers' core.
+        :param tree: the source tree, if it is not this one.
         """
-        node = Node(self._fresh(), self._core, self._tree, "nuntwist", variables)
+        node = Node(self._fresh(), self._core, tree or self._tree, "nuntwist", variables)
         if not pinned and self._cores is not None:
             node.cores = set(self._cores)
         with contextlib.ExitStack() as end:

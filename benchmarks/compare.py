@@ -8,7 +8,7 @@ import tarfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from benchmarks import throughput
+from benchmarks import processor, throughput
 from benchmarks.bench import Bench
 from benchmarks.figures import Row
 
@@ -38,10 +38,13 @@ def _git(tree: Path, *words: str) -> bytes:
 
 
 def run(bench: Bench, earlier: Path, name: str, groups: set[str]) -> Iterator[Row]:
-    """Give the throughput rows of this tree and an earlier one.
+    """Give the throughput and the processor time of this tree and an earlier one.
 
     :param earlier: where that revision was unpacked.
     :param name: what to call it.
     """
-    with bench.node() as ours, bench.node(earlier, name) as theirs:
-        yield from throughput.run(bench, ours, theirs, groups)
+    if groups & set(throughput.TITLES):
+        with bench.node() as ours, bench.node(earlier, name) as theirs:
+            yield from throughput.run(bench, ours, theirs, groups)
+    if "processor" in groups:
+        yield from processor.beside(bench, earlier)

@@ -248,6 +248,10 @@ class Node(Process):
         """Give a connection to the port of the WebSocket, without a handshake."""
         return _connect(self._web)
 
+    def open_http(self) -> socket.socket:
+        """Give a connection to the HTTP port."""
+        return _connect(self._http)
+
     def connect_web(self, count: int, *commands: bytes) -> list[socket.socket]:
         """Give WebSocket connections that have selected the database and sent some commands,
         each of which is answered by a mere ``ok``."""

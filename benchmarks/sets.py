@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
+from pathlib import Path
 
 from benchmarks.bench import Bench
 from benchmarks.servers import Node, RedisServer, ServerError
@@ -72,11 +73,11 @@ def primary_of(nodes: list[Node]) -> Node:
 
 @contextmanager
 def nodes(
-    bench: Bench, count: int, variables: Mapping[str, str] | None = None
+    bench: Bench, count: int, variables: Mapping[str, str] | None = None, tree: Path | None = None
 ) -> Iterator[list[Node]]:
     """A formed set, its primary first; a node alone where ``count`` is 1."""
     with ExitStack() as running:
-        made = [running.enter_context(bench.made_node(variables)) for _ in range(count)]
+        made = [running.enter_context(bench.made_node(variables, tree=tree)) for _ in range(count)]
         if count > 1:
             introduce(made)
         made[0].start()
