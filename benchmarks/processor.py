@@ -1,8 +1,8 @@
 """Processor time of one operation, which other work on the machine disturbs less than a rate.
 
-A *load* prepares connections to some nodes, and yields a function that runs one turn and returns
-the number of operations in it. Two loads take turns, and each row is the first beside the second:
-REST beside WebSocket on one node, or the same load on this tree and on an earlier revision.
+A *load* connects to the last of some nodes. It yields a function that runs one turn, and returns
+the microseconds that all those nodes took for an operation. A row compares two loads that take
+turns: REST with WebSocket, or the same load on this tree and on an earlier revision.
 """
 
 from __future__ import annotations
@@ -25,13 +25,14 @@ from benchmarks.load import Channel
 from benchmarks.servers import DATABASE, TOKEN, Node, closing_all
 from benchmarks.wire import Request, Ring, key_of, once, ring, value_of
 
-Turn: TypeAlias = Callable[[], int]
-Load: TypeAlias = Callable[[Bench, Node], AbstractContextManager[Turn]]
+Turn: TypeAlias = Callable[[], float]
+Load: TypeAlias = Callable[[Bench, Sequence[Node]], AbstractContextManager[Turn]]
 Command: TypeAlias = Callable[[Node, bytes, int, int], Request]
 """Takes the node, a key, the number of the command, and that of the first one in its batch."""
 
 KEYS = 10_000
-WATCHERS = 1_000
+WATCHERS = 200
+"""They answer no pings, so a row has to end within half a minute."""
 _HEAD = b"%b /v1/db/%b/%b HTTP/1.1\r\nHost: 127.0.0.1\r\nAuthorization: Bearer %b\r\n"
 
 
@@ -41,6 +42,12 @@ def processor_seconds(node: Node) -> float:
     if error := ctypes.CDLL(None).clock_getcpuclockid(node.pid, ctypes.byref(clock)):
         raise OSError(error, f"the processor time of {node.name} cannot be read")
     return time.clock_gettime(clock.value)
+
+
+def _cost(nodes: Sequence[Node], work: Callable[[], object], operations: int) -> float:
+    before = sum(map(processor_seconds, nodes))
+    work()
+    return (sum(map(processor_seconds, nodes)) - before) * 1e6 / operations
 
 
 # -- commands --------------------------------------------------------------------------------------
@@ -114,27 +121,24 @@ def _commands(
     """
 
     @contextmanager
-    def load(bench: Bench, node: Node) -> Iterator[Turn]:
+    def load(bench: Bench, nodes: Sequence[Node]) -> Iterator[Turn]:
         chance, each = (
             random.Random(1),
             max(1, bench.settings.deliveries // share // clients // depth),
         )
         requests = [
-            command(node, key_of(chance.randrange(KEYS)), at, at - at % depth)
+            command(nodes[-1], key_of(chance.randrange(KEYS)), at, at - at % depth)
             for at in range(each * clients * depth)
         ]
         batches = replace(ring(requests, depth), mark=_MARKS[connect])
-        # A number that comes again is refused, so each turn has new sessions.
-        with closing_all(connect(node, clients * (bench.settings.rounds + 1))) as connections:
-            unused = iter(connections)
 
-            def turn() -> int:
-                channels = [
-                    Channel(next(unused), batches, at * each, each) for at in range(clients)
-                ]
-                return sum(bench.engine.drive(channels, 3600.0).batches) * depth
+        def turn() -> float:
+            # A number that comes again is refused, so each turn has new sessions.
+            with closing_all(connect(nodes[-1], clients)) as opened:
+                channels = [Channel(one, batches, at * each, each) for at, one in enumerate(opened)]
+                return _cost(nodes, partial(bench.engine.drive, channels, 3600.0), len(requests))
 
-            yield turn
+        yield turn
 
     return load
 
@@ -160,13 +164,16 @@ def _deliveries(watch: Callable[[Node], tuple[list[socket.socket], Ring]]) -> Lo
     """Return a load in which one client writes a key, and waits until all watchers have it."""
 
     @contextmanager
-    def load(bench: Bench, node: Node) -> Iterator[Turn]:
+    def load(bench: Bench, nodes: Sequence[Node]) -> Iterator[Turn]:
+        node = nodes[-1]
         watchers, event = watch(node)
-        rounds = max(1, bench.settings.deliveries // 10 // WATCHERS)
+        rounds = max(1, bench.settings.deliveries // 25 // WATCHERS)
         with closing_all([*node.connect(1), *watchers]) as (writer, *_):
             channels = [Channel(writer, once(node.dialect.set(b"fan/1", value_of(1))))]
             channels += [Channel(watcher, event) for watcher in watchers]
-            yield lambda: len(bench.engine.deliver(channels, rounds)) * WATCHERS
+            yield partial(
+                _cost, nodes, partial(bench.engine.deliver, channels, rounds), rounds * WATCHERS
+            )
 
     return load
 
@@ -225,16 +232,14 @@ FORWARDED: dict[str, tuple[str, Load]] = {
 
 
 def _row(bench: Bench, name: str, title: str, *players: tuple[Load, Sequence[Node]]) -> Row:
-    """Let loads take turns. Each goes to the last of its nodes, and the time of all is counted."""
+    """Let loads take turns, each on its own nodes."""
     bench.say(f"processor time: {name}")
     costs: list[list[float]] = [[] for _ in players]
     with ExitStack() as prepared:
-        turns = [prepared.enter_context(load(bench, nodes[-1])) for load, nodes in players]
+        turns = [prepared.enter_context(load(bench, nodes)) for load, nodes in players]
         for _ in range(bench.settings.rounds + 1):
-            for turn, (_load, nodes), kept in zip(turns, players, costs, strict=True):
-                before = sum(map(processor_seconds, nodes))
-                count = turn()
-                kept.append((sum(map(processor_seconds, nodes)) - before) * 1e6 / count)
+            for turn, kept in zip(turns, costs, strict=True):
+                kept.append(turn())
     # The first turn only warms the node up.
     return Row(name, title, "µs", *(Side(kept[1:]) for kept in costs))
 
