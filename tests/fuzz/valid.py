@@ -196,6 +196,10 @@ ROUTES: list[tuple[bytes, list[bytes], bytes]] = [
         b'{"operations":[{"op":"set","key":"a","value":1}]}',
     ),
     (b"POST /v1/db/d/publish", [_BEARER, _JSON], b'{"key":"a","value":1}'),
+    (b"POST /v1/db/d/set", [_BEARER, _JSON], b'{"key":"a","value":{},"ttl_ms":1000}'),
+    (b"POST /v1/db/d/merge", [_BEARER, _JSON], b'{"key":"a","value":{"b":1},"once":1}'),
+    (b"POST /v1/db/d/increment", [_BEARER, _JSON], b'{"key":"n","by":2}'),
+    (b"POST /v1/db/d/remove", [_BEARER, _JSON], b'{"key":"a","if_exists":true}'),
     (b"GET /v1/db/d/events?watch=a*&since=", [_BEARER, b"Accept: text/event-stream"], b""),
     (b"GET /v1/db/d/events?watch=a&token=t", [b"Last-Event-ID: 1.1.1"], b""),
     (

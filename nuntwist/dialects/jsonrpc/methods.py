@@ -33,7 +33,7 @@ class Numbered(Struct):
     again: bool = False
 
 
-class _Change(Struct, forbid_unknown_fields=True):
+class Change(Struct, forbid_unknown_fields=True):
     """One change of a key; :class:`Write` explains the fields."""
 
     key: str
@@ -63,7 +63,7 @@ class _Change(Struct, forbid_unknown_fields=True):
         )
 
 
-class WriteParams(_Change):
+class WriteParams(Change):
     """A write of one key."""
 
     once: Count = 0
@@ -79,7 +79,7 @@ def numbering_of(params: Numbered | WriteParams) -> Numbering | None:
 class TransactionParams(Numbered, kw_only=True, forbid_unknown_fields=True):
     """Changes that are done together or not at all."""
 
-    operations: list[_Change]
+    operations: list[Change]
 
 
 class PluginParams(Numbered, kw_only=True, forbid_unknown_fields=True):

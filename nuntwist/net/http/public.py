@@ -20,16 +20,14 @@ Headers = tuple[tuple[bytes, bytes], ...]
 MODULES: Final = {
     b"/nuntwist.js": "text/javascript; charset=utf-8",
     b"/nuntwist.d.ts": "text/plain; charset=utf-8",
-    b"/v1/openapi.json": "application/json",
 }
-"""The paths of the module, of its types, and of the description of the routes."""
+"""The paths of the module and of its types."""
 
 
 @functools.cache
 def module_response(path: bytes) -> tuple[bytes, tuple[tuple[bytes, bytes], ...]]:
     """The body and the headers of one of :data:`MODULES`; pages of any origin may load it."""
-    package = "nuntwist.net.http" if path.endswith(b".json") else "nuntwist.web"
-    text = files(package).joinpath(path.decode().rpartition("/")[2]).read_bytes()
+    text = files("nuntwist.web").joinpath(path.decode().rpartition("/")[2]).read_bytes()
     if path.endswith(b".js"):
         # Strip the doc comments: they are a third of the size, and the type declarations have them
         # too.

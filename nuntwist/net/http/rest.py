@@ -7,7 +7,7 @@
     GET                   /v1/db/DB/events?watch=   each change, as it is made
 
 This module translates a request into a login and one call. ``request`` runs
-them, and ``openapi.json`` describes the routes.
+them, and ``openapi`` describes the routes.
 """
 
 from __future__ import annotations

@@ -21,6 +21,7 @@ from __future__ import annotations
 import re
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import cached_property
 from io import BytesIO
 from typing import Any, Final
 
@@ -36,6 +37,7 @@ from nuntwist.dialects.classic.framing import TOO_LONG, parts_of, split_commands
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.errors import ErrorKind
 from nuntwist.net.connection import RateLimiter
+from nuntwist.net.http.openapi import OPENAPI, OPENAPI_HEADERS, describe
 from nuntwist.net.http.public import MODULES, module_response, page_response
 from nuntwist.net.http.request import Problem, count_client
 from nuntwist.net.http.rest import PREFLIGHT as REST_PREFLIGHT
@@ -438,11 +440,15 @@ class HttpResource(Resource):
         self.origins = Origins(origins, local_only)
         self._others = others or {}
 
+    @cached_property
+    def _description(self) -> bytes:
+        return describe(self._pipeline.dispatcher.registry.methods)
+
     def render(self, request: Request) -> Any:
         method, path = request.method, request.path
         if path in self._others:
             return self._others[path](request)
-        is_rest = path.startswith(b"/v1/") and path not in MODULES
+        is_rest = path.startswith(b"/v1/") and path != OPENAPI
         asked = (request.getHeader(b"host") or b"").decode("latin-1")
         if not self.origins.admit_host(asked, request.isSecure()):
             return _refuse_host(request, asked, is_rest)
@@ -452,6 +458,8 @@ class HttpResource(Resource):
         if method not in (b"GET", b"HEAD"):
             request.setHeader(b"allow", METHODS)
             return _refuse(request, 405, b"this method is not supported: " + USAGE)
+        if path == OPENAPI:
+            return answer(request, 200, self._description, OPENAPI_HEADERS)
         if path in MODULES:
             return answer(request, 200, *module_response(path))
         if self._files is not None:

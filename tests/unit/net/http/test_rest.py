@@ -3,12 +3,19 @@
 from __future__ import annotations
 
 import base64
+import gc
 import json
 from typing import Any
 
 import pytest
+from twisted.web.http import Request, fromChunk
+from zope.interface import implementer
 
+from nuntwist.interfaces import ICommandProvider
+from nuntwist.net.http.request import HttpExchange
 from nuntwist.net.limits import PolicySettings
+from nuntwist.plugins import Command
+from nuntwist.sessions.session import Session
 from nuntwist.testing import UPGRADE, Connection, MemoryNode
 
 BEARER = b"Authorization: Bearer tok"
@@ -104,6 +111,55 @@ def test_a_transaction(api: Api) -> None:
     assert api("GET", "keys/k")[1] == "v"
 
 
+def post(api: Api, method: str, **params: Any) -> tuple[int, Any]:
+    kind = "Content-Type: application/json"
+    return api("POST", method, json.dumps(params), BEARER.decode(), kind)
+
+
+def test_each_kind_of_write_is_a_route(api: Api) -> None:
+    version = post(api, "set", key="k", value={"a": 1})[1]["version"]
+    assert api.header("etag") == f'"{version}"'
+    assert post(api, "merge", key="k", value={"b": 2}, if_version=version)[0] == 200
+    assert post(api, "remove", key="k", if_version=version)[0] == 412
+    assert api("GET", "keys/k")[1] == {"a": 1, "b": 2}
+    assert post(api, "remove", key="k")[0] == 200
+    assert post(api, "increment", key="k", by=5)[1]["value"] == 5
+    assert api("GET", "increment")[0] == 405
+
+
+@pytest.mark.parametrize("method", ["login", "get", "watch", "command", "check", "set/k"])
+def test_other_methods_are_no_routes(api: Api, method: str) -> None:
+    assert post(api, method, key="k")[0] == 404
+
+
+@pytest.mark.parametrize("params", [{"once": 1}, {"ephemeral": True}])
+def test_a_request_has_no_named_session(api: Api, params: dict[str, Any]) -> None:
+    before = api.node.node.oplog.last
+    status, problem = post(api, "set", key="k", value=1, **params)
+    assert (status, "needs a session" in problem["detail"]) == (400, True)
+    assert api.node.node.oplog.last == before
+
+
+@implementer(ICommandProvider)
+class Echo:
+    name = "echo"
+    commands = (Command("echo", lambda context, key, value: [key, value], "r", "Repeats."),)
+
+
+def test_a_command_of_a_plugin_is_a_described_route(node: MemoryNode) -> None:
+    def paths(node: MemoryNode) -> Any:
+        return json.loads(node.request(b"GET", path=b"/v1/openapi.json")[1])["paths"]
+
+    extended = MemoryNode(plugins=[Echo()])
+    extended.admin("create-db board tok").close()
+    assert post(Api(extended), "echo", key="k", value=1)[1]["value"] == ["k", 1]
+    assert paths(extended).keys() - paths(node).keys() == {"/v1/db/{db}/echo"}
+    described = paths(extended)["/v1/db/{db}/echo"]["post"]
+    body = described["requestBody"]["content"]["application/json"]["schema"]
+    assert described["summary"] == "Repeats."
+    assert (body["required"], list(body["properties"])) == (["key"], ["key", "value"])
+
+
 def test_logins(api: Api) -> None:
     assert api("GET", "keys/k", "", "Accept: */*")[0] == 401
     assert api("GET", "keys/k", "", "Authorization: Bearer wrong")[0] == 401
@@ -181,12 +237,18 @@ def test_pages_of_other_origins(api: Api) -> None:
     assert "patch" in api.header("access-control-allow-methods")
 
 
-def stream_of(node: MemoryNode, token: bytes = b"tok", header: bytes = b"X: y") -> Connection:
+def stream_of(
+    node: MemoryNode,
+    token: bytes = b"tok",
+    header: bytes = b"X: y",
+    watch: bytes = b"k",
+    version: bytes = b"1.0",
+) -> Connection:
     """Ask for events as an EventSource does."""
     stream = Connection(node, node.site)
     stream.deliver(
-        b"GET /v1/db/board/events?watch=k&token=%b HTTP/1.0\r\nAccept: text/event-stream\r\n"
-        b"%b\r\n\r\n" % (token, header)
+        b"GET /v1/db/board/events?watch=%b&token=%b HTTP/%b\r\nAccept: text/event-stream\r\n"
+        b"%b\r\n\r\n" % (watch, token, version, header)
     )
     return stream
 
@@ -215,6 +277,86 @@ def test_a_stream_ends_with_its_watch(node: MemoryNode, command: str) -> None:
     node.admin("use-db board tok", command).close()
     assert b"event: ended\n" in stream.taken()
     assert (stream.closed, node.node.counters.connections) == (True, 0)
+
+
+@pytest.mark.parametrize("version", [b"1.0", b"1.1"])
+def test_a_slow_stream_is_told_that_it_has_ended(api: Api, version: bytes) -> None:
+    stream = stream_of(api.node, version=version)
+    stream.protocol.pauseProducing()
+    api.node.admin("use-db board tok", "set-permissions all r x").close()
+    stream.protocol.resumeProducing()
+    api.node.settle()
+    _, _, last = stream.taken().partition(b"event: ended\n")
+    assert b'"reason":"rights"' in last
+    assert last.endswith(b"retry: 2000\n\n" + b"\r\n0\r\n\r\n" * (version == b"1.1"))
+    assert api.node.node.counters.connections == 0
+
+
+def test_each_event_is_a_chunk(api: Api) -> None:
+    stream = stream_of(api.node, version=b"1.1")
+    assert b"Transfer-Encoding: chunked" in stream.taken()
+    api("PUT", "keys/k", "1")
+    event, rest = fromChunk(stream.taken())
+    assert (event[:15], event[-3:], rest) == (b"event: changes\n", b"}\n\n", b"")
+
+
+def test_a_slow_stream_gets_only_the_latest_value(api: Api) -> None:
+    stream = stream_of(api.node)
+    stream.taken()
+    stream.protocol.pauseProducing()
+    for number in range(3):
+        api("PUT", "keys/k", f'"v{number}"')
+    assert stream.taken() == b""
+    stream.protocol.resumeProducing()
+    api.node.settle()
+    text = stream.taken()
+    assert (text.count(b'"value"'), b'"v2"' in text) == (1, True)
+
+
+def test_a_stream_that_falls_behind_is_closed(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("nuntwist.engine.changes.MOST_KEYS", 2)
+    stream = stream_of(api.node, watch=b"k*")
+    stream.protocol.pauseProducing()
+    for number in range(3):
+        assert not stream.closed
+        api("PUT", f"keys/k{number}", "1")
+    assert (stream.transport.aborted, api.node.node.counters.connections) == (True, 0)
+
+
+def test_requests_and_streams_leave_no_cycle(api: Api) -> None:
+    def count() -> int:
+        return sum(isinstance(one, HttpExchange | Session | Request) for one in gc.get_objects())
+
+    def close(stream: Connection) -> None:
+        stream.close()
+        # A real transport forgets its protocol when the connection is lost.
+        vars(stream.transport).clear()
+
+    # A node freezes its heap, so it never collects a cycle. Here that also keeps the count quick.
+    gc.freeze()
+    gc.disable()
+    try:
+        assert [api("PUT", "keys/k", body)[0] for body in ("1", "{")] == [200, 400]
+        assert api("GET", "keys/k", "", "Authorization: Bearer wrong")[0] == 401
+        assert api("GET", "keys/none")[0] == 404
+        close(stream_of(api.node, b"wrong"))
+        close(stream_of(api.node, version=b"1.1"))
+        # The clock of a test holds a cancelled call until it is due.
+        api.node.clock.advance(60.0)
+        slow, ended = stream_of(api.node), stream_of(api.node)
+        slow.protocol.pauseProducing()
+        api("PUT", "keys/k", "2")
+        assert count() == 6
+        close(slow)
+        api.node.admin("drop-db board").close()
+        assert ended.closed
+        close(ended)
+        del slow, ended
+        api.node.clock.advance(60.0)
+        assert count() == 0
+    finally:
+        gc.enable()
+        gc.unfreeze()
 
 
 def test_a_conflict_tells_the_current_value(api: Api) -> None:
