@@ -246,10 +246,14 @@ class HttpRequest(Request):
             super().requestReceived(command, path.replace(b";", b"%3B"), version)
 
     def write(self, data: bytes) -> None:
-        """Replace Twisted's name and version, also in the answers that it gives by itself."""
-        if not self.startedWriting:
-            self.setHeader(b"server", SERVER)
+        """Send a part of the body; the first part goes out together with the head."""
+        if self.startedWriting or self.channel is None:
+            super().write(data)
+            return
+        # Replace Twisted's name and version, also in the answers that it gives by itself.
+        self.setHeader(b"server", SERVER)
         super().write(data)
+        self.channel.write(b"")
 
     def _check_size(self, size: int) -> bool:
         limit: int = self.channel.site.body_limit
@@ -274,6 +278,8 @@ class HttpConnection(HTTPChannel):
     _has_begun = False
     _input = b""
     """What Twisted's parser has not been given yet."""
+    _head = b""
+    """The head of an answer, until the first part of its body is written."""
 
     def connectionMade(self) -> None:
         self._policy = self.site.policy
@@ -328,6 +334,22 @@ class HttpConnection(HTTPChannel):
         """The client has read its answers."""
         super().resumeProducing()
         self.callLater(0.0, self._resume)
+
+    def writeHeaders(self, version: bytes, code: bytes, reason: bytes, headers: Any) -> None:
+        """Keep the head for the next ``write``, so that a short answer takes one system call."""
+        lines = [b"%b %b %b" % (version, code, reason)]
+        lines += [name + b": " + one for name, values in headers.getAllRawHeaders() for one in values]
+        self._head = b"\r\n".join(lines) + b"\r\n\r\n"
+
+    def write(self, data: bytes) -> None:
+        if self._head:
+            data, self._head = self._head + data, b""
+        if data:
+            self.transport.write(data)
+
+    def writeSequence(self, iovec: Iterable[bytes]) -> None:
+        """Join the parts of a chunk, because only ``write`` of a transport sends at once."""
+        self.write(b"".join(iovec))
 
     def headerReceived(self, line: bytes) -> bool:
         try:

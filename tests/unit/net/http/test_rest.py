@@ -348,7 +348,7 @@ def test_requests_and_streams_leave_no_cycle(api: Api) -> None:
         api("PUT", "keys/k", "2")
         assert count() == 6
         close(slow)
-        api.node.admin("drop-db board").close()
+        close(api.node.admin("drop-db board"))
         assert ended.closed
         close(ended)
         del slow, ended
