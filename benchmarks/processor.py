@@ -237,9 +237,12 @@ def _row(bench: Bench, name: str, title: str, *players: tuple[Load, Sequence[Nod
     costs: list[list[float]] = [[] for _ in players]
     with ExitStack() as prepared:
         turns = [prepared.enter_context(load(bench, nodes)) for load, nodes in players]
+        order = list(zip(turns, costs, strict=True))
         for _ in range(bench.settings.rounds + 1):
-            for turn, kept in zip(turns, costs, strict=True):
+            for turn, kept in order:
                 kept.append(turn())
+            # The load that goes first may find colder caches.
+            order.reverse()
     # The first turn only warms the node up.
     return Row(name, title, "µs", *(Side(kept[1:]) for kept in costs))
 

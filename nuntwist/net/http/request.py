@@ -208,14 +208,19 @@ class EventStream(HttpExchange):
         self.pipeline.scheduler.enqueue(self.client)
 
     def notified(self, text: bytes) -> None:
-        request = self.request
+        request: Any = self.request
         if self.is_over:
             return
-        if not request.startedWriting:
-            request.setHeader(b"content-type", EVENT_STREAM)
-            # Proxies such as nginx would otherwise collect events.
-            request.setHeader(b"x-accel-buffering", b"no")
-            request.registerProducer(self, True)
+        if request.startedWriting:
+            # This runs for each watcher, and ``Request.write`` would add a fifth to its time.
+            request.transport.write(
+                b"%x\r\n%b\r\n" % (len(text), text) if request.chunked else text
+            )
+            return
+        request.setHeader(b"content-type", EVENT_STREAM)
+        # Proxies such as nginx would otherwise collect events.
+        request.setHeader(b"x-accel-buffering", b"no")
+        request.registerProducer(self, True)
         request.write(text)
 
     def respond(self) -> None:

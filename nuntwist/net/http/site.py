@@ -338,7 +338,9 @@ class HttpConnection(HTTPChannel):
     def writeHeaders(self, version: bytes, code: bytes, reason: bytes, headers: Any) -> None:
         """Keep the head for the next ``write``, so that a short answer takes one system call."""
         lines = [b"%b %b %b" % (version, code, reason)]
-        lines += [name + b": " + one for name, values in headers.getAllRawHeaders() for one in values]
+        lines += [
+            name + b": " + one for name, values in headers.getAllRawHeaders() for one in values
+        ]
         self._head = b"\r\n".join(lines) + b"\r\n\r\n"
 
     def write(self, data: bytes) -> None:
