@@ -20,7 +20,8 @@ from nuntwist.values import Op
 class Written(Struct, array_like=True, tag=True, omit_defaults=True, gc=False):
     """Writes were done.
 
-    :ivar version: of the last change, as the JSON dialect shows it; None if nothing has changed.
+    :ivar version: of the last change, as the JSON dialect shows it; None if nothing has changed,
+        and for a classic write, whose answer is only ``ok``.
     :ivar values: as JSON text, the new values of the kinds of writes that show theirs, or the
         result of a plugin's command. A value that the session may not read is ``null``.
     """

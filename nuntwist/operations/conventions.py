@@ -12,6 +12,7 @@ the condition           is a version number; the          is ``if_version`` or `
 a key with an open      gets another conflict             is unavailable
 conflict
 ``$admin``              is a database like others         cannot be written
+the answer              is ``ok``                         has the version, and a sum
 ======================  ================================  =====================================
 
 An arbiter and the node itself write like a classic client, but name the version to store, and have
@@ -53,6 +54,7 @@ class Conventions:
     :ivar check_key: takes a key and whether it gets a value, and may raise CommandError.
     :ivar counts_versions: whether a write carries a classic version, and may go to an arbiter.
     :ivar is_decided: whether the write is a decision that names its version, and has no quota.
+    :ivar shows_result: whether the answer has the new version and values.
     :ivar right: the right that its writes need, in place of that of their kind.
     """
 
@@ -62,6 +64,7 @@ class Conventions:
     check_key: Callable[[bytes, bool], None] | None = None
     counts_versions: bool = True
     is_decided: bool = False
+    shows_result: bool = False
     right: Action | None = None
 
 
@@ -74,6 +77,7 @@ CONVENTIONS: Final[dict[Source, Conventions]] = {
         no_sum=b"the key holds no whole number, or the sum is beyond 2^53",
         check_key=_check_json_key,
         counts_versions=False,
+        shows_result=True,
     ),
     "arbiter": replace(_CLASSIC, is_decided=True, right=Action.ARBITRATE),
     "node": replace(_CLASSIC, is_decided=True),

@@ -159,6 +159,8 @@ class Writer:
                 return refusal
         for change in changes.values():
             self._apply(database, change)
+        if writes and not CONVENTIONS[writes[-1].source].shows_result:
+            return Written(None)
         return _result(author.policy, database, writes, changes)
 
     def decide(

@@ -101,7 +101,8 @@ class Audit:
 
 def is_audited(call: Call, operation: Operation) -> bool:
     """Whether a call is logged."""
-    if call.as_admin or operation.needs & Needs.ADMIN or call.operation in _LOGINS:
+    # This runs for each forwarded write, and on flags ``in`` is faster than ``&``.
+    if call.as_admin or Needs.ADMIN in operation.needs or call.operation in _LOGINS:
         return True
     return operation.right is not None and call.arguments[0].startswith(b"$$")
 

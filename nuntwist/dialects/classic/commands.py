@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from enum import Enum
+from enum import StrEnum
 from typing import Any, Final, TypeAlias
 
 from nuntwist.calls.requests import Write
@@ -23,7 +23,7 @@ Build: TypeAlias = Callable[..., tuple[str, tuple[Any, ...]]]
 """Takes the arguments of a command, and returns an operation with its arguments."""
 
 
-class Kind(Enum):
+class Kind(StrEnum):
     """How an argument is cut from the text."""
 
     WORD = "word"

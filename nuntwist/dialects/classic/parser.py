@@ -74,9 +74,10 @@ def split(
 
 
 def _take(command: Command, argument: Argument, rest: bytes) -> tuple[Value, bytes]:
+    limits = _LIMITS.get(argument.kind)
     if argument.kind is Kind.REST:
         word, rest = rest.replace(b"\n", b""), b""
-    elif argument.kind in _LIMITS and argument is command.arguments[-1]:
+    elif limits is not None and argument is command.arguments[-1]:
         # All that is left must be the number: a wrong number would be worse than an error.
         word, rest = rest.strip(b" "), b""
     else:
@@ -88,7 +89,6 @@ def _take(command: Command, argument: Argument, rest: bytes) -> tuple[Value, byt
         if argument.default is None:
             raise CommandError(command.missing.encode())
         return argument.default, rest
-    limits = _LIMITS.get(argument.kind)
     if limits is None:
         return word, rest
     number = whole_number(word, *limits)
