@@ -111,7 +111,7 @@ class PluginCommands:
     ) -> Written | Error:
         author = Author.of(client)
         if command.trusted:
-            author = author._replace(policy=UNRESTRICTED)
+            author = structs.replace(author, policy=UNRESTRICTED)
         stored = CONVENTIONS["json" if dialect == b"json" else "classic"].stored
         given = None if value is None else json.decode(to_json(stored(value)))
         context = _Context(self.reads, client, author.policy, command.right != "r")

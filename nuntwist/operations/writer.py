@@ -15,9 +15,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import Final
 
-from msgspec import structs
+from msgspec import Struct, structs
 from twisted.logger import Logger
 
 from nuntwist.access.policy import ADMIN, Action, Policy, Principal
@@ -53,7 +53,7 @@ _NO_ARBITER: Final = b"An conflitct happend and there is no arbiter client not c
 _log = Logger()
 
 
-class Author(NamedTuple):
+class Author(Struct, frozen=True, gc=False):
     """Who writes.
 
     :ivar name: the public name of the session; empty if it has none.
@@ -75,8 +75,7 @@ NODE: Final = Author(Principal(admin=True), ADMIN)
 """The author of what the node writes by itself."""
 
 
-@dataclass(slots=True)
-class _Change:
+class _Change(Struct, gc=False):
     """What is done to one key when all checks have passed.
 
     :ivar old: the entry that it replaces.
