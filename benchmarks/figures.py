@@ -68,6 +68,7 @@ TARGETS = {
     "json-once-1": Target(Reach.RATIO, 0.45),
     "json-once-16": Target(Reach.RATIO, 0.45),
     "processor-rest": Target(Reach.TIMES, 3.5),
+    "processor-rest-20": Target(Reach.TIMES, 3.5),
     "processor-events": Target(Reach.TIMES, 1.5),
     "patterns": Target(Reach.AT_MOST, 50.0),
     "patterns-fanout": Target(Reach.RATIO, 0.85),
