@@ -105,7 +105,7 @@ def _http(node: Node, count: int) -> list[socket.socket]:
     return [node.open_http() for _ in range(count)]
 
 
-_MARKS = {_classic: b"\n", _web: b"\n", _json: pages.HYPHEN, _http: b'"'}
+_MARKS: dict[object, bytes] = {_classic: b"\n", _web: b"\n", _json: pages.HYPHEN, _http: b'"'}
 
 
 def _commands(
