@@ -70,6 +70,7 @@ class Counters:
     failed_downloads: int = _event("download_failures", "Public files that could not be sent.")
     resumes_failed: int = _event("resume_failures", "Failed reads of the log for a returning page.")
     plugin_errors: int = _event("plugin_errors", "Exceptions in the code of plugins.")
+    orders_refused: int = _event("orders_refused", "Queries refused at a limit of orders.")
     quota_refusals: int = _event("quota_refusals", "Writes refused because of a quota.")
     failed_logins: int = _event("failed_logins", "Logins with a wrong name, password or token.")
     delayed_logins: int = _event("delayed_logins", "Logins that waited after failures.")

@@ -106,6 +106,11 @@ def storage_unavailable(why: object) -> Error:
     return Error(ErrorKind.UNAVAILABLE, f"storage unavailable: {why}".encode())
 
 
+def wrong_parameters(why: str) -> CommandError:
+    """Return the error for parameters that a method of the JSON dialect does not take."""
+    return CommandError(Error(ErrorKind.INVALID, why.encode(), "invalid_params"))
+
+
 def shorten(text: bytes, longest: int = SHOWN) -> bytes:
     """Cut a text of a client to a length for an error message, between two characters."""
     if len(text) <= longest:

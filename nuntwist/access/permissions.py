@@ -12,7 +12,10 @@ key: ``l -`` lists nothing.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from nuntwist.database.patterns import matches
+from nuntwist.database.ranges import NEXT, Ranges, intersection, range_of, union
 from nuntwist.errors import CommandError, ErrorKind
 
 LETTERS = b"rwixla"
@@ -37,6 +40,20 @@ def _covers_any(pattern: bytes, prefix: bytes) -> bool:
     if pattern.endswith(b"*"):
         return pattern[:-1].startswith(prefix) or prefix.startswith(pattern[:-1])
     return not pattern.startswith(_EXACT) or pattern[1:].startswith(prefix)
+
+
+def _ranges_of(patterns: Iterable[bytes]) -> tuple[Ranges, bool]:
+    """Return the ranges of keys that some patterns cover, and whether they cover all keys in them.
+    A pattern that is neither a prefix nor one key can match anywhere."""
+    ranges, is_exact = [], True
+    for pattern in patterns:
+        if pattern.endswith(b"*"):
+            ranges.append(range_of(pattern))
+        elif pattern.startswith(_EXACT):
+            ranges.append((pattern[1:], pattern[1:] + NEXT))
+        else:
+            is_exact = False
+    return union(ranges), is_exact
 
 
 def check_list(text: bytes) -> None:
@@ -64,7 +81,7 @@ class Permissions:
     :raise CommandError: if it is invalid.
     """
 
-    __slots__ = ("_groups", "_listing", "text")
+    __slots__ = ("_groups", "_listing", "_ranges", "text")
 
     def __init__(self, text: bytes = b"") -> None:
         self.text = text
@@ -83,6 +100,20 @@ class Permissions:
         ]
         shown = [p for letters, p in listing if letters.strip(b"l") or p != _NO_KEY]
         self._listing: tuple[bytes, ...] | None = tuple(shown) if listing else None
+        self._ranges: dict[bytes, tuple[Ranges, bool]] = {}
+
+    def ranges(self, letter: bytes, within: Ranges) -> tuple[Ranges, bool]:
+        """Find where it gives a permission within some ranges.
+
+        :return: ranges that hold all such keys, and whether they hold no other keys.
+        """
+        if letter not in self._ranges:
+            given = (p for letters, patterns in self._groups if letter in letters for p in patterns)
+            listing = (b"*",) if self._listing is None else self._listing
+            self._ranges[letter] = _ranges_of(listing if letter == b"l" else given)
+        ranges, is_exact = self._ranges[letter]
+        covered = intersection(ranges, within)
+        return (covered, True) if is_exact or covered == within else (within, False)
 
     @property
     def lists_all(self) -> bool:

@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 
 from nuntwist.access.permissions import Permissions
 from nuntwist.database.database import ALL_USERS
+from nuntwist.database.ranges import Ranges, matched_by
 from nuntwist.errors import DENIED, SECURE_KEY, CommandError
 
 PARSED_LISTS: Final = 16_384
@@ -86,6 +87,27 @@ class Policy:
             needs the right to be listed too.
         """
         return self.allows(_READ, key) and (is_named or self.allows(_LIST, key))
+
+    def ranges(self, action: Action, pattern: bytes) -> tuple[Ranges, bool]:
+        """Find the keys of a pattern on which an action is allowed.
+
+        :return: ranges that hold all of them, and whether they hold no other keys.
+        """
+        within = matched_by(pattern)
+        if pattern[:2] == b"$$":
+            return within if self.admin else (), True
+        listed = self._permissions
+        return (within, True) if listed is None else listed.ranges(action, within)
+
+    def shown_ranges(self, pattern: bytes) -> tuple[Ranges, bool]:
+        """Find the keys of a pattern that :meth:`shows` allows; the result is as of ``ranges``."""
+        if not pattern.endswith(b"*"):
+            return matched_by(pattern) if self.allows(_READ, pattern) else (), True
+        readable, is_exact = self.ranges(_READ, pattern)
+        if self._permissions is None:
+            return readable, is_exact
+        listed, is_listed_exactly = self._permissions.ranges(_LIST, readable)
+        return listed, is_exact and is_listed_exactly
 
     def check(self, action: Action, key: bytes) -> None:
         """Require an action on a key. ``LIST`` takes a pattern too, which must show some key.

@@ -35,14 +35,24 @@ WriteResult: TypeAlias = Written | Error | None
 
 
 class Entries(NamedTuple):
-    """Keys of a pattern with their values, in order.
+    """The answer to a query.
 
-    :ivar more: whether there are further keys after the last one.
-    :ivar position: in the log, at which the listing began.
+    :ivar entries: in the order of the query.
+    :ivar levels: of a shallow query, each with the number of its keys.
+    :ivar last: the item after which further keys follow; None if there are none.
+    :ivar position: in the log, of the state that was read.
     """
 
     entries: Sequence[Op]
-    more: bool
+    levels: Sequence[tuple[bytes, int]]
+    last: bytes | None
+    position: bytes
+
+
+class Counted(NamedTuple):
+    """The answer to a query that counts; ``position`` is as of :class:`Entries`."""
+
+    total: int
     position: bytes
 
 
@@ -50,10 +60,12 @@ class Watching(NamedTuple):
     """A watch has begun, and the client knows everything up to a position.
 
     :ivar reset: whether it was sent the whole state, not only what had changed.
+    :ivar window: the id of its live query; empty if it has none.
     """
 
     position: bytes
     reset: bool
+    window: bytes = b""
 
 
 # -- logins ----------------------------------------------------------------------------------------

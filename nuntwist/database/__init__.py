@@ -15,7 +15,10 @@ same log has the same state.
 - ``lifetimes``              keys that end by themselves
 - ``patterns``               the patterns of the classic language
 - ``limits``                 quotas of databases, and all other limits of a node
-- ``listing``                lists the keys of a large database, sorted, in slices
+- ``key_order``, ``ranges``  the keys in order, and ranges of them
+- ``member_order``           some keys in the order of a member of their values
+- ``queries``, ``window``    the answer of a query, and that of a live query
+- ``listing``                the classic listing of many keys, in slices
 - ``view``                   reads a database as it was at one moment, for snapshots and backups;
   computes the checksum that the nodes of a set compare
 - ``clock_skew``             warns if the clocks of two nodes differ

@@ -60,10 +60,10 @@ class Catalogue:
         self._list(ADMIN_NAME, 0, 0)
 
     def apply(self, op: Op) -> None:
-        """Apply an operation."""
+        """Apply an operation while no client uses the databases, as in a recovery."""
         kind = op[KIND]
         if kind == CREATE_DATABASE:
-            self.create(op)
+            self.create(op).order.discard()
         elif kind == DROP_DATABASE:
             self.drop(op)
         elif kind == NAME_DATABASE:

@@ -13,15 +13,15 @@ begin with ``$``.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
-from itertools import chain
 from typing import Any, Protocol, TypeAlias
 from zlib import crc32
 
+from nuntwist.database.key_order import KeyOrder
 from nuntwist.database.lifetimes import Lifetimes
 from nuntwist.database.limits import Usage
-from nuntwist.values import ADMIN_ID, INDEX, KEY, SET, STAMP, VALUE, Op, permanent_dicts
+from nuntwist.values import INDEX, KEY, SET, STAMP, VALUE, Op, permanent_dicts
 
 SHARDS = 64
 MASK = SHARDS - 1
@@ -60,14 +60,9 @@ Session: TypeAlias = Any
 
 
 class OpenView(Protocol):
-    """Reads a database in slices, as it was at one moment.
+    """Reads a database in slices, as it was at one moment."""
 
-    :ivar of_values: whether it reads values, not only keys.
-    """
-
-    of_values: bool
-
-    def before_replace(self, shard_number: int, old: Op | None, comes_or_goes: bool) -> None:
+    def before_replace(self, shard_number: int, old: Op | None) -> None:
         """An entry is about to be replaced."""
 
     def before_clear(self, shard_number: int) -> None:
@@ -90,6 +85,7 @@ class Database:
     :param name: its name.
     :param strategy: for conflicts: ``none``, ``newer`` or ``arbiter``.
 
+    :ivar order: its keys in order, for the scan of a range.
     :ivar watchers: by key, then by encoding or audience, the sessions that watch the key.
     :ivar pattern_lengths: how many watched keys are patterns (``x*``), by their length.
     :ivar selected: the sessions that have selected it, in order.
@@ -136,6 +132,10 @@ class Database:
     selected_at: float = 0.0
     partitions: int = 1
     removed_from: set[int] = field(default_factory=set)
+    order: KeyOrder = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.order = KeyOrder(self.shards, SERVER_PREFIXES)
 
     def find(self, key: bytes) -> Op | None:
         """The entry or tombstone of a key; None if there is none."""
@@ -163,11 +163,10 @@ class Database:
         shard_number = hash(key) & MASK
         shard = self.shards[shard_number]
         old = shard.get(key)
-        if self.scans:
-            comes_or_goes = old is None or (old[VALUE] is None) != (op[VALUE] is None)
-            for scan in self.scans:
-                scan.before_replace(shard_number, old, comes_or_goes)
+        for scan in self.scans:
+            scan.before_replace(shard_number, old)
         shard[key] = op
+        self.order.note(key, old, op)
         if self.usage is not None and not key.startswith(SERVER_PREFIXES):
             self.usage.note(old, op)
         if op[INDEX] > self.last_index:
@@ -179,6 +178,7 @@ class Database:
     def load(self, entries: Sequence[Op]) -> None:
         """Add entries of a snapshot or a full sync to a database that no client uses yet."""
         shards = self.shards
+        self.order.discard()
         for op in entries:
             key = op[KEY]
             if key[:1] == b"$":
@@ -201,8 +201,9 @@ class Database:
         shard_number = hash(key) & MASK
         old = self.shards[shard_number].get(key)
         for scan in self.scans:
-            scan.before_replace(shard_number, old, True)
+            scan.before_replace(shard_number, old)
         self.shards[shard_number].pop(key, None)
+        self.order.note(key, old, None)
         self.removed_from.add(partition_of(key, self.partitions))
 
     def entries(self, shard_number: int) -> list[Op]:
@@ -212,10 +213,6 @@ class Database:
             for op in self.shards[shard_number].values()
             if op[VALUE] is not None and op[INDEX] > 0
         ]
-
-    def visible_keys(self, hidden: bool) -> Iterator[bytes]:
-        """All keys, unsorted; those that begin with ``$$`` only if ``hidden``."""
-        return chain.from_iterable(visible(shard, hidden) for shard in self.shards)
 
     def key_count(self) -> int:
         """How many entries there are, tombstones included."""
@@ -244,6 +241,8 @@ class Database:
                 scan.before_clear(number)
             shard.clear()
             yield None
+        if not self.order.listings:
+            yield from self.order.clear()
 
     def sort_by_age(self) -> None:
         """Sort sessions and open conflicts, because a snapshot does not keep their order."""
@@ -295,22 +294,6 @@ _CONTENT = frozenset(Database.__slots__) - {
 def partition_of(key: bytes, partitions: int) -> int:
     """The partition of a snapshot that a key belongs to; the same in each process."""
     return crc32(key) % partitions
-
-
-def visible(shard: dict[bytes, Op], hidden: bool) -> list[bytes]:
-    """The keys of one shard that have a value; those that begin with ``$$`` only if ``hidden``."""
-    return [
-        key
-        for key, op in shard.items()
-        if op[VALUE] is not None and (hidden or not key.startswith(b"$$"))
-    ]
-
-
-def shown(database: Database, keys: Iterable[bytes]) -> Iterable[bytes]:
-    """The keys without those that only the server uses."""
-    if not (database.number == ADMIN_ID or database.sessions or database.lifetimes.by_key):
-        return keys
-    return [key for key in keys if not key.startswith(SERVER_PREFIXES)]
 
 
 def local_entry(database: Database, key: bytes, value: bytes, version: int) -> Op:

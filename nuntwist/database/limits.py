@@ -104,6 +104,9 @@ class Limits:
     :ivar watches: keys that one session may watch.
     :ivar watch_total: bytes of all subscriptions, above which the sessions with the most are
         closed.
+    :ivar windows: live queries of one session.
+    :ivar orders: orders by a member, for all databases.
+    :ivar order_total: bytes of these; above it unused ones are dropped, and new ones refused.
     :ivar arbiters: arbiters of one node, for all its databases.
     :ivar arbiter_window: undecided conflicts that one arbiter may have been sent.
     :ivar turn_seconds: how long one turn runs commands before the rest waits for the next.
@@ -122,7 +125,7 @@ class Limits:
     :ivar token_warning: seconds before the end of a signed token at which the client is warned, or
         half of its remaining time if that is shorter.
     :ivar presence_grace: seconds that ephemeral keys stay after their connection was lost.
-    :ivar keys_at_once: a database with at most this many keys is listed at once.
+    :ivar keys_at_once: at most this many keys are listed or sorted at once; more in slices.
     :ivar forwards: unanswered commands of one session that a secondary has sent to the primary;
         above it the connection is not read.
     :ivar forward_bytes: bytes of these, except for one command that is longer.
@@ -138,6 +141,9 @@ class Limits:
     output_total: int = 256 << 20
     watches: int = 100_000
     watch_total: int = 256 << 20
+    windows: int = 100
+    orders: int = 20_000
+    order_total: int = 512 << 20
     arbiters: int = 100
     arbiter_window: int = 500
     turn_seconds: float = 0.004

@@ -38,15 +38,13 @@ class View:
     :param index: the index of the last operation.
     """
 
-    of_values = True
-
     def __init__(self, database: Database, index: int) -> None:
         self._database = database
         self._index = index
         self._kept: list[list[Op] | None] = [[] for _ in range(SHARDS)]
         database.scans.append(self)
 
-    def before_replace(self, shard_number: int, old: Op | None, comes_or_goes: bool) -> None:
+    def before_replace(self, shard_number: int, old: Op | None) -> None:
         """An entry is about to be replaced."""
         if old is not None and 0 < old[INDEX] <= self._index and old[VALUE] is not None:
             kept = self._kept[shard_number]

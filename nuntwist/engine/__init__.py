@@ -26,6 +26,7 @@ Beside that way:
 - ``long_answers``             the classic listing of a large database, in slices
 - ``retries``                  numbered writes run once, and in order
 - ``changes``, ``history``     what watchers of the JSON dialect are sent, and what they have missed
+- ``order_cache``              builds, shares and drops the orders that queries need
 - ``revocation``               ends sessions and watches that are no longer allowed
 - ``arbitration``              sends conflicts to arbiters
 - ``recovery``                 loads snapshots and replays the log at a start

@@ -53,7 +53,11 @@ class BlockingCalls:
             self.batches.commit()
 
     def _start(self, client: Session, call: Call) -> Any:
-        outcome = self.dispatcher.outcome(client, call)
+        return self._send_listing(self.dispatcher.outcome(client, call), client)
+
+    def _send_listing(self, outcome: Any, client: Session) -> Any:
+        if isinstance(outcome, Deferred):
+            return outcome.addCallback(self._send_listing, client)
         return self.long_answers.write(client, outcome) if isinstance(outcome, Listing) else outcome
 
     def _answer_late(self, result: Any, client: Session, call: Call, awaits_log: bool) -> None:

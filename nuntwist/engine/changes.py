@@ -7,6 +7,9 @@ answer comes after the change that it caused. Sessions with the same rights shar
 A session is *behind* while it reads slowly, and after it has begun to watch. Then only the names of
 its changed keys are collected. Their current values follow in pages of ``PAGE`` bytes, each when it
 has read the one before, so it never gets an older value after a newer one.
+
+The values of a live query's keys travel like all others. What entered or left its window follows in
+the same message. A session that is behind gets the present window with its last page.
 """
 
 from __future__ import annotations
@@ -14,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import chain, islice
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec import Raw, json
 from twisted.internet.defer import Deferred
@@ -26,6 +29,7 @@ from nuntwist.counters import Counters
 from nuntwist.database.database import Database
 from nuntwist.database.json_values import encode_entry, encode_key
 from nuntwist.database.limits import Limits
+from nuntwist.database.window import Window
 from nuntwist.engine.history import STEP_KEYS, Keys, position_of
 from nuntwist.engine.journal import Journal
 from nuntwist.engine.scheduler import Scheduler
@@ -58,6 +62,7 @@ class _Behind:
 
     :ivar audience: with whose rights the keys were chosen.
     :ivar keys: each with whether its last change was an expiry.
+    :ivar windows: the names of those that it is to be sent whole.
     :ivar source: further keys, of a watch that is not answered yet.
     :ivar ready: fires when the source may be read.
     :ivar done: answers that watch.
@@ -68,6 +73,7 @@ class _Behind:
     database: Database
     audience: Audience
     keys: dict[bytes, bool] = field(default_factory=dict)
+    windows: dict[bytes, None] = field(default_factory=dict)
     source: Keys | None = None
     ready: Deferred[None] | None = None
     done: Deferred[bool] | None = None
@@ -81,6 +87,18 @@ class _Behind:
     def entry(self, key: bytes) -> bytes:
         version = EXPIRED if self.keys[key] else -1
         return encode_entry(self.database.find(key) or (None, version, 0, 0, REMOVE, 0, key))
+
+
+class _Group(NamedTuple):
+    """What is to be sent to some sessions with the same rights.
+
+    :ivar windows: by name, how each has changed, as JSON.
+    """
+
+    audience: Audience
+    clients: Clients
+    changed: dict[bytes, Op]
+    windows: dict[bytes, bytes]
 
 
 def _written_keys(arguments: Sequence[object]) -> Iterator[bytes]:
@@ -129,33 +147,41 @@ class Changes:
     def flush(self) -> None:
         """Send all sessions what has changed."""
         noted, self._subscriptions.noted = self._subscriptions.noted, []
-        by_watch: dict[int, tuple[Audience, Clients, dict[bytes, Op]]] = {}
-        for audience, clients, op in noted:
+        by_watch: dict[int, _Group] = {}
+        for audience, clients, change in noted:
             group = by_watch.get(id(clients))
             if group is None:
-                group = by_watch[id(clients)] = audience, clients, {}
-            group[2][op[KEY]] = op
-        groups = list(by_watch.values())
+                group = by_watch[id(clients)] = _Group(audience, clients, {}, {})
+            if not isinstance(change, Window):
+                group.changed[change[KEY]] = change
+            elif clients:
+                text, entries = change.refresh()
+                group.changed.update(entries)
+                if text:
+                    group.windows[change.name] = text
+        groups = [group for group in by_watch.values() if group.changed or group.windows]
         if len(groups) == 1:
             journal, most = self._journal, self._limits.sends
-            at_once = journal.visible == journal.index and len(groups[0][1]) <= most
-            self._send_live(*groups[0], at_once)
+            at_once = journal.visible == journal.index and len(groups[0].clients) <= most
+            self._send_live(groups[0], at_once)
             return
         # A session gets one message for all its watches; those with the same watches share it.
         watched: dict[Session, list[int]] = {}
-        for number, (_, clients, _) in enumerate(groups):
-            for client in clients:
+        for number, group in enumerate(groups):
+            for client in group.clients:
                 watched.setdefault(client, []).append(number)
         together: dict[tuple[int, ...], Clients] = {}
         for client, own in watched.items():
             together.setdefault(tuple(own), {})[client] = None
         for numbers, clients in together.items():
-            changed = {key: op for number in numbers for key, op in groups[number][2].items()}
-            self._send_live(groups[numbers[0]][0], clients, changed)
+            joined = _Group(groups[numbers[0]].audience, clients, {}, {})
+            for number in numbers:
+                joined.changed.update(groups[number].changed)
+                joined.windows.update(groups[number].windows)
+            self._send_live(joined)
 
-    def _send_live(
-        self, audience: Audience, clients: Clients, changed: dict[bytes, Op], at_once: bool = False
-    ) -> None:
+    def _send_live(self, group: _Group, at_once: bool = False) -> None:
+        audience, clients, changed, windows = group
         if sum(len(key) + len(op[VALUE] or b"") for key, op in changed.items()) > LONGEST_LIVE:
             slow, clients = list(clients), {}
         else:
@@ -164,7 +190,7 @@ class Changes:
             if slow:
                 clients = {c: None for c in clients if c not in self._behind}
         if clients:
-            message = self._message(audience, map(encode_entry, changed.values()))
+            message = self._message(audience, map(encode_entry, changed.values()), windows.values())
             if at_once:
                 clients = self._delivery.send_event(clients, message)
             live: list[Session] = []
@@ -175,7 +201,7 @@ class Changes:
         if slow:
             keys = {key: op[VERSION] == EXPIRED for key, op in changed.items()}
             for client in slow:
-                self._collect(client, keys)
+                self._collect(client, keys, windows)
 
     def before_answer(self, client: Session, arguments: Sequence[object]) -> None:
         """Send a watcher the changes of the call that is about to be answered.
@@ -188,12 +214,22 @@ class Changes:
         if one is not None and one.is_for(client):
             own = [key for key in _written_keys(arguments) if key in one.keys]
             if own:
-                self._write((client,), self._message(one.audience, map(one.entry, own), False))
+                entries = map(one.entry, own)
+                self._write((client,), self._message(one.audience, entries, (), False))
 
-    def _message(self, audience: Audience, entries: Iterable[bytes], is_all: bool = True) -> bytes:
+    def _message(
+        self,
+        audience: Audience,
+        entries: Iterable[bytes],
+        windows: Collection[bytes],
+        is_all: bool = True,
+    ) -> bytes:
         journal = self._journal
         position = position_of(journal, audience, journal.index) if is_all else b""
-        return audience.notify(b"changes", position, b'"changes":[%b]' % b",".join(entries))
+        members = b'"changes":[%b]' % b",".join(entries)
+        if windows:
+            members += b',"windows":[%b]' % b",".join(windows)
+        return audience.notify(b"changes", position, members)
 
     def _write(self, clients: Collection[Session], text: bytes) -> None:
         """Add a message to the output of sessions. It leaves when the current state is visible."""
@@ -203,19 +239,26 @@ class Changes:
     # -- behind ------------------------------------------------------------------------------
 
     def send(
-        self, client: Session, keys: Keys, ready: Deferred[None] | None, are_few: bool
+        self,
+        client: Session,
+        keys: Keys,
+        ready: Deferred[None] | None,
+        are_few: bool,
+        windows: Iterable[bytes] = (),
     ) -> Deferred[bool]:
         """Send a session the current values of keys of its database, as it reads.
 
         :param keys: removed ones among them are sent as removed.
         :param ready: fires when they may be asked for; None for now. Changes are collected at once.
         :param are_few: whether they are likely to be; then they do not queue behind large states.
+        :param windows: the names of those to send whole after the keys.
         :return: fires with True when the session knows everything up to the current position; with
             False if it has lost its database or its rights.
         """
         one, is_new = self._state_of(client)
         done: Deferred[bool] = Deferred()
         one.source, one.ready, one.done = keys, ready, done
+        one.windows.update(dict.fromkeys(windows))
         if is_new and not (are_few and not ready and client.direct and self._page(client, one)):
             self._start(client, one)
         return done
@@ -229,8 +272,8 @@ class Changes:
         one = self._behind[client] = _Behind(client.database, client.audience)
         return one, True
 
-    def _collect(self, client: Session, keys: dict[bytes, bool]) -> None:
-        """Let a session be sent the current values of some keys later."""
+    def _collect(self, client: Session, keys: dict[bytes, bool], windows: Iterable[bytes]) -> None:
+        """Let a session be sent the current values of some keys later, and some windows."""
         if client.database is None or client.revoked:
             return
         one, is_new = self._state_of(client)
@@ -239,6 +282,7 @@ class Changes:
         memory = self._subscriptions
         size = sum(_EACH + len(key) for key in keys if key not in one.keys)
         one.keys.update(keys)
+        one.windows.update(dict.fromkeys(windows))
         one.size += size
         memory.charge(client, size)
         if len(one.keys) > MOST_KEYS:
@@ -307,8 +351,10 @@ class Changes:
         is_last = not one.keys and one.source is None
         # The position of a watch is in its answer, which also says whether it is a reset.
         has_position = is_last and one.done is None
-        if entries or has_position:
-            self._write((client,), self._message(one.audience, entries, has_position))
+        names = one.windows if is_last else ()
+        windows = [client.windows[name].whole() for name in names if name in client.windows]
+        if entries or windows or has_position:
+            self._write((client,), self._message(one.audience, entries, windows, has_position))
         if is_last:
             self._end(client, one, True)
         return is_last

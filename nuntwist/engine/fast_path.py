@@ -166,7 +166,8 @@ def _sets(pipeline: Core, client: Session, database: Database, lines: list[bytes
     if journal.refusal is not None:
         return 0
     shards, watchers, ops = database.shards, database.watchers, journal.ops
-    is_simple = not (usage or database.scans or database.pattern_lengths)
+    order = database.order
+    is_simple = not (usage or database.scans or database.pattern_lengths or order.followers)
     ending, scheduler = database.lifetimes.by_key, pipeline.scheduler
     encoding: Any = client.encoding
     index = answered = journal.index
@@ -190,16 +191,20 @@ def _sets(pipeline: Core, client: Session, database: Database, lines: list[bytes
         op = (value, version, index + 1, stamp, SET, database.number, key)
         if is_simple and key not in watchers:
             shard[key] = op
+            if not version:
+                order.note(key, old, op)
         else:
             if usage and usage.refusal((old, key, value)):
                 break
-            is_watched = database.pattern_lengths or key in watchers
+            is_watched = database.pattern_lengths or key in watchers or order.followers
             # Thousands may watch the key, so time and output count.
             if is_watched and (client.room < 0 or scheduler.seconds() > scheduler.deadline):
                 break
             if usage or database.scans:
                 database.store(op)
-            shard[key] = op
+            else:
+                shard[key] = op
+                order.note(key, old, op)
             if is_watched:
                 # This client may watch the key itself: the answers before the event come first.
                 client.out.append(encoding.ok * (index - answered))
@@ -228,14 +233,18 @@ def apply_sets(journal: Journal, by_id: Mapping[int, Database], ops: deque[Op], 
     if database is None or database.scans or database.pattern_lengths or database.usage is not None:
         return
     shards, watchers, number = database.shards, database.watchers, database.number
-    applied = 0
-    while ops:
+    order, applied = database.order, 0
+    while ops and not order.followers:
         _, _, index, _, kind, of_database, key = ops[0]
         if index > last or kind != SET or of_database != number:
             break
         if not key or key[0] == DOLLAR or key in watchers:
             break
-        shards[hash(key) & MASK][key] = ops.popleft()
+        shard = shards[hash(key) & MASK]
+        old = shard.get(key)
+        shard[key] = op = ops.popleft()
+        if old is None or old[VALUE] is None:
+            order.note(key, old, op)
         applied = index
     if applied:
         journal.index = database.last_index = applied

@@ -121,10 +121,12 @@ def _sets(
             has_added = True
         journal.index, stamps.last = index, stamp
         shard[key] = op = (value, version, index, stamp, SET, database.number, key)
+        if not version or database.order.followers:
+            database.order.note(key, old, op)
         journal.ops.append(op)
         numbers.append(message.id)
         versions.append(shown)
-        if database.watchers:
+        if database.watchers or database.order.followers:
             pipeline.subscriptions.notify(database, op)
             if pipeline.scheduler.turn_is_over():
                 break

@@ -21,6 +21,7 @@ from twisted.logger import Logger
 
 from nuntwist.counters import Counters
 from nuntwist.database.database import CONNECTIONS_KEY, Database
+from nuntwist.database.ranges import Ranges, union
 from nuntwist.engine.journal import Journal
 from nuntwist.errors import CorruptData
 from nuntwist.sessions.session import Audience
@@ -97,19 +98,22 @@ class Patterns:
             return True
         return key.startswith(self._secure if key[:2] == b"$$" else self._special)
 
+    def ranges(self) -> Ranges:
+        """Return ranges that hold the keys of the prefixes, as far as they may be read."""
+        shown = self._audience.policy.shown_ranges
+        return union(one for prefix in self.prefixes for one in shown(prefix + b"*")[0])
+
     def all_keys(self, database: Database) -> Keys:
         """The matching keys of a database. Those that come or go meanwhile may be missing."""
-        if not self.prefixes:
-            yield self.choose([key for key in self.exact if database.value(key) is not None])
-            return
-        size = max(1, STEP_KEYS // (1 + len(self.prefixes) // 50))
-        keys: list[bytes] = []
-        for shard in database.shards:
-            keys += shard
-            while len(keys) >= size:
-                yield self.choose(keys[-size:])
-                del keys[-size:]
-        yield self.choose(keys)
+        named = self.choose([key for key in self.exact if database.value(key) is not None])
+        if self.prefixes:
+            yield from (() for _ in database.order.build())
+            size = max(1, STEP_KEYS // (1 + len(self.prefixes) // 50))
+            for keys in database.order.slices(self.ranges(), size):
+                yield named + self.choose([key for key in keys if key not in self.exact])
+                named = []
+        if named:
+            yield named
 
 
 @dataclass(slots=True)

@@ -57,6 +57,8 @@ class LongAnswers:
                 yield self._delivery.drained(client)
             if client.closed:
                 return
+            # A full sync may have replaced the contents, and with them the order of keys.
+            yield from listing.database.order.build()
             if client.database is not listing.database:
                 answer.append(NO_DATABASE)
                 return

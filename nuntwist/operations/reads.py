@@ -1,8 +1,8 @@
-"""The operations that read keys: one key, the names of keys, and the entries of a pattern."""
+"""The operations that read keys: one key, the names of keys, and queries."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
@@ -10,40 +10,40 @@ from twisted.internet.defer import Deferred
 
 from nuntwist.access.policy import Action
 from nuntwist.calls.call import Needs, operation
-from nuntwist.calls.results import Entries
-from nuntwist.database.database import is_secret, shown
+from nuntwist.calls.results import Counted, Entries
+from nuntwist.database.database import is_secret
 from nuntwist.database.json_values import HIDDEN
 from nuntwist.database.limits import Limits
 from nuntwist.database.listing import Listing
-from nuntwist.database.patterns import matching
-from nuntwist.engine.history import Patterns, position_of
+from nuntwist.database.queries import MOST_IN_WINDOW, Query
+from nuntwist.engine.history import position_of
 from nuntwist.engine.journal import Journal
-from nuntwist.engine.scheduler import Scheduler
-from nuntwist.errors import CommandError, Error, ErrorKind
+from nuntwist.engine.order_cache import OrderCache
+from nuntwist.errors import CommandError, ErrorKind
 from nuntwist.operations.common import depends_on_all, selected
 from nuntwist.sessions.session import Audience, Session
 from nuntwist.values import INDEX, KEY, VALUE, Op
 
 MOST_LISTED: Final = 10_000
-"""Entries in one answer to ``get`` with a pattern."""
+"""Entries in the answer to a query."""
 LONGEST_ANSWER: Final = 256 << 10
 """Bytes after which such an answer ends."""
 _EACH: Final = 50
 """Bytes of an entry in it, beside its key and its value."""
-INTERRUPTED: Final = Error(
-    ErrorKind.UNAVAILABLE, b"the rights or the database have changed meanwhile", retry=True
-)
 
 
 @dataclass(eq=False)
 class Reads:
     """The operations that read keys.
 
+    One that needs an order which is not built yet waits for it, and then starts again: the rights
+    or the database of its session may have changed meanwhile.
+
     :param wall: wall time in seconds since 1970.
     """
 
     journal: Journal
-    scheduler: Scheduler
+    orders: OrderCache
     limits: Limits
     wall: Callable[[], float]
 
@@ -61,62 +61,53 @@ class Reads:
         return (HIDDEN, *entry[1:]) if is_secret(key) else entry
 
     @operation(Needs.DATABASE, waits=True)
-    def keys(self, client: Session, pattern: bytes) -> list[bytes] | Listing:
-        """List the names of keys, sorted; a large database in slices."""
+    def keys(
+        self, client: Session, pattern: bytes
+    ) -> list[bytes] | Listing | Deferred[list[bytes] | Listing]:
+        """List the names of keys, sorted; many of them in slices."""
         database, policy, now = selected(client), client.policy, self.wall()
+        if (unsorted := self.orders.when_sorted(database)) is not None:
+            return unsorted.addCallback(lambda _: self.keys(client, pattern))
 
         def is_listed(key: bytes) -> bool:
             return policy.allows(Action.LIST, key) and not database.is_overdue(key, now)
 
         listed = is_listed if policy.text is not None or database.lifetimes.by_key else None
-        if database.key_count() > self.limits.keys_at_once:
-            return Listing(database, pattern, policy.admin, listed)
-        chosen = matching(pattern, shown(database, database.visible_keys(policy.admin)))
+        listing = Listing(database, pattern, policy.admin, listed)
+        keys = listing.at_once(self.limits.keys_at_once)
+        if keys is None:
+            return listing
         depends_on_all(client, database)
-        return sorted(filter(listed, chosen) if listed else chosen)
+        return keys
 
-    @operation(Needs.DATABASE, Action.LIST, waits=True)
-    def list_entries(
-        self, client: Session, pattern: bytes, limit: int, after: bytes, reverse: bool
-    ) -> Entries | Deferred[Entries]:
-        """Read the entries of a pattern, in order; a large database in slices.
-
-        :param after: the key after which they begin; empty for the first.
-        """
-        database, audience, now = selected(client), audience_of(client), self.wall()
-        check_length(self.limits, pattern)
-        patterns, limit = Patterns([pattern], audience), min(limit, MOST_LISTED)
-        # Take the position before scanning; the scan may miss new keys.
-        position = position_of(self.journal, audience, self.journal.index)
-        found: list[bytes] = []
-
-        def steps() -> Iterator[None]:
-            for keys in patterns.all_keys(database):
-                if after:
-                    keys = [key for key in keys if (key < after if reverse else key > after)]
-                if database.lifetimes.by_key:
-                    keys = [key for key in keys if not database.is_overdue(key, now)]
-                found.extend(key for key in keys if database.value(key) is not None)
-                found.sort(reverse=reverse)
-                del found[limit + 1 :]
-                yield None
-
-        def answer(_: object) -> Entries:
-            if client.audience is not audience or client.database is not database:
-                raise CommandError(INTERRUPTED)
-            entries, size, more = [], 0, len(found) > limit
-            for entry in map(database.find, found[:limit]):
-                if size > LONGEST_ANSWER:
-                    more = True
-                elif entry is not None and (value := entry[VALUE]) is not None:
-                    entries.append(entry)
-                    size += _EACH + len(entry[KEY]) + len(value)
-            client.needed = self.journal.index
-            return Entries(entries, more, position)
-
-        if database.key_count() > self.limits.keys_at_once:
-            return self.scheduler.work(steps()).addCallback(answer)
-        return answer(list(steps()))
+    @operation(Needs.DATABASE, waits=True)
+    def query(
+        self, client: Session, query: Query
+    ) -> Entries | Counted | Deferred[Entries | Counted]:
+        """Read or count the entries that match a query."""
+        database, now = selected(client), self.wall()
+        check_pattern(self.limits, client, query.pattern)
+        selection = self.orders.select(client, database, query)
+        if isinstance(selection, Deferred):
+            return selection.addCallback(lambda _: self.query(client, query))
+        client.needed = self.journal.index
+        position = position_of(self.journal, audience_of(client), self.journal.index)
+        if query.count:
+            return Counted(selection.count(), position)
+        limit = min(query.limit, MOST_IN_WINDOW if query.shallow else MOST_LISTED)
+        names, size, taken = selection.names(limit + 1), 0, 0
+        entries: list[Op] = []
+        levels: list[tuple[bytes, int]] = []
+        while taken < min(limit, len(names)) and size <= LONGEST_ANSWER:
+            name, taken = names[taken], taken + 1
+            entry = database.find(selection.order.key_of(name))
+            if selection.is_level(name):
+                levels.append((name, selection.count(name)))
+                size += _EACH + len(name)
+            elif entry is not None and not database.is_overdue(entry[KEY], now):
+                entries.append(entry)
+                size += _EACH + len(entry[KEY]) + len(entry[VALUE] or b"")
+        return Entries(entries, levels, names[taken - 1] if taken < len(names) else None, position)
 
 
 def audience_of(client: Session) -> Audience:
@@ -132,3 +123,12 @@ def check_length(limits: Limits, pattern: bytes) -> None:
     """
     if len(pattern) > limits.key:
         raise CommandError(b"key too long: the limit is %d bytes" % limits.key, ErrorKind.TOO_LARGE)
+
+
+def check_pattern(limits: Limits, client: Session, pattern: bytes) -> None:
+    """Refuse a pattern that is too long, or that can show a session no key.
+
+    :raise CommandError: if it is such a one.
+    """
+    check_length(limits, pattern)
+    client.policy.check(Action.LIST, pattern)

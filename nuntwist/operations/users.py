@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
@@ -21,10 +20,10 @@ from nuntwist.database.database import (
     TOKEN_KEY,
     USER_PREFIX,
     Database,
-    visible,
 )
 from nuntwist.database.limits import Limits
-from nuntwist.engine.scheduler import Scheduler
+from nuntwist.database.ranges import matched_by
+from nuntwist.engine.order_cache import OrderCache
 from nuntwist.errors import CommandError, ErrorKind, shorten
 from nuntwist.operations.common import (
     Hashing,
@@ -50,7 +49,7 @@ class Users:
     writer: Writer
     hashing: Hashing
     signing_keys: SigningKeys
-    scheduler: Scheduler
+    orders: OrderCache
     limits: Limits
 
     @operation(Needs.ADMIN | Needs.DATABASE, writes=True, waits=True)
@@ -80,22 +79,14 @@ class Users:
             self._sign_out(database, name)
 
     @operation(Needs.ADMIN | Needs.DATABASE, waits=True)
-    def list_users(self, client: Session) -> Deferred[list[bytes]]:
-        """List the users of the selected database; a large one is read a shard a turn."""
+    def list_users(self, client: Session) -> list[bytes] | Deferred[list[bytes]]:
+        """List the users of the selected database."""
         database = selected(client)
-        found: list[bytes] = []
-
-        def steps() -> Iterator[None]:
-            for shard in database.shards:
-                found.extend(key for key in visible(shard, True) if key.startswith(USER_PREFIX))
-                if database.key_count() > self.limits.keys_at_once:
-                    yield None
-
-        def answer(_: object) -> list[bytes]:
-            depends_on_all(client, database)
-            return [key.removeprefix(USER_PREFIX) for key in sorted(found)]
-
-        return self.scheduler.work(steps()).addCallback(answer)
+        if (unsorted := self.orders.when_sorted(database)) is not None:
+            return unsorted.addCallback(lambda _: self.list_users(client))
+        depends_on_all(client, database)
+        slices = database.order.slices(matched_by(USER_PREFIX + b"*"))
+        return [key.removeprefix(USER_PREFIX) for keys in slices for key in keys]
 
     @operation(Needs.ADMIN | Needs.DATABASE, waits=True)
     def get_permissions(self, client: Session, name: bytes) -> bytes | None:

@@ -7,7 +7,7 @@ lacks, by the position that it names; :mod:`nuntwist.engine.changes` goes on fro
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Final
 
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
@@ -16,16 +16,29 @@ from nuntwist.access.policy import Action
 from nuntwist.calls.call import Needs, operation
 from nuntwist.calls.results import Watching
 from nuntwist.database.limits import Limits
+from nuntwist.database.queries import Query
 from nuntwist.engine.batches import Batches
 from nuntwist.engine.changes import Changes
 from nuntwist.engine.history import STEP_KEYS, History, Keys, Patterns, position_of
 from nuntwist.engine.journal import Currency, Journal
+from nuntwist.engine.order_cache import OrderCache
 from nuntwist.engine.scheduler import Scheduler
-from nuntwist.errors import NOT_CAUGHT_UP, CommandError, ErrorKind, StorageUnavailable, shorten
+from nuntwist.errors import (
+    NOT_CAUGHT_UP,
+    CommandError,
+    Error,
+    ErrorKind,
+    StorageUnavailable,
+    shorten,
+)
 from nuntwist.operations.common import selected
-from nuntwist.operations.reads import INTERRUPTED, audience_of, check_length
+from nuntwist.operations.reads import audience_of, check_length, check_pattern
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import AT_ONCE, Subscriptions
+
+INTERRUPTED: Final = Error(
+    ErrorKind.UNAVAILABLE, b"the rights or the database have changed meanwhile", retry=True
+)
 
 
 @dataclass(eq=False)
@@ -35,6 +48,7 @@ class Watches:
     subscriptions: Subscriptions
     changes: Changes
     history: History
+    orders: OrderCache
     journal: Journal
     scheduler: Scheduler
     batches: Batches
@@ -50,15 +64,16 @@ class Watches:
         self._subscribe(client, [key])
 
     @operation(Needs.DATABASE, waits=True)
-    def watch_patterns(
-        self, client: Session, patterns: list[bytes], since: str
+    def watch_json(
+        self, client: Session, wanted: list[bytes] | Query, since: str
     ) -> Deferred[Watching]:
         """Send a session of the JSON dialect what it lacks, then each change.
 
+        :param wanted: patterns, or a live query.
         :param since: the position up to which it knows the patterns; empty for none.
         """
         if not self.history.is_ahead(since):
-            return self._watch(client, patterns, since)
+            return self._watch(client, wanted, since)
 
         # The client knows more than this node, so it must not get the older state here. Either
         # this node is behind, or the log has lost the position. A linearizable read tells which.
@@ -70,22 +85,45 @@ class Watches:
             # The call that has applied the last entry is still running.
             later: Deferred[None] = Deferred()
             self.scheduler.call_later(0.0, later.callback, None)
-            return later.addCallback(lambda _: self._watch(client, patterns, since))
+            return later.addCallback(lambda _: self._watch(client, wanted, since))
 
         confirmed: Deferred[Any] = self.batches.concerns.when_linearizable()
         return confirmed.addCallbacks(watch_later, refuse)
 
-    def _watch(self, client: Session, wanted: list[bytes], position: str) -> Deferred[Watching]:
-        database, audience, journal = selected(client), audience_of(client), self.journal
-        if journal.currency is not Currency.CURRENT:
+    def _watch(
+        self, client: Session, wanted: list[bytes] | Query, position: str
+    ) -> Deferred[Watching]:
+        if self.journal.currency is not Currency.CURRENT:
             raise CommandError(NOT_CAUGHT_UP)
-        for pattern in wanted:
-            check_length(self.limits, pattern)
-            audience.policy.check(Action.LIST, pattern)
+        for pattern in [wanted.pattern] if isinstance(wanted, Query) else wanted:
+            check_pattern(self.limits, client, pattern)
         self.batches.commit()
-        self._subscribe(client, wanted)
+        if isinstance(wanted, Query):
+            return self._watch_query(client, wanted)
+        return self._watch_patterns(client, wanted, position)
+
+    def _watch_query(self, client: Session, query: Query) -> Deferred[Watching]:
+        database = selected(client)
+        selection = self.orders.select(client, database, query)
+        if isinstance(selection, Deferred):
+            return selection.addCallback(lambda _: self._watch(client, query, ""))
+        window = self.subscriptions.open_window(client, database, selection)
+        self._check_memory(client, [window.name])
+        sent = self.changes.send(client, iter([window.keys()]), None, True, [window.name])
+        return sent.addCallback(self._answer, client, True, window.name)
+
+    def _watch_patterns(
+        self, client: Session, wanted: list[bytes], position: str
+    ) -> Deferred[Watching]:
+        database, audience, journal = selected(client), audience_of(client), self.journal
         patterns, until = Patterns(wanted, audience), journal.index
         since = self.history.find(audience, position)
+        are_few = since is not None or not patterns.prefixes
+        if not are_few:
+            if (unsorted := self.orders.when_sorted(database)) is not None:
+                return unsorted.addCallback(lambda _: self._watch(client, wanted, position))
+            are_few = database.order.count(patterns.ranges()) < STEP_KEYS
+        self._subscribe(client, wanted)
         is_reset = True
 
         def lacking() -> Keys:
@@ -96,19 +134,21 @@ class Watches:
             if is_reset:
                 yield from patterns.all_keys(database)
 
-        def answer(is_complete: bool) -> Watching:
-            if not is_complete:
-                raise CommandError(INTERRUPTED)
-            client.needed = journal.index
-            return Watching(position_of(journal, audience, journal.index), is_reset)
-
         written = None
         if since is not None and journal.durable < until:
             written = journal.when(lambda: journal.durable >= until)
             # A full sync closes the session.
             written.addErrback(lambda reason: reason.trap(StorageUnavailable))
-        are_few = since is not None or not patterns.prefixes or database.key_count() < STEP_KEYS
-        return self.changes.send(client, lacking(), written, are_few).addCallback(answer)
+        sent = self.changes.send(client, lacking(), written, are_few)
+        return sent.addCallback(lambda is_complete: self._answer(is_complete, client, is_reset))
+
+    def _answer(
+        self, is_complete: bool, client: Session, is_reset: bool, window: bytes = b""
+    ) -> Watching:
+        if not is_complete:
+            raise CommandError(INTERRUPTED)
+        index = client.needed = self.journal.index
+        return Watching(position_of(self.journal, audience_of(client), index), is_reset, window)
 
     def _subscribe(self, client: Session, patterns: list[bytes]) -> None:
         """Subscribe to all patterns, or to none.
@@ -120,14 +160,21 @@ class Watches:
         try:
             for pattern in new:
                 self.subscriptions.subscribe(client, database, pattern)
-            # A revoked session was closed for the memory of its subscriptions.
-            if not self.subscriptions.make_room() or client.revoked:
-                text = b"too many watches of all connections together: they may take %d bytes"
-                raise CommandError(text % self.limits.watch_total, ErrorKind.TOO_LARGE)
         except CommandError:
-            for pattern in new:
-                self.subscriptions.unsubscribe(client, database, pattern)
+            self.unwatch(client, *new)
             raise
+        self._check_memory(client, new)
+
+    def _check_memory(self, client: Session, new: list[bytes]) -> None:
+        """End new subscriptions again if there is no room for them.
+
+        :raise CommandError: if so.
+        """
+        # A revoked session was closed for the memory of its subscriptions.
+        if not self.subscriptions.make_room() or client.revoked:
+            self.unwatch(client, *new)
+            text = b"too many watches of all connections together: they may take %d bytes"
+            raise CommandError(text % self.limits.watch_total, ErrorKind.TOO_LARGE)
 
     @operation(Needs.DATABASE)
     def unwatch(self, client: Session, *patterns: bytes) -> None:

@@ -10,6 +10,7 @@ from msgspec import Raw, json, structs
 from twisted.internet.defer import Deferred
 
 from nuntwist.access.permissions import check_list
+from nuntwist.access.policy import Action
 from nuntwist.calls.call import Needs, operation
 from nuntwist.calls.requests import Transaction, Write
 from nuntwist.calls.results import Written
@@ -23,13 +24,15 @@ from nuntwist.database.database import (
 )
 from nuntwist.database.json_values import to_json
 from nuntwist.database.lifetimes import Lifetime
+from nuntwist.database.ranges import matched_by
 from nuntwist.database.versions import ANY_VERSION
+from nuntwist.engine.order_cache import OrderCache
 from nuntwist.engine.state_machine import StateMachine
-from nuntwist.errors import CommandError, Error, ErrorKind, shorten
+from nuntwist.errors import DENIED, CommandError, Error, ErrorKind, shorten
 from nuntwist.operations.common import Hashing, named, selected
 from nuntwist.operations.conventions import CONVENTIONS
 from nuntwist.operations.write_kinds import given_text
-from nuntwist.operations.writer import Author, Writer
+from nuntwist.operations.writer import MOST_WRITES, Author, Writer
 from nuntwist.sessions.session import Session
 from nuntwist.values import PUBLISH, STAMP
 
@@ -50,6 +53,7 @@ class Writes:
     catalogue: Catalogue
     state: StateMachine
     hashing: Hashing
+    orders: OrderCache
 
     @operation(Needs.DATABASE, writes=True)
     def write(self, client: Session, write: Write) -> Written | Error:
@@ -60,6 +64,27 @@ class Writes:
     def transaction(self, client: Session, transaction: Transaction) -> Written | Error:
         """Do several writes, or none of them."""
         return self.writer.write(Author.of(client), selected(client), transaction.writes)
+
+    @operation(Needs.DATABASE, writes=True)
+    def remove_matching(self, client: Session, pattern: bytes) -> Written | Error:
+        """Remove the first ``MOST_WRITES`` keys of a pattern, as one transaction.
+
+        :return: a result whose values are the number of keys, and whether there are more.
+        """
+        database, ranges = selected(client), matched_by(pattern)
+        # The right may not depend on the keys that exist, or a refusal would tell of them.
+        if pattern[:1] == b"$" or client.policy.ranges(Action.REMOVE, pattern) != (ranges, True):
+            raise CommandError(DENIED)
+        if self.orders.when_sorted(database) is not None:
+            # A numbered write cannot wait, because the next one of its session may be running.
+            text = b"the primary sorts its keys after a start: try again in some seconds"
+            raise CommandError(text, ErrorKind.UNAVAILABLE)
+        keys = database.order.scan(ranges, MOST_WRITES + 1)
+        writes = [Write("json", "remove", key) for key in keys[:MOST_WRITES]]
+        result = self.writer.write(Author.of(client), database, writes)
+        if isinstance(result, Error):
+            return structs.replace(result, index=None)
+        return Written(result.version, (str(len(writes)), str(len(keys) > MOST_WRITES).lower()))
 
     @operation(Needs.ADMIN | Needs.DATABASE, writes=True, waits=True)
     def write_secure(self, client: Session, write: Write) -> Outcome:

@@ -80,7 +80,9 @@ KINDS: Final = {
     "increment": WriteKind(
         Action.INCREMENT, _increment, "Adds to a whole number.", "key [by]", shows_value=True
     ),
-    "remove": WriteKind(Action.REMOVE, None, "Removes a key.", "key", replaces=True),
+    "remove": WriteKind(
+        Action.REMOVE, None, "Removes a key, or keys of a pattern.", "[key] [pattern]", True
+    ),
     "check": WriteKind(Action.READ, None),
 }
 """The kinds, by name. ``check`` changes nothing: it gives a transaction a further condition."""

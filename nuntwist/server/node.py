@@ -25,6 +25,7 @@ from nuntwist.database.limits import Limits
 from nuntwist.engine.arbitration import Arbitration
 from nuntwist.engine.history import History
 from nuntwist.engine.journal import Journal
+from nuntwist.engine.order_cache import OrderCache
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.engine.recovery import Recovery
 from nuntwist.engine.registry import Registry
@@ -120,6 +121,7 @@ class Node:
         )
         state = self.state = pipeline.state
         scheduler, batches, connections = pipeline.scheduler, pipeline.batches, pipeline.connections
+        self.orders = OrderCache(scheduler, limits, counters)
         # What follows from its operations.
         self.arbitration = Arbitration(state.feed, connections, journal, scheduler, batches, limits)
         self.access = Access(
@@ -176,9 +178,10 @@ class Node:
         limits, counters, snapshots = self.limits, self.counters, self.snapshots
         signing_keys = SigningKeys(self.secrets)
         hashing = Hashing(self.secrets, catalogue, batches.commit)
-        reads = Reads(journal, scheduler, limits, self.wall)
-        writes = Writes(writer, catalogue, self.state, hashing)
+        reads = Reads(journal, self.orders, limits, self.wall)
+        writes = Writes(writer, catalogue, self.state, hashing, self.orders)
         history, subscriptions = History(journal, counters), pipeline.subscriptions
+        changes, orders = pipeline.changes, self.orders
 
         def replica_set() -> ReplicaSet:
             return self.replica_set
@@ -188,13 +191,13 @@ class Node:
             writes,
             self.archives,
             self.presence,
-            Watches(subscriptions, pipeline.changes, history, journal, scheduler, batches, limits),
+            Watches(subscriptions, changes, history, orders, journal, scheduler, batches, limits),
             Conflicts(catalogue, self.arbitration, writer, journal, limits),
             Connection(self.registry, batches.concerns),
             Cluster(replica_set),
             Databases(limits, catalogue, self.state, hashing, snapshots),
             Status(replica_set, catalogue, journal, scheduler, snapshots, counters, self.info),
-            Users(catalogue, writes, writer, hashing, signing_keys, scheduler, limits),
+            Users(catalogue, writes, writer, hashing, signing_keys, orders, limits),
             Logins(
                 catalogue,
                 self.info,
@@ -239,6 +242,7 @@ class Node:
             self.snapshots.run_exclusively(self.snapshots.discard_all)
         self.journal.reset(recovery.applied, committed)
         self.stamps.observe(recovery.last_stamp)
+        self.orders.sort_all(self.catalogue)
         return replayed
 
     def start_listeners(self) -> None:
@@ -253,6 +257,7 @@ class Node:
             one.stop()
         self.local_requests.stop()
         self.snapshots.stop_waiting()
+        self.orders.stop()
         self.expiry.stop()
         self.presence.stop()
 

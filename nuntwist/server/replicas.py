@@ -89,6 +89,7 @@ def installer_of(node: Node, files: Files, in_thread: InThread) -> Installer:
         pipeline.connections,
         node.foreign_stamps,
         node.access,
+        node.orders,
     )
     return Installer(
         swap, journal, batches.commit, node.limits, node.counters, node.snapshots, files, in_thread

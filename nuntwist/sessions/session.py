@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from nuntwist.calls.requests import Concern
     from nuntwist.calls.results import Notice
     from nuntwist.database.database import Database
+    from nuntwist.database.window import Window
     from nuntwist.dialects.jsonrpc.encoding import Notify
     from nuntwist.errors import Error
 
@@ -169,6 +170,7 @@ class Session:
         only while nothing is watched.
     :ivar has_left: whether its client has closed the connection in order.
     :ivar watching: the watched keys, by database.
+    :ivar windows: its live queries, by the name under which they are watched.
     :ivar watched_as: the principal as which it watches keys, by database.
     :ivar watched_bytes: the memory that its subscriptions take.
     :ivar tokens: its signed tokens, by database.
@@ -210,6 +212,7 @@ class Session:
     audience: Audience | None = None
     has_left: bool = False
     watching: dict[Database, set[bytes]] = field(default_factory=dict)
+    windows: dict[bytes, Window] = field(default_factory=dict)
     watched_as: dict[Database, Principal] = field(default_factory=dict)
     tokens: dict[Database, SignedToken] = field(default_factory=dict)
     watch_count: int = 0

@@ -3,6 +3,9 @@
 A pattern is a prefix and ``*``. It is kept as a watched key of that name. A change of a key looks
 up one name for each length that a pattern has, so thousands of patterns cost no more than a few.
 
+A live query is kept as a watched key too, under the name of its window. The window lives as long
+as a session with its rights subscribes to it.
+
 An event is encoded once for all watchers with the same encoding. For each of them it is then one
 append to the output of the current batch.
 
@@ -26,6 +29,8 @@ from nuntwist.counters import Counters
 from nuntwist.database.database import Database, is_secret
 from nuntwist.database.json_values import HIDDEN
 from nuntwist.database.limits import Limits
+from nuntwist.database.queries import Selection
+from nuntwist.database.window import Window
 from nuntwist.errors import CommandError, ErrorKind
 from nuntwist.sessions.output import Delivery
 from nuntwist.sessions.session import Audience, Session
@@ -71,7 +76,7 @@ class Subscriptions:
     """The subscriptions of all sessions of a node.
 
     :ivar noted: changes for :mod:`nuntwist.engine.changes` to send, each with sessions that watch
-        and may read its key.
+        and may read its key; and the windows that writes have touched, with their sessions.
     :ivar total: bytes of all subscriptions.
     :ivar count: how many subscriptions there are; ``watchers`` is how many sessions have some.
     """
@@ -84,7 +89,9 @@ class Subscriptions:
         self._counters = counters
         self._delivery = delivery
         self._large: dict[Session, None] = {}
-        self.noted: list[tuple[Audience, dict[Session, None], Op]] = []
+        self.noted: list[tuple[Audience, dict[Session, None], Op | Window]] = []
+        self._windows: dict[tuple[Database, bytes, object], Window] = {}
+        self._most_windows = limits.windows
         self.total = self.count = self.watchers = 0
 
     def notify(self, database: Database, op: Op) -> None:
@@ -141,6 +148,28 @@ class Subscriptions:
         self.count += 1
         self.charge(client, EACH + len(key))
 
+    def open_window(self, client: Session, database: Database, selection: Selection) -> Window:
+        """Let a session of the JSON dialect watch a live query; a second time changes nothing.
+
+        :raise CommandError: if it has as many as it may.
+        """
+        name, audience = selection.query.name, client.audience
+        assert audience is not None
+        if name not in client.windows and len(client.windows) >= self._most_windows:
+            text = b"too many live queries: the limit is %d" % self._most_windows
+            raise CommandError(text, ErrorKind.TOO_LARGE)
+        self.subscribe(client, database, name)
+        window = self._windows.get((database, name, audience))
+        if window is None:
+            clients = database.watchers[name][audience]
+            window = Window(
+                database, selection, lambda one: self.noted.append((audience, clients, one))
+            )
+            self._windows[database, name, audience] = window
+            self.total += window.size
+        client.windows[name] = window
+        return window
+
     def unsubscribe(self, client: Session, database: Database, key: bytes) -> None:
         """End a subscription, if there is one."""
         keys = client.watching.get(database)
@@ -158,8 +187,12 @@ class Subscriptions:
                 client.drop_token(database)
         watchers, group = database.watchers[key], client.audience or client.encoding
         del watchers[group][client]
+        client.windows.pop(key, None)
         if not watchers[group]:
             del watchers[group]
+            if (window := self._windows.pop((database, key, group), None)) is not None:
+                self.total -= window.size
+                window.close()
         if not watchers:
             del database.watchers[key]
             if key.endswith(b"*"):

@@ -12,8 +12,17 @@
  */
 /** What a watch gives: a Map for a pattern, the value for a key.
  * @template {string} P @typedef {P extends `${string}*` ? Map<string, any> : any} State */
-/** @typedef {{isKnown: boolean, last: number, first: string}} Entry */
-/** @template {string} P @typedef {(state: State<P>, changed: Set<string>) => void} Tell */
+/** Which keys of a pattern are wanted, and in which order. `last: 50` is short for the 50 last keys,
+ * in ascending order.
+ * @typedef {{order_by?: string, reverse?: boolean, limit?: number, after?: string, from?: Bound,
+ *   to?: Bound, equal?: Bound, shallow?: boolean, last?: number}} Query
+ * @typedef {string | number | boolean | null} Bound */
+/** What the server is asked to watch: a pattern, or a live query, whose window has an id.
+ * @typedef {{pattern: string, query?: object, id?: string, hasState: boolean, isKnown: boolean}} Source */
+/** The answer of a live query. `keys` are in order, and those in `prefixes` are levels.
+ * @typedef {{keys: string[], members: Set<string>, prefixes: Map<string, number>, count?: number}} Window */
+/** @template {string} P
+ * @typedef {(state: State<P>, changed: Set<string>, prefixes: Map<string, number>) => void} Tell */
 /** @typedef {(error: NuntwistError) => void} OnError */
 
 const SILENCE_MS = 35_000; // After this time without a message, the server is asked for one,
@@ -144,6 +153,41 @@ const matches = (pattern, key) =>
     ? key.startsWith(pattern.slice(0, -1)) && (pattern[0] === "$" || key[0] !== "$")
     : pattern === key;
 
+/** The parameters of a query for the server; undefined if the options ask for all keys. Equal queries
+ * give the same JSON text, so that they share a window.
+ * @param {string} pattern @param {Query & {count?: boolean}} options */
+const queryOf = (pattern, { last, ...given }) => {
+  if (last !== undefined) given = { ...given, limit: last, reverse: !given.reverse };
+  const members = Object.entries(given)
+    .filter(([name, value]) => value !== undefined && (value !== false || /^(from|to|equal)$/.test(name)));
+  if (!members.length) return undefined;
+  const limit = given.count ? {} : { limit: given.limit ?? 1000 };
+  return copyOf({ pattern, ...limit, ...Object.fromEntries(members.sort()) });
+};
+
+/** Bring the Map of a pattern up to date, as a new Map. It is sorted again only if a key has come
+ * that is not its last one.
+ * @param {Map<string, any>} before @param {Iterable<string>} changed
+ * @param {(key: string) => any} valueOf undefined for a missing key */
+const updated = (before, changed, valueOf) => {
+  const map = new Map(before);
+  let last = [...before.keys()].at(-1) ?? "", isSorted = true;
+  for (const key of changed) {
+    const value = valueOf(key);
+    if (value === undefined) {
+      map.delete(key);
+      continue;
+    }
+    if (!map.has(key)) [isSorted, last] = [isSorted && compare(last, key) < 0, key];
+    map.set(key, value);
+  }
+  return isSorted ? map : new Map([...map].sort(([one], [other]) => compare(one, other)));
+};
+
+/** The levels of a shallow query, each with its number of keys.
+ * @param {{prefix: string, count: number}[]} [prefixes] */
+const levelsOf = (prefixes = []) => new Map(prefixes.map(({ prefix, count }) => [prefix, count]));
+
 /** Call a function of the page; an error in it is reported, and stops nothing here.
  * @param {() => void} call */
 const safely = (call) => {
@@ -202,17 +246,20 @@ export class Database {
 
   /** The watched keys. @type {Map<string, {value: any, version: string}>} */
   #known = new Map();
-  /** By pattern: whether its state has arrived, how many of its last keys are wanted, and the first
-   * of them. @type {Map<string, Entry>} */
-  #patterns = new Map();
-  /** Up to where the known patterns are known. */
+  /** By the pattern, or by the JSON text of the query. @type {Map<string, Source>} */
+  #sources = new Map();
+  /** By id. @type {Map<string, Window>} */
+  #windows = new Map();
+  /** Known keys that perhaps no watch needs. @type {Set<string>} */
+  #spare = new Set();
+  /** Up to where the known sources are known. */
   #position = "";
-  /** States on their way. @type {Set<{patterns: string[], keys: Set<string>}>} */
+  /** States on their way. @type {Set<{names: string[], keys: Set<string>, isResumed: boolean}>} */
   #arriving = new Set();
-  /** @type {Set<{pattern: string, isTold: boolean, changed: Set<string>, tell: Function,
+  /** @type {Set<{name: string, isTold: boolean, changed: Set<string>, tell: Function,
    *   onError?: OnError}>} */
   #watches = new Set();
-  /** @type {Set<{pattern: string, tell: Function, onError?: OnError}>} */
+  /** @type {Set<{name: string, tell: Function, onError?: OnError}>} */
   #listeners = new Set();
   #hasFrame = false;
   /** Whether changes without a position have come: a part of a transaction may be missing. */
@@ -341,14 +388,15 @@ export class Database {
     // In this order, what was done offline is in the first state that is shown.
     this.#unrenewed = new Set(this.#ephemeral.keys());
     this.#sendWaiting();
-    const patterns = [...this.#patterns.keys()];
-    const known = patterns.filter((one) => this.#patterns.get(one)?.isKnown);
-    const others = patterns.filter((one) => !known.includes(one));
+    const sources = [...this.#sources];
+    const known = sources.filter(([, one]) => one.isKnown && !one.query).map(([name]) => name);
+    const others = sources.filter(([name]) => !known.includes(name));
+    const position = this.#position;
     await Promise.all([
-      known.length && this.#fetch(known, this.#position),
-      ...others.map((one) => this.#fetch([one])),
+      known.length && this.#fetch(known, position),
+      ...others.map(([name, { query }]) => this.#fetch([name], query && position)),
       // A node that is cut off refuses watches, so a page without any asks for an empty one.
-      patterns.length || this.#ask("watch", { patterns }).catch(() => {}),
+      sources.length || this.#ask("watch", { patterns: [] }).catch(() => {}),
     ]);
     if (socket !== this.#socket) return;
     this.#failures = 0;
@@ -393,7 +441,9 @@ export class Database {
     this.#events.abort();
     this.#disconnect(1000);
     const watches = [...this.#watches, ...this.#listeners];
-    for (const held of [this.#watches, this.#listeners, this.#patterns, this.#known]) held.clear();
+    for (const held of [this.#watches, this.#listeners, this.#sources, this.#windows, this.#known]) {
+      held.clear();
+    }
     this.#tell();
     for (const { reject } of this.#requests.values()) reject(error);
     this.#requests.clear();
@@ -526,6 +576,10 @@ export class Database {
   /** Record what a request has done to the ephemeral keys.
    * @param {any} request @param {any} result */
   #remember(request, result) {
+    if (request.method === "remove" && request.params.pattern) {
+      const own = [...this.#ephemeral.keys()].filter((key) => matches(request.params.pattern, key));
+      return own.forEach((key) => result.more || this.#ephemeral.delete(key));
+    }
     const sums = [...(result.values ?? [result.value])];
     for (const { op = "set", key, value, ephemeral, keep_ttl, ttl_ms } of operationsOf(request)) {
       if (op === "remove" || (op === "set" && !keep_ttl)) this.#ephemeral.delete(key);
@@ -576,6 +630,23 @@ export class Database {
     return (await this.#call("get", { key, ...options })).value;
   }
 
+  /** Ask a query once. `entries` are in its order. If there are more, `next` is the `after` for them.
+   * @param {string} pattern @param {Omit<Query, "last"> & {signal?: AbortSignal}} [options]
+   * @returns {Promise<{entries: Map<string, any>, prefixes: Map<string, number>, next?: string}>} */
+  async query(pattern, options) {
+    const { entries, prefixes, next } = await this.#call("get", { pattern, ...options });
+    const pairs = entries.map((/** @type {any} */ { key, value }) => [key, value]);
+    return { entries: new Map(pairs), prefixes: levelsOf(prefixes), next };
+  }
+
+  /** The number of keys that match a query.
+   * @param {string} pattern
+   * @param {Pick<Query, "order_by" | "from" | "to" | "equal"> & {signal?: AbortSignal}} [options]
+   * @returns {Promise<number>} */
+  async count(pattern, options) {
+    return (await this.#call("get", { pattern, ...options, count: true })).count;
+  }
+
   /** Set a key; gives its version.
    * @param {string} key @param {any} value @param {Options} [options] @returns {Promise<string>} */
   async set(key, value, options) {
@@ -598,6 +669,14 @@ export class Database {
   /** Remove a key. @param {string} key @param {Options} [options] */
   async remove(key, options) {
     await this.#call("remove", { key, ...options });
+  }
+
+  /** Remove up to 1,000 keys of a pattern, as one transaction. Call it again while there are `more`.
+   * @param {string} pattern @param {{signal?: AbortSignal}} [options]
+   * @returns {Promise<{removed: number, more: boolean}>} */
+  async removeMatching(pattern, options) {
+    const { removed, more } = await this.#call("remove", { pattern, ...options });
+    return { removed, more };
   }
 
   /** Do several operations, or none of them; gives the sums of its increments.
@@ -706,19 +785,26 @@ export class Database {
   /** Keep a key, or all keys of a pattern (`cards/*`), as they are on the server. `tell` is called
    * with the value, or with a Map sorted by key, now and after each change. The values are copies
    * for this watch; that of a key stays the same object until the key changes. If the server
-   * refuses the watch, now or later, it ends and `onError` is called. The option `last` gives only
-   * so many keys, the last ones. Gives a function that ends the watch.
+   * refuses the watch, now or later, it ends and `onError` is called. With a query, the Map has its
+   * answer in its order, 1,000 keys at most; with `count: true`, `tell` gets the number of keys.
+   * Gives a function that ends the watch.
    * @template {string} P
    * @overload
    * @param {P} pattern @param {Tell<P>} tell @param {OnError} [onError]
    * @returns {() => void}
    * @overload
-   * @param {P} pattern @param {{last?: number}} options @param {Tell<P>} tell
+   * @param {P} pattern @param {Query & {count: true}} query @param {(count: number) => void} tell
+   * @param {OnError} [onError]
+   * @returns {() => void}
+   * @overload
+   * @param {P} pattern @param {Query} query @param {Tell<P>} tell
    * @param {OnError} [onError]
    * @returns {() => void} */
   watch(/** @type {string} */ pattern, /** @type {any[]} */ ...rest) {
-    const { last = Infinity } = typeof rest[0] === "function" ? {} : rest.shift();
-    const [tell, onError] = rest;
+    const options = typeof rest[0] === "function" ? {} : rest.shift();
+    const [tell, onError] = rest, query = queryOf(pattern, options), isBackwards = options.last > 0;
+    // The name of a query has spaces, so it is no pattern and matches no key.
+    const name = query ? JSON.stringify(query, null, " ") : pattern;
     // A change replaces the entry of its key, so only values that have changed are copied.
     const copies = new WeakMap();
     /** @param {string} key */
@@ -727,24 +813,27 @@ export class Database {
       if (known && !copies.has(known)) copies.set(known, structuredClone(known.value));
       return known && copies.get(known);
     };
+    /** @type {Map<string, any> | undefined} */
+    let all;
     /** @param {Set<string>} changed */
     const show = (changed) => {
-      if (!pattern.endsWith("*")) return tell(valueOf(pattern), changed);
-      const entry = /** @type {Entry} */ (this.#patterns.get(pattern));
-      const keys = [...this.#known.keys()]
-        .filter((key) => matches(pattern, key) && compare(key, entry.first) >= 0)
-        .sort(compare);
-      if (entry.first && keys.length < last) {
-        // One of the last keys was removed, and there are earlier ones.
-        this.#load(pattern, entry.last);
-      } else if (keys.length > 2 * entry.last) {
-        entry.first = keys[keys.length - entry.last];
-        this.#forget([pattern]);
+      const window = this.#windowOf(name);
+      if (window?.count !== undefined) return tell(window.count);
+      if (!pattern.endsWith("*")) return tell(valueOf(pattern), changed, new Map());
+      if (!window) {
+        const keys = all ? changed : [...this.#known.keys()].filter((key) => matches(pattern, key));
+        all = updated(all ?? new Map(), keys, valueOf);
+        return tell(new Map(all), changed, new Map());
       }
-      tell(new Map(keys.slice(-last).map((key) => [key, valueOf(key)])), changed);
+      const state = new Map(), prefixes = new Map();
+      for (const key of isBackwards ? [...window.keys].reverse() : window.keys) {
+        if (window.prefixes.has(key)) prefixes.set(key, window.prefixes.get(key));
+        else state.set(key, valueOf(key));
+      }
+      tell(state, changed, prefixes);
     };
-    const watch = { pattern, isTold: false, changed: new Set(), tell: show, onError };
-    return this.#add(this.#watches, watch, last);
+    const watch = { name, isTold: false, changed: new Set(), tell: show, onError };
+    return this.#add(this.#watches, watch, { pattern, query, hasState: true, isKnown: false });
   }
 
   /** Be told what other pages publish to a key or pattern. If the server refuses that, now or
@@ -752,112 +841,123 @@ export class Database {
    * @param {string} pattern @param {(key: string, value: any, from: string) => void} tell
    * @param {OnError} [onError] @returns {() => void} */
   listen(pattern, tell, onError) {
-    return this.#add(this.#listeners, { pattern, tell, onError }, 1);
+    const listener = { name: pattern, tell, onError };
+    return this.#add(this.#listeners, listener, { pattern, hasState: false, isKnown: false });
   }
 
-  /** @param {Set<any>} watches @param {{pattern: string} & Object<string, any>} watch
-   * @param {number} last */
-  #add(watches, watch, last) {
-    const { pattern } = watch;
-    const entry = this.#patterns.get(pattern);
+  /** @param {Set<any>} watches @param {{name: string} & Object<string, any>} watch
+   * @param {Source} source */
+  #add(watches, watch, source) {
+    const { name } = watch, before = this.#sources.get(name);
     watches.add(watch);
-    if (this.#ended) queueMicrotask(() => watches.delete(watch) && watch.onError?.(this.#ended));
-    else if (!entry || entry.last < last) this.#load(pattern, last);
-    else this.#tellSoon();
+    if (this.#ended) {
+      queueMicrotask(() => watches.delete(watch) && watch.onError?.(this.#ended));
+    } else if (!before || before.hasState < source.hasState) {
+      // It is a new object, so an answer that is on its way does not make it known.
+      this.#sources.set(name, source);
+      if (this.#ready) this.#fetch([name]);
+    } else {
+      this.#tellSoon();
+    }
     return () => {
       if (!watches.delete(watch)) return;
-      if ([...this.#watches, ...this.#listeners].some((one) => one.pattern === pattern)) return;
-      this.#unwatch(pattern);
+      if ([...this.#watches, ...this.#listeners].some((one) => one.name === name)) return;
+      this.#unwatch(name);
     };
   }
 
-  /** @param {string} pattern */
-  #unwatch(pattern) {
-    this.#patterns.delete(pattern);
-    this.#forget([pattern]);
-    if (this.#ready) this.#ask("unwatch", { patterns: [pattern] }).catch(() => {});
+  /** @param {string} name */
+  #unwatch(name) {
+    const { query } = this.#sources.get(name) ?? {};
+    this.#sources.delete(name);
+    // Until the answer comes, the server goes on, and a state may be on its way.
+    const forget = () => this.#forget(query ? [] : [name]);
+    if (this.#ready) this.#ask("unwatch", query ? { query } : { patterns: [name] }).then(forget, forget);
+    else forget();
   }
 
-  /** End the watches of a pattern that the server has refused, and call their `onError`.
-   * @param {string} pattern @param {NuntwistError} error */
-  #refuse(pattern, error) {
-    const refused = [...this.#watches, ...this.#listeners].filter((one) => one.pattern === pattern);
+  /** End the watches of a source that the server has refused, and call their `onError`.
+   * @param {string} name @param {NuntwistError} error */
+  #refuse(name, error) {
+    const refused = [...this.#watches, ...this.#listeners].filter((one) => one.name === name);
     for (const watch of refused) {
       this.#watches.delete(/** @type {any} */ (watch));
       this.#listeners.delete(watch);
     }
-    this.#unwatch(pattern);
+    const { pattern } = this.#sources.get(name) ?? {};
+    this.#unwatch(name);
     for (const { onError } of refused) {
       if (onError) safely(() => onError(error));
       else console.error(`nuntwist: no watch of ${pattern}:`, error);
     }
   }
 
-  /** Remove keys of patterns that are not on the server any more, or not watched.
-   * @param {string[]} patterns @param {Set<string>} [present] the keys on the server */
-  #forget(patterns, present) {
-    const watched = [...this.#patterns];
-    /** @param {string} key */
-    const isWatched = (key) =>
-      watched.some(([one, { first }]) => matches(one, key) && compare(key, first) >= 0);
-    for (const key of this.#known.keys()) {
-      if (!patterns.some((one) => matches(one, key))) continue;
-      if (present) {
-        if (!present.has(key)) this.#put({ key, removed: true });
-      } else if (!isWatched(key)) {
-        this.#known.delete(key);
-      }
+  /** @param {string} name of a source */
+  #windowOf(name) {
+    return this.#windows.get(this.#sources.get(name)?.id ?? "");
+  }
+
+  /** @param {string[]} patterns */
+  #knownOf(patterns) {
+    return patterns.length ? [...this.#known.keys()].filter((key) => patterns.some((one) => matches(one, key))) : [];
+  }
+
+  /** Drop the windows that are not watched, and the keys of some patterns that no watch needs.
+   * @param {string[]} patterns */
+  #forget(patterns) {
+    const ids = new Set([...this.#sources.values()].map(({ id }) => id));
+    for (const [id, { keys }] of this.#windows) {
+      if (ids.has(id)) continue;
+      this.#windows.delete(id);
+      for (const key of keys) this.#spare.add(key);
     }
+    for (const key of this.#knownOf(patterns)) this.#spare.add(key);
+    if (!this.#isPartial) this.#dropSpare();
   }
 
-  /** Get the state of a pattern, at least of its last keys.
-   * @param {string} pattern @param {number} last */
-  #load(pattern, last) {
-    // A new entry: an answer that is on its way does not make this one known.
-    this.#patterns.set(pattern, { first: "", ...this.#patterns.get(pattern), last, isKnown: false });
-    if (this.#ready) this.#fetch([pattern]);
+  /** A key may come before the window that has it, so this waits until the state is whole. */
+  #dropSpare() {
+    const patterns = [...this.#sources.values()].filter((one) => one.hasState && !one.query);
+    const windows = [...this.#windows.values()];
+    for (const key of this.#spare) {
+      if (patterns.some(({ pattern }) => matches(pattern, key))) continue;
+      if (!windows.some(({ members }) => members.has(key))) this.#known.delete(key);
+    }
+    this.#spare.clear();
   }
 
-  /** Get the state of patterns, or what has changed since a position, and then each change.
-   * @param {string[]} patterns @param {string} [since] */
-  async #fetch(patterns, since = "") {
-    const entries = patterns.map((one) => /** @type {Entry} */ (this.#patterns.get(one)));
-    const [pattern] = patterns, [{ last }] = entries;
-    const state = { patterns, keys: new Set() };
+  /** Get the state of sources, or what has changed since a position, and then each change.
+   * @param {string[]} names several patterns, or one live query @param {string} [since] */
+  async #fetch(names, since = "") {
+    const sources = names.map((one) => /** @type {Source} */ (this.#sources.get(one)));
+    const [{ query, hasState, isKnown }] = sources;
+    const state = { names, keys: new Set(), isResumed: isKnown };
     this.#arriving.add(state);
     try {
-      if (!since && patterns.length === 1 && last < Infinity && pattern.endsWith("*")) {
-        const found = await this.#ask("get", { pattern, limit: last, reverse: true });
-        // If they do not fit into one answer, the whole state is loaded.
-        if (!found.more || found.entries.length === last) {
-          for (const one of found.entries) {
-            if (this.#known.get(one.key)?.version !== one.version) this.#put(one);
-          }
-          const first = (entries[0].first = found.more ? found.entries.at(-1).key : "");
-          const earlier = [...this.#known.keys()].filter((key) => compare(key, first) < 0);
-          this.#forget(patterns, new Set([...earlier, ...found.entries.map((/** @type {any} */ one) => one.key)]));
-          since = found.position;
-        }
+      // A listener needs no keys, so it begins at the present position.
+      if (!hasState && !isKnown) since = (await this.#ask("watch", { patterns: [] })).position;
+      const patterns = query ? [] : names.filter((one) => this.#sources.has(one));
+      const { position, reset, window } = await this.#ask("watch", { ...(query ? { query } : { patterns }), since });
+      for (const key of reset ? this.#knownOf(patterns) : []) {
+        if (!state.keys.has(key)) this.#put({ key, removed: true });
       }
-      const { position, reset } = await this.#ask("watch", { patterns: patterns.filter((one) => this.#patterns.has(one)), since });
-      if (!this.#patterns.has(pattern)) this.#forget(patterns);
-      if (reset) this.#forget(patterns, state.keys);
-      for (const entry of entries) {
-        entry.isKnown = true;
-        if (reset) entry.first = "";
-      }
+      for (const source of sources) Object.assign(source, { isKnown: true, id: window });
       this.#position = position;
       this.#isPartial = false;
+      this.#dropSpare();
     } catch (/** @type {any} */ error) {
-      // Another node may be able to answer; the picture and the position stay for it.
-      if (isTemporary(error)) return void (this.#arriving.has(state) && this.#lost());
+      // Another node may be able to answer; the picture and the position stay for it. A limit of
+      // orders is not the end of the connection, though.
+      if (isTemporary(error) && error.kind !== "rate_limited") {
+        return void (this.#arriving.has(state) && this.#lost());
+      }
       // The position will go on without them.
-      for (const entry of entries) entry.isKnown = false;
-      if (patterns.length > 1) {
+      for (const source of sources) source.isKnown = false;
+      if (names.length > 1) {
         // One of them may not be read any more.
-        await Promise.all(patterns.map((one) => this.#patterns.has(one) && this.#fetch([one])));
-      } else if (this.#patterns.get(pattern) === entries[0]) {
-        this.#refuse(pattern, error);
+        await Promise.all(names.map((one) => this.#sources.has(one) && this.#fetch([one])));
+      } else if (this.#sources.get(names[0]) === sources[0]) {
+        this.#refuse(names[0], error);
       }
       this.#isPartial = false;
     }
@@ -865,14 +965,18 @@ export class Database {
     this.#tell();
   }
 
-  /** @param {{position?: string, changes: any[]}} params */
-  #change({ position, changes }) {
+  /** @param {{position?: string, changes: any[], windows?: any[]}} params */
+  #change({ position, changes, windows = [] }) {
     for (const change of changes) {
       for (const { keys } of this.#arriving) keys.add(change.key);
       if (change.removed || this.#known.get(change.key)?.version !== change.version) this.#put(change);
     }
+    for (const one of windows) this.#move(one);
     this.#isPartial = !position || this.#arriving.size > 0;
-    if (position && !this.#isPartial) this.#position = position;
+    if (position && !this.#isPartial) {
+      this.#position = position;
+      this.#dropSpare();
+    }
     this.#tellSoon();
   }
 
@@ -881,7 +985,43 @@ export class Database {
     const { key, removed } = change;
     if (removed) this.#known.delete(key);
     else this.#known.set(key, change);
-    for (const { pattern, changed } of this.#watches) if (matches(pattern, key)) changed.add(key);
+    this.#spare.add(key);
+    for (const { name, changed } of this.#watches) {
+      if (this.#windowOf(name)?.members.has(key) ?? matches(name, key)) changed.add(key);
+    }
+  }
+
+  /** Apply a whole window, or what has left it and was placed in it.
+   * @param {{id: string, keys?: string[], count?: number, left?: string[], placed?: [number, string][],
+   *   prefixes?: {prefix: string, count: number}[]}} message */
+  #move({ id, keys, count, left = [], placed = [], prefixes }) {
+    /** @type {Window} */
+    const window = this.#windows.get(id) ?? { keys: [], members: new Set(), prefixes: new Map() };
+    const { members } = window, moved = new Set([...left, ...placed.map(([, key]) => key)]);
+    this.#windows.set(id, window);
+    if (keys) {
+      const now = new Set(keys);
+      left = window.keys.filter((key) => !now.has(key));
+      for (const key of [...left, ...keys.filter((one) => !members.has(one))]) moved.add(key);
+    }
+    window.keys = keys ?? window.keys.filter((key) => !moved.has(key));
+    for (const [place, key] of placed) window.keys.splice(place, 0, key);
+    for (const key of moved) members.add(key);
+    for (const key of left) {
+      members.delete(key);
+      window.prefixes.delete(key);
+      this.#spare.add(key);
+    }
+    for (const [prefix, number] of levelsOf(prefixes)) {
+      if (window.prefixes.get(prefix) !== number) moved.add(prefix);
+      window.prefixes.set(prefix, number);
+    }
+    for (const watch of this.#watches) {
+      if (this.#windowOf(watch.name) !== window) continue;
+      for (const key of moved) watch.changed.add(key);
+      watch.isTold &&= window.count === count;
+    }
+    window.count = count;
   }
 
   #tellSoon() {
@@ -897,11 +1037,13 @@ export class Database {
   #tell() {
     this.#hasFrame = false;
     if (this.#isPartial && this.#watches.size) return;
-    const arriving = new Set([...this.#arriving].flatMap(({ patterns }) => patterns));
+    // After a reconnect all watches go on together, so that a transaction is seen whole.
+    if ([...this.#arriving].some(({ isResumed }) => isResumed)) return;
+    const arriving = new Set([...this.#arriving].flatMap(({ names }) => names));
     for (const watch of this.#watches) {
-      const { pattern, changed } = watch;
+      const { name, changed } = watch;
       const isNews = changed.size || !watch.isTold;
-      if (!isNews || !this.#patterns.get(pattern)?.isKnown || arriving.has(pattern)) continue;
+      if (!isNews || !this.#sources.get(name)?.isKnown || arriving.has(name)) continue;
       watch.changed = new Set();
       watch.isTold = true;
       safely(() => watch.tell(changed));
@@ -912,8 +1054,8 @@ export class Database {
 
   /** @param {{key: string, value: any, from: string}} params */
   #hear({ key, value, from }) {
-    for (const { pattern, tell } of this.#listeners) {
-      if (matches(pattern, key)) safely(() => tell(key, structuredClone(value), from));
+    for (const { name, tell } of this.#listeners) {
+      if (matches(name, key)) safely(() => tell(key, structuredClone(value), from));
     }
   }
 }

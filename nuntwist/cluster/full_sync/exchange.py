@@ -19,6 +19,7 @@ from nuntwist.database.clock_skew import ForeignStamps
 from nuntwist.database.database import CONNECTIONS_KEY, Database
 from nuntwist.engine.batches import Batches
 from nuntwist.engine.journal import Journal
+from nuntwist.engine.order_cache import OrderCache
 from nuntwist.engine.revocation import Access
 from nuntwist.engine.scheduler import Scheduler
 from nuntwist.sessions.lifecycle import Connections
@@ -39,6 +40,7 @@ class StateSwap:
     _connections: Connections
     _foreign_stamps: ForeignStamps
     _access: Access
+    _orders: OrderCache
 
     def run(self, staged: StateLoader) -> int:
         """Exchange the states, and send events to watchers of keys whose value differs from what
@@ -96,6 +98,7 @@ class StateSwap:
         journal.reset(staged.begin.position.index, journal.committed)
         left = [*gone, *(content for _, content in pairs)]
         self._scheduler.work(chain.from_iterable(one.free() for one in left))
+        self._orders.sort_all(catalogue)
         return pairs
 
     def _tell(self, database: Database, before: Database, visible: int) -> int:

@@ -10,18 +10,19 @@ from collections.abc import Callable, Container
 from dataclasses import dataclass, field
 from typing import Annotated, Any, Final
 
-from msgspec import Meta, Raw, Struct, json
+from msgspec import Meta, Raw, Struct, json, structs
 
 from nuntwist.calls.call import Call
 from nuntwist.calls.requests import Credentials, Numbering, Transaction, Write
-from nuntwist.calls.results import Entries, Watching, Written
+from nuntwist.calls.results import Counted, Entries, Watching, Written
 from nuntwist.database.json_values import encode_entry, key_of, members_of, pattern_of
-from nuntwist.errors import CommandError, Error, ErrorKind
+from nuntwist.database.queries import MOST_IN_WINDOW, Query
+from nuntwist.dialects.jsonrpc.queries import MISSING, QueryParams, cursor_of, query_of
+from nuntwist.errors import wrong_parameters
 from nuntwist.values import Op
 
 MOST_PATTERNS: Final = 1_000
 """Patterns of one request."""
-MISSING: Final = Raw()
 Count = Annotated[int, Meta(ge=0, lt=2**53)]
 
 
@@ -71,6 +72,13 @@ class WriteParams(Change):
     again: bool = False
 
 
+class RemoveParams(WriteParams):
+    """The removal of one key, or of keys of a pattern."""
+
+    key: str = ""
+    pattern: str | None = None
+
+
 def numbering_of(params: Numbered | WriteParams) -> Numbering | None:
     """Return the numbering of a write; None if it has no number."""
     return Numbering(params.once, params.answered or 0, params.again) if params.once else None
@@ -89,24 +97,21 @@ class PluginParams(Numbered, kw_only=True, forbid_unknown_fields=True):
     value: Raw = MISSING
 
 
-class GetParams(Struct, forbid_unknown_fields=True):
-    """Read a key, or the keys of a pattern in order."""
+class GetParams(QueryParams):
+    """Read a key, or ask a query."""
 
     key: str | None = None
-    pattern: str | None = None
-    limit: Annotated[int, Meta(ge=1)] = 1_000
-    after: str = ""
-    reverse: bool = False
 
 
 class WatchParams(Struct, forbid_unknown_fields=True):
-    """Watch patterns, or end such watches.
+    """Watch patterns or one live query, or end such watches.
 
     :ivar since: the position up to which the client knows them.
     """
 
-    patterns: Annotated[list[str], Meta(max_length=MOST_PATTERNS)]
+    patterns: Annotated[list[str], Meta(max_length=MOST_PATTERNS)] | None = None
     since: str = ""
+    query: QueryParams | None = None
 
 
 class PublishParams(Struct, forbid_unknown_fields=True):
@@ -160,11 +165,6 @@ class Method:
         self.decode = json.Decoder(self.params).decode
 
 
-def wrong_parameters(why: str) -> CommandError:
-    """Return the error for parameters that a method does not take."""
-    return CommandError(Error(ErrorKind.INVALID, why.encode(), "invalid_params"))
-
-
 # -- results ---------------------------------------------------------------------------------------
 
 
@@ -172,13 +172,27 @@ def _entry(entry: Op | None, *_: object) -> bytes:
     return b"{}" if entry is None else b"{%b}" % members_of(entry)
 
 
-def _entries(found: Entries, *_: object) -> bytes:
-    entries, more = b",".join(map(encode_entry, found.entries)), json.encode(found.more)
-    return b'{"entries":[%b],"more":%b,"position":"%b"}' % (entries, more, found.position)
+def _answer(found: Entries | Counted, query: Query) -> bytes:
+    if isinstance(found, Counted):
+        return b'{"count":%d,"position":"%b"}' % found
+    members: dict[str, object] = {"more": found.last is not None}
+    if found.last is not None:
+        members["next"] = cursor_of(query, found.last)
+    if query.shallow:
+        members["prefixes"] = [{"prefix": cursor_of(query, p), "count": n} for p, n in found.levels]
+    entries, rest = b",".join(map(encode_entry, found.entries)), json.encode(members)[1:-1]
+    return b'{"entries":[%b],%b,"position":"%b"}' % (entries, rest, found.position)
 
 
 def _watching(watching: Watching, *_: object) -> bytes:
-    return b'{"position":"%b","reset":%b}' % (watching.position, json.encode(watching.reset))
+    window = b',"window":"%b"' % watching.window if watching.window else b""
+    reset = json.encode(watching.reset)
+    return b'{"position":"%b","reset":%b%b}' % (watching.position, reset, window)
+
+
+def _removed(written: Written, *_: object) -> bytes:
+    count, more = (value.encode() for value in written.values)
+    return b'{"version":%b,"removed":%b,"more":%b}' % (json.encode(written.version), count, more)
 
 
 def _written(written: Written, *_: object) -> bytes:
@@ -207,23 +221,43 @@ def login(params: LoginParams) -> Call:
 
 
 def get(params: GetParams) -> Call:
-    """Make the call that reads a key or a pattern."""
-    if params.key is not None and params.pattern is None:
-        return Call("get", (key_of(params.key),), "json-get", _entry)
-    if params.key is not None or params.pattern is None:
+    """Make the call that reads a key, or asks a query."""
+    if (params.key is None) == (params.pattern is None):
         raise wrong_parameters("give either `key` or `pattern`")
-    arguments = pattern_of(params.pattern), params.limit, params.after.encode(), params.reverse
-    return Call("list_entries", arguments, "json-list", _entries)
+    if params.key is None:
+        return Call("query", (query_of(params),), "json-list", _answer)
+    if params != GetParams(key=params.key):
+        given = (one for one in structs.fields(params) if getattr(params, one.name) != one.default)
+        raise wrong_parameters(f"`{next(given).encode_name}` needs `pattern`, not `key`")
+    return Call("get", (key_of(params.key),), "json-get", _entry)
+
+
+def _watched(params: WatchParams) -> list[bytes] | Query:
+    if params.patterns is not None and params.query is None:
+        return [pattern_of(text) for text in params.patterns]
+    if params.patterns is not None or params.query is None:
+        raise wrong_parameters("give either `patterns` or `query`")
+    query = query_of(params.query)
+    if query.limit > MOST_IN_WINDOW:
+        raise wrong_parameters(f"the `limit` of a live query is {MOST_IN_WINDOW} at most")
+    return query
 
 
 def watch(params: WatchParams) -> Call:
-    """Make the call that watches patterns."""
-    patterns = [pattern_of(text) for text in params.patterns]
-    return Call("watch_patterns", (patterns, params.since), "json-watch", _watching)
+    """Make the call that watches patterns, or a live query."""
+    return Call("watch_json", (_watched(params), params.since), "json-watch", _watching)
 
 
 def _unwatch(params: WatchParams) -> Call:
-    return Call("unwatch", tuple(map(pattern_of, params.patterns)), "json-unwatch")
+    watched = _watched(params)
+    names = [watched.name] if isinstance(watched, Query) else watched
+    return Call("unwatch", tuple(names), "json-unwatch")
+
+
+def remove_matching(pattern: str, numbering: Numbering | None = None) -> Call:
+    """Make the call that removes keys of a pattern."""
+    arguments = (pattern_of(pattern),)
+    return Call("remove_matching", arguments, "json-write", _removed, numbering=numbering)
 
 
 def _publish(params: PublishParams) -> Call:
@@ -241,6 +275,17 @@ def write_method(kind: str, takes: str, gives: str, help: str) -> Method:
     def call(params: WriteParams) -> Call:
         return write_call(params.write(kind), numbering_of(params))
 
+    def remove(params: RemoveParams) -> Call:
+        if params.pattern is None:
+            return call(params)
+        numbers = params.once, params.answered, params.again
+        plain = RemoveParams(pattern=params.pattern)
+        if params != structs.replace(plain, once=numbers[0], answered=numbers[1], again=numbers[2]):
+            raise wrong_parameters("`pattern` takes no `key`, and no conditions")
+        return remove_matching(params.pattern, numbering_of(params))
+
+    if kind == "remove":
+        return Method(RemoveParams, remove, takes, f"{gives} [removed] [more]", help, True)
     return Method(WriteParams, call, takes, gives, help, over_http=True)
 
 
@@ -286,14 +331,17 @@ METHODS: Final = {
         "resumed time user rights message_limit", "Selects a database, or renews the token.",
     ),
     "get": Method(
-        GetParams, get, "[key] [pattern] [limit] [after] [reverse]",
-        "[value] [version] [entries] [more] [position]", "Reads a key, or the keys of a pattern.",
+        GetParams, get,
+        "[key] [pattern] [limit] [after] [reverse] [order_by] [from] [to] [equal] [count]"
+        " [shallow]",
+        "[value] [version] [entries] [more] [next] [prefixes] [count] [position]",
+        "Reads a key, or answers a query.",
     ),
     "watch": Method(
-        WatchParams, watch, "patterns [since]", "position reset",
+        WatchParams, watch, "[patterns] [query] [since]", "position reset [window]",
         "Sends what the client lacks, then each change.",
     ),
-    "unwatch": Method(WatchParams, _unwatch, "patterns", "", "Ends watches."),
+    "unwatch": Method(WatchParams, _unwatch, "[patterns] [query]", "", "Ends watches."),
     "publish": Method(
         PublishParams, _publish, "key value", "", "Sends a message to watchers of a key.",
         over_http=True,

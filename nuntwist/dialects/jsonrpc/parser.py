@@ -16,7 +16,8 @@ from nuntwist.calls.call import INVALID, Call
 from nuntwist.dialects.classic import parser as classic
 from nuntwist.dialects.classic.commands import Command
 from nuntwist.dialects.classic.framing import is_text
-from nuntwist.dialects.jsonrpc.methods import MISSING, Method, Numbered, numbering_of
+from nuntwist.dialects.jsonrpc.methods import Method, Numbered, numbering_of
+from nuntwist.dialects.jsonrpc.queries import MISSING
 from nuntwist.errors import CommandError, Error, ErrorKind, shorten
 
 LONGEST_ID: Final = 100

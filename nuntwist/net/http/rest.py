@@ -1,10 +1,10 @@
 """The JSON dialect over HTTP: keys, transactions, and server-sent events.
 
     GET PUT PATCH DELETE  /v1/db/DB/keys/KEY        one key; also ?key=KEY
-    GET                   /v1/db/DB/keys?pattern=   keys with their values
+    GET DELETE            /v1/db/DB/keys?pattern=   a query, or the removal of keys
     POST                  /v1/db/DB/METHOD          a transaction, a message, any kind of write, or
                                                     a command of a plugin
-    GET                   /v1/db/DB/events?watch=   each change, as it is made
+    GET                   /v1/db/DB/events?watch=   each change, as it is made; also a live query
 
 This module translates a request into a login and one call. ``request`` runs
 them, and ``openapi`` describes the routes.
@@ -18,13 +18,15 @@ import re
 from typing import Any, Final
 from urllib.parse import unquote_to_bytes
 
-from msgspec import MsgspecError, Raw, json
+from msgspec import MsgspecError, Raw, json, structs
 from twisted.web.server import Request
 
 from nuntwist.calls.call import Call
 from nuntwist.calls.requests import Write
+from nuntwist.database.json_values import to_json
 from nuntwist.dialects.jsonrpc import methods
 from nuntwist.dialects.jsonrpc.parser import call_of
+from nuntwist.dialects.jsonrpc.queries import QueryParams
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.engine.registry import Registry
 from nuntwist.errors import CommandError, ErrorKind
@@ -51,10 +53,11 @@ PREFLIGHT: Final = (
 _JSON: Final = b"application/json"
 _ROUTES: Final = {
     "key": (b"GET", b"HEAD", b"PUT", b"PATCH", b"DELETE"),
-    "keys": (b"GET", b"HEAD"),
+    "keys": (b"GET", b"HEAD", b"DELETE"),
     "events": (b"GET",),
 }
 _WRITES: Final = {b"PUT": "set", b"PATCH": "merge", b"DELETE": "remove"}
+_BOOLEANS: Final = {"": True, "true": True, "1": True, "false": False, "0": False}
 _raw = json.Decoder(Raw).decode
 
 
@@ -158,7 +161,7 @@ class RestApi:
         except CommandError as error:
             Problem(error.error).send(request)
             return
-        kind = EventStream if call.operation == "watch_patterns" else HttpExchange
+        kind = EventStream if call.operation == "watch_json" else HttpExchange
         exchange = kind(request, self._pipeline, peer)
         self._open[exchange] = None
         request.notifyFinish().addBoth(lambda _: self._open.pop(exchange))
@@ -193,7 +196,7 @@ def _translate(request: Request, registry: Registry) -> tuple[str, Call]:
     if key is not None:
         return database, _of_key(request, key)
     if route == "keys":
-        return database, methods.get(methods.GetParams(**_listing(request)))
+        return database, _of_pattern(request)
     if method is None:
         return database, methods.watch(_watch(request))
     if not (request.getHeader(b"content-type") or b"").lower().startswith(_JSON):
@@ -209,24 +212,49 @@ def _watch(request: Request) -> methods.WatchParams:
         )
     # A browser connects again to the same address, with the later position in the header.
     last = (request.getHeader(b"last-event-id") or b"").decode("latin-1")
-    return methods.WatchParams(patterns, last or _argument(request, b"since") or "")
+    since, query = last or _argument(request, b"since") or "", _query(request)
+    if not query:
+        return methods.WatchParams(patterns, since)
+    if len(patterns) > 1:
+        raise Problem.of(ErrorKind.INVALID, "a live query takes one `watch`")
+    return methods.WatchParams(None, since, QueryParams(patterns[0], **query))
 
 
-def _listing(request: Request) -> dict[str, Any]:
-    if _number(request, "limit") == {"limit": 0}:
+def _query(request: Request) -> dict[str, Any]:
+    """Return the parameters of a query that a request has, beside the pattern."""
+    found: dict[str, Any] = _number(request, "limit")
+    if found == {"limit": 0}:
         raise Problem.of(ErrorKind.INVALID, "limit must be 1 or more")
-    return {
-        "pattern": _argument(request, b"pattern") or "*",
-        "after": _argument(request, b"after") or "",
-        "reverse": _argument(request, b"reverse") not in (None, "false", "0"),
-        **_number(request, "limit"),
-    }
+    for one in structs.fields(QueryParams):
+        text = _argument(request, one.encode_name.encode())
+        if text is None or one.name in ("pattern", "limit"):
+            continue
+        if one.type is bool:
+            if text not in _BOOLEANS:
+                raise Problem.of(ErrorKind.INVALID, f"{one.name} must be true or false")
+            found[one.name] = _BOOLEANS[text]
+        elif one.type is Raw:
+            # As with stored values, a text that is no JSON is a string. So is each key.
+            is_key = _argument(request, b"order_by") is None
+            found[one.name] = Raw(json.encode(text) if is_key else to_json(text.encode()))
+        else:
+            found[one.name] = text
+    return found
+
+
+def _of_pattern(request: Request) -> Call:
+    pattern, query = _argument(request, b"pattern"), _query(request)
+    if request.method != b"DELETE":
+        return methods.get(methods.GetParams(pattern or "*", **query))
+    if not pattern or query or _conditions(request):
+        raise Problem.of(ErrorKind.INVALID, "DELETE takes a key, or `pattern` and nothing else")
+    return methods.remove_matching(pattern)
 
 
 def _of_key(request: Request, key: str) -> Call:
     verb = request.method
     if verb not in _WRITES:
-        return methods.get(methods.GetParams(key))
+        return methods.get(methods.GetParams(key=key))
     params = _conditions(request)
     if verb != b"DELETE":
         params |= {"value": _value(request), **_number(request, "ttl_ms")}

@@ -20,7 +20,7 @@ def operations() -> dict[str, Operation]:
 def test_every_row_has_an_operation_and_every_operation_a_row(
     operations: dict[str, Operation],
 ) -> None:
-    of_json = {"login", "list_entries", "watch_patterns", "transaction", "publish"}
+    of_json = {"login", "query", "watch_json", "remove_matching", "transaction", "publish"}
     unlisted = {INVALID, "write_secure", "end_owner", *of_json}
     assert set(operations) - unlisted == {command.operation for command in TABLE}
 

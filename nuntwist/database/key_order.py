@@ -1,0 +1,185 @@
+"""The keys of a database in order.
+
+The order is a cache: it follows from the dictionaries of the database, and is in no log and no
+snapshot. An overwrite does not touch it. Keys that come or go are collected and join it in batches,
+which is faster than one by one, and a read first adds those that wait. After a snapshot was loaded
+the order is built in slices, a shard after the other, while writes go on.
+
+*Followers* are told of each write below a prefix. Orders by a member, windows and long listings
+keep themselves current that way.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import islice
+from typing import Final, Protocol
+
+from sortedcontainers import SortedList
+
+from nuntwist.database.ranges import NEXT, Ranges
+from nuntwist.values import KEY, VALUE, Op, freeze_heap
+
+BATCH: Final = 500
+"""Items that are added to an order, or read from it, in one step: one to three milliseconds."""
+_FREEZE_AFTER: Final = 200_000
+"""Additions after which the lists of an order are hidden from the garbage collector. It would take
+50 ms to walk a million items, and they hold no cycles."""
+
+
+class Follower(Protocol):
+    """Something that is told of the writes below a prefix."""
+
+    def note(self, key: bytes, old: Op | None, new: Op | None) -> None:
+        """A key has changed; ``old`` or ``new`` is None if it had or has no value."""
+
+
+class Order:
+    """A sorted list of items, each of which is a byte string that stands for one key.
+
+    :ivar is_complete: whether it was built. Only then may it be read.
+    """
+
+    def __init__(self) -> None:
+        self._items: SortedList[bytes] = SortedList()
+        self._added = 0
+        self.is_complete = False
+
+    def key_of(self, item: bytes) -> bytes:
+        """Return the key that an item stands for."""
+        return item
+
+    def _current(self) -> SortedList[bytes]:
+        return self._items
+
+    def count(self, ranges: Ranges) -> int:
+        """Count the items in some ranges, without reading them."""
+        place = self._current().bisect_left
+        return sum([place(high) - place(low) for low, high in ranges])
+
+    def scan(self, ranges: Ranges, limit: int, reverse: bool = False) -> list[bytes]:
+        """Return the first items in some ranges; with ``reverse`` the last ones, last first."""
+        items, found = self._current(), list[bytes]()
+        for low, high in reversed(ranges) if reverse else ranges:
+            found += islice(items.irange(low, high, (True, False), reverse), limit - len(found))
+            if len(found) == limit:
+                break
+        return found
+
+    def slices(self, ranges: Ranges, size: int = BATCH) -> Iterator[list[bytes]]:
+        """Return the items in some ranges, a slice a step. The order may change between steps."""
+        for low, high in ranges:
+            begin = low
+            while found := self.scan(((begin, high),), size):
+                yield found
+                begin = found[-1] + NEXT
+
+    def clear(self) -> Iterator[None]:
+        """Free the items in steps, because a million at once take 50 ms."""
+        self.is_complete = False
+        while self._items:
+            for _ in range(min(4 * BATCH, len(self._items))):
+                self._items.pop()
+            yield None
+
+    def _count_additions(self, count: int) -> None:
+        self._added += count
+        if self._added > _FREEZE_AFTER:
+            self._added = 0
+            freeze_heap()
+
+
+class KeyOrder(Order):
+    """The keys of one database that have a value.
+
+    :param shards: the dictionaries of the database, which are empty now.
+    :param left_out: the prefixes of the keys that no client is shown.
+    :ivar followers: by prefix.
+    :ivar listings: how many long listings read it. They go on when the database is dropped.
+    """
+
+    def __init__(self, shards: Sequence[dict[bytes, Op]], left_out: tuple[bytes, ...]) -> None:
+        super().__init__()
+        self._shards, self._left_out = shards, left_out
+        # For each key that has not joined the list yet: True if it came, and False if it went.
+        self._waiting: dict[bytes, bool] = {}
+        # The list and the waiting keys together have all keys of this many shards.
+        self._covered = len(shards)
+        self._lengths: dict[int, int] = {}
+        self.followers: dict[bytes, dict[Follower, None]] = {}
+        self.listings = 0
+        self.is_complete = True
+
+    def note(self, key: bytes, old: Op | None, new: Op | None) -> None:
+        """An entry was replaced. Without followers, the call may be left out for an overwrite."""
+        if key.startswith(self._left_out):
+            return
+        old = None if old is None or old[VALUE] is None else old
+        new = None if new is None or new[VALUE] is None else new
+        if (old is None) != (new is None):
+            waiting = self._waiting
+            if self.is_complete or hash(key) % len(self._shards) < self._covered:
+                if waiting.pop(key, None) is None:
+                    waiting[key] = old is None
+                if len(waiting) >= BATCH and self.is_complete:
+                    self._current()
+        for length in self._lengths:
+            if length <= len(key):
+                for follower in self.followers.get(key[:length], ()):
+                    follower.note(key, old, new)
+
+    def follow(self, prefix: bytes, follower: Follower) -> None:
+        """Tell a follower of each write to a key that begins with a prefix."""
+        self.followers.setdefault(prefix, {})[follower] = None
+        self._lengths[len(prefix)] = self._lengths.get(len(prefix), 0) + 1
+
+    def unfollow(self, prefix: bytes, follower: Follower) -> None:
+        """End what :meth:`follow` began."""
+        del self.followers[prefix][follower]
+        if not self.followers[prefix]:
+            del self.followers[prefix]
+        self._lengths[len(prefix)] -= 1
+        if not self._lengths[len(prefix)]:
+            del self._lengths[len(prefix)]
+
+    def discard(self) -> None:
+        """Stop keeping the order until it is built again. A database that no client uses yet is
+        loaded faster without it."""
+        if self._covered:
+            self._items, self._waiting = SortedList(), {}
+            self._covered, self.is_complete = 0, False
+
+    def build(self) -> Iterator[None]:
+        """Complete the order, a slice a step. Several callers may take turns."""
+        left = 0
+        while not self.is_complete:
+            waiting = self._waiting
+            if waiting:
+                # A step also takes what has come since the last one, so that the build ends.
+                count = min(len(waiting), BATCH + max(0, len(waiting) - left))
+                self._merge(dict([waiting.popitem() for _ in range(min(count, 4 * BATCH))]))
+            elif self._covered < len(self._shards):
+                for op in self._shards[self._covered].values():
+                    if op[VALUE] is not None and not op[KEY].startswith(self._left_out):
+                        waiting[op[KEY]] = True
+                self._covered += 1
+            else:
+                self.is_complete = True
+            left = len(waiting)
+            yield None
+
+    def _current(self) -> SortedList[bytes]:
+        if self._waiting:
+            waiting, self._waiting = self._waiting, {}
+            self._merge(waiting)
+        return self._items
+
+    def _merge(self, changed: dict[bytes, bool]) -> None:
+        add, discard = self._items.add, self._items.discard
+        # In order, the searches of neighbours find their memory in the cache.
+        for key in sorted(changed):
+            if changed[key]:
+                add(key)
+            else:
+                discard(key)
+        self._count_additions(len(changed))

@@ -1,0 +1,64 @@
+"""Ranges of keys, and of the items of other orders.
+
+A range is a pair of byte strings: the first belongs to it and the second does not. A set of ranges
+is a sorted tuple of ranges that do not overlap.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Iterable
+from operator import itemgetter
+from typing import Final, TypeAlias
+
+Range: TypeAlias = tuple[bytes, bytes]
+Ranges: TypeAlias = tuple[Range, ...]
+
+END: Final = b"\xff" * 16
+"""Sorts after each key, because no text in UTF-8 has this byte."""
+NEXT: Final = b"\x00"
+"""``key + NEXT`` is the first byte string after a key."""
+EVERYTHING: Final[Ranges] = ((b"", END),)
+
+
+def range_of(pattern: bytes) -> Range:
+    """Return the range of one key, or of a prefix and ``*``."""
+    if pattern.endswith(b"*"):
+        return pattern[:-1], pattern[:-1] + END
+    return pattern, pattern + NEXT
+
+
+def matched_by(pattern: bytes) -> Ranges:
+    """Return the keys that a pattern of a watch or a query matches. It matches keys that begin with
+    ``$`` or ``$$`` only if it begins so, too."""
+    low, high = range_of(pattern)
+    if pattern in (b"*", b"$*"):
+        return (low, low + b"$"), (low + b"%", high)
+    return ((low, high),)
+
+
+def union(ranges: Iterable[Range]) -> Ranges:
+    """Make a set of ranges from ranges in any order, which may overlap."""
+    joined: list[Range] = []
+    for low, high in sorted(ranges):
+        if joined and low <= joined[-1][1]:
+            joined[-1] = joined[-1][0], max(joined[-1][1], high)
+        else:
+            joined.append((low, high))
+    return tuple(joined)
+
+
+def clip(ranges: Ranges, low: bytes, high: bytes) -> Ranges:
+    """Return the part of a set of ranges that lies within one range."""
+    found = []
+    for at in range(bisect_right(ranges, low, key=itemgetter(1)), len(ranges)):
+        begin, end = max(ranges[at][0], low), min(ranges[at][1], high)
+        if begin >= end:
+            break
+        found.append((begin, end))
+    return tuple(found)
+
+
+def intersection(many: Ranges, few: Ranges) -> Ranges:
+    """Return what two sets of ranges have in common."""
+    return tuple(part for low, high in few for part in clip(many, low, high))
