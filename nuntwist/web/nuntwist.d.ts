@@ -21,12 +21,32 @@ export type Settings = {
 };
 export type Status = "connecting" | "online" | "offline" | "refused" | "closed";
 export type State<P extends string> = P extends `${string}*` ? Map<string, any> : any;
-export type Entry = {
-    isKnown: boolean;
-    last: number;
-    first: string;
+export type Query = {
+    order_by?: string;
+    reverse?: boolean;
+    limit?: number;
+    after?: string;
+    from?: Bound;
+    to?: Bound;
+    equal?: Bound;
+    shallow?: boolean;
+    last?: number;
 };
-export type Tell<P extends string> = (state: State<P>, changed: Set<string>) => void;
+export type Bound = string | number | boolean | null;
+export type Source = {
+    pattern: string;
+    query?: object;
+    id?: string;
+    hasState: boolean;
+    isKnown: boolean;
+};
+export type Window = {
+    keys: string[];
+    members: Set<string>;
+    prefixes: Map<string, number>;
+    count?: number;
+};
+export type Tell<P extends string> = (state: State<P>, changed: Set<string>, prefixes: Map<string, number>) => void;
 export type OnError = (error: NuntwistError) => void;
 /** The function of an `update` returns this to remove the key. */
 export declare const REMOVE: unique symbol;
@@ -63,6 +83,23 @@ export declare class Database {
     get(key: string, options?: {
         signal?: AbortSignal;
     }): Promise<any>;
+    /** Ask a query once. `entries` are in its order. If there are more, `next` is the `after` for them.
+     * @param {string} pattern @param {Omit<Query, "last"> & {signal?: AbortSignal}} [options]
+     * @returns {Promise<{entries: Map<string, any>, prefixes: Map<string, number>, next?: string}>} */
+    query(pattern: string, options?: Omit<Query, "last"> & {
+        signal?: AbortSignal;
+    }): Promise<{
+        entries: Map<string, any>;
+        prefixes: Map<string, number>;
+        next?: string;
+    }>;
+    /** The number of keys that match a query.
+     * @param {string} pattern
+     * @param {Pick<Query, "order_by" | "from" | "to" | "equal"> & {signal?: AbortSignal}} [options]
+     * @returns {Promise<number>} */
+    count(pattern: string, options?: Pick<Query, "order_by" | "from" | "to" | "equal"> & {
+        signal?: AbortSignal;
+    }): Promise<number>;
     /** Set a key; gives its version.
      * @param {string} key @param {any} value @param {Options} [options] @returns {Promise<string>} */
     set(key: string, value: any, options?: Options): Promise<string>;
@@ -77,6 +114,15 @@ export declare class Database {
     increment(key: string, by?: number, options?: Options): Promise<number>;
     /** Remove a key. @param {string} key @param {Options} [options] */
     remove(key: string, options?: Options): Promise<void>;
+    /** Remove up to 1,000 keys of a pattern, as one transaction. Call it again while there are `more`.
+     * @param {string} pattern @param {{signal?: AbortSignal}} [options]
+     * @returns {Promise<{removed: number, more: boolean}>} */
+    removeMatching(pattern: string, options?: {
+        signal?: AbortSignal;
+    }): Promise<{
+        removed: number;
+        more: boolean;
+    }>;
     /** Do several operations, or none of them; gives the sums of its increments.
      * @param {Operation[]} operations @param {{signal?: AbortSignal}} [options]
      * @returns {Promise<{version: string, values: number[]}>} */
@@ -113,33 +159,62 @@ export declare class Database {
     /** Keep a key, or all keys of a pattern (`cards/*`), as they are on the server. `tell` is called
      * with the value, or with a Map sorted by key, now and after each change. The values are copies
      * for this watch; that of a key stays the same object until the key changes. If the server
-     * refuses the watch, now or later, it ends and `onError` is called. The option `last` gives only
-     * so many keys, the last ones. Gives a function that ends the watch.
+     * refuses the watch, now or later, it ends and `onError` is called. With a query, the Map has its
+     * answer in its order, 1,000 keys at most; with `count: true`, `tell` gets the number of keys.
+     * Gives a function that ends the watch.
      * @template {string} P
      * @overload
      * @param {P} pattern @param {Tell<P>} tell @param {OnError} [onError]
      * @returns {() => void}
      * @overload
-     * @param {P} pattern @param {{last?: number}} options @param {Tell<P>} tell
+     * @param {P} pattern @param {Query & {count: true}} query @param {(count: number) => void} tell
+     * @param {OnError} [onError]
+     * @returns {() => void}
+     * @overload
+     * @param {P} pattern @param {Query} query @param {Tell<P>} tell
      * @param {OnError} [onError]
      * @returns {() => void} */
     watch<P extends string>(pattern: P, tell: Tell<P>, onError?: OnError): () => void;
     /** Keep a key, or all keys of a pattern (`cards/*`), as they are on the server. `tell` is called
      * with the value, or with a Map sorted by key, now and after each change. The values are copies
      * for this watch; that of a key stays the same object until the key changes. If the server
-     * refuses the watch, now or later, it ends and `onError` is called. The option `last` gives only
-     * so many keys, the last ones. Gives a function that ends the watch.
+     * refuses the watch, now or later, it ends and `onError` is called. With a query, the Map has its
+     * answer in its order, 1,000 keys at most; with `count: true`, `tell` gets the number of keys.
+     * Gives a function that ends the watch.
      * @template {string} P
      * @overload
      * @param {P} pattern @param {Tell<P>} tell @param {OnError} [onError]
      * @returns {() => void}
      * @overload
-     * @param {P} pattern @param {{last?: number}} options @param {Tell<P>} tell
+     * @param {P} pattern @param {Query & {count: true}} query @param {(count: number) => void} tell
+     * @param {OnError} [onError]
+     * @returns {() => void}
+     * @overload
+     * @param {P} pattern @param {Query} query @param {Tell<P>} tell
      * @param {OnError} [onError]
      * @returns {() => void} */
-    watch<P extends string>(pattern: P, options: {
-        last?: number;
-    }, tell: Tell<P>, onError?: OnError): () => void;
+    watch<P extends string>(pattern: P, query: Query & {
+        count: true;
+    }, tell: (count: number) => void, onError?: OnError): () => void;
+    /** Keep a key, or all keys of a pattern (`cards/*`), as they are on the server. `tell` is called
+     * with the value, or with a Map sorted by key, now and after each change. The values are copies
+     * for this watch; that of a key stays the same object until the key changes. If the server
+     * refuses the watch, now or later, it ends and `onError` is called. With a query, the Map has its
+     * answer in its order, 1,000 keys at most; with `count: true`, `tell` gets the number of keys.
+     * Gives a function that ends the watch.
+     * @template {string} P
+     * @overload
+     * @param {P} pattern @param {Tell<P>} tell @param {OnError} [onError]
+     * @returns {() => void}
+     * @overload
+     * @param {P} pattern @param {Query & {count: true}} query @param {(count: number) => void} tell
+     * @param {OnError} [onError]
+     * @returns {() => void}
+     * @overload
+     * @param {P} pattern @param {Query} query @param {Tell<P>} tell
+     * @param {OnError} [onError]
+     * @returns {() => void} */
+    watch<P extends string>(pattern: P, query: Query, tell: Tell<P>, onError?: OnError): () => void;
     /** Be told what other pages publish to a key or pattern. If the server refuses that, now or
      * later, it ends and `onError` is called. Gives a function that ends it.
      * @param {string} pattern @param {(key: string, value: any, from: string) => void} tell

@@ -189,6 +189,48 @@ test("only the last keys are loaded", async () => {
   assert.equal(all.keys["last/100"], "an early one");
 });
 
+test("a live query keeps its answer, in order, also across a reconnect", async () => {
+  const writer = open(), page = open(), socket = sockets.at(-1), tops = [], counts = [];
+  await writer.transaction([1, 2, 3, 4].map((votes) => ({ key: `top/${votes}`, value: { votes } })));
+  const query = { order_by: "votes", reverse: true, limit: 2 };
+  const end = page.watch("top/*", query, (top) => tops.push([...top].map(([key, { votes }]) => `${key}=${votes}`).join()));
+  page.watch("top/*", { count: true }, (count) => counts.push(count));
+  await until(() => tops.length && counts.length);
+  // The same query in other words shares the window, and its end leaves that.
+  page.watch("top/*", { limit: 2, shallow: false, reverse: true, order_by: "votes" }, () => {})();
+  await page.set("top/1", { votes: 0 });
+  await page.set("top/2", { votes: 9 });
+  await page.set("top/2", { votes: 10 });
+  await page.remove("top/2");
+  socket.cut();
+  await writer.transaction([{ op: "remove", key: "top/4" }, { key: "top/5", value: { votes: 1 } }]);
+  await until(() => tops.length === 5);
+  assert.deepEqual(tops, [
+    "top/4=4,top/3=3", "top/2=9,top/4=4", "top/2=10,top/4=4", "top/4=4,top/3=3", "top/3=3,top/5=1",
+  ]);
+  assert.deepEqual(counts, [4, 3]);
+  end();
+  const again = follow(page, "top/*", query);
+  await until(() => again.calls);
+  assert.deepEqual(again.keys, { "top/3": { votes: 3 }, "top/5": { votes: 1 } });
+  const refused = new Promise((done) => page.watch("top/*", { limit: 1001 }, () => {}, done));
+  assert.match((await refused).message, /limit/);
+});
+
+test("queries, levels, and the removal of a pattern", async () => {
+  const page = open(), levels = [];
+  await page.transaction(["a/1", "a/2", "b", "c/1"].map((key, value) => ({ key: `tree/${key}`, value })));
+  page.watch("tree/*", { shallow: true }, (keys, _, prefixes) => levels.push(`${[...keys]} ${[...prefixes]}`));
+  const first = await page.query("tree/*", { order_by: ".", from: 1, limit: 2 });
+  assert.deepEqual([...first.entries], [["tree/a/2", 1], ["tree/b", 2]]);
+  const rest = await page.query("tree/*", { order_by: ".", after: first.next });
+  assert.deepEqual([[...rest.entries], rest.next], [[["tree/c/1", 3]], undefined]);
+  assert.equal(await page.count("tree/*", { order_by: ".", to: 2 }), 3);
+  await page.set("tree/c/2", 4);
+  assert.deepEqual(await page.removeMatching("tree/a/*"), { removed: 2, more: false });
+  assert.deepEqual(levels, ["tree/b,2 tree/a/,2,tree/c/,1", "tree/b,2 tree/a/,2,tree/c/,2", "tree/b,2 tree/c/,2"]);
+});
+
 test("update is called again if another page was faster", async () => {
   const [one, two] = [open(), open()];
   follow(one, "votes");

@@ -68,7 +68,14 @@ class Besieged:
             for name, database in node.catalogue.by_name.items()
         }
         sizes = [
-            [len(d.watchers), len(d.selected), len(d.scans), len(d.arbiters), len(d.conflicts)]
+            [
+                len(d.watchers),
+                len(d.selected),
+                len(d.scans),
+                len(d.order.followers),
+                len(d.arbiters),
+                len(d.conflicts),
+            ]
             for d in node.catalogue.by_id.values()
         ]
         delivery = pipeline.delivery

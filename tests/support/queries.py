@@ -1,0 +1,89 @@
+"""What a query must answer, computed with ``sorted()`` from a plain dictionary; and a page that
+keeps the windows of live queries as a client does."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from typing import Any
+
+from nuntwist.testing import PageConnection
+
+
+def rank(value: Any) -> tuple[int, Any]:
+    """Return what a member is sorted by."""
+    if value is None or isinstance(value, bool):
+        return {None: 0, False: 1, True: 2}[value], 0
+    if isinstance(value, int | float):
+        return 3, value
+    return (4, value) if isinstance(value, str) else (5, 0)
+
+
+def expected(data: Mapping[str, Any], query: Mapping[str, Any]) -> Any:
+    """Return the count, or else the whole answer in order, whatever its limit: pairs of a key and
+    its value, or of a level and its count."""
+    prefix, order_by = query["pattern"][:-1], query.get("order_by")
+
+    def place(key: str) -> Any:
+        value = data[key] if order_by else key
+        for name in order_by.split(".") if order_by not in (None, ".") else ():
+            value = value.get(name) if isinstance(value, dict) else None
+        return rank(value)
+
+    keys = [key for key in data if key.startswith(prefix)]
+    for name, holds in (("from", tuple.__ge__), ("to", tuple.__le__), ("equal", tuple.__eq__)):
+        if name in query:
+            keys = [key for key in keys if holds(place(key), rank(query[name]))]
+    if query.get("count"):
+        return len(keys)
+    keys.sort(key=lambda key: (place(key), key), reverse=query.get("reverse", False))
+    if not query.get("shallow"):
+        return [(key, data[key]) for key in keys]
+    names = Counter(key[: key.find("/", len(prefix)) + 1] or key for key in keys)
+    return [(n, count if "/" in n[len(prefix) :] else data[n]) for n, count in names.items()]
+
+
+class Windows:
+    """The live queries of one page.
+
+    :ivar messages: the parameters of all ``changes`` that it has read.
+    """
+
+    def __init__(self, page: PageConnection) -> None:
+        self.page = page
+        self.messages: list[Any] = []
+        self._values: dict[str, Any] = {}
+        self._windows: dict[str, Any] = {}
+        self._levels: dict[tuple[str, str], int] = {}
+
+    def watch(self, **query: Any) -> str:
+        """Begin a live query, and return the id of its window."""
+        answer = self.page.call("watch", query=query)
+        assert "window" in answer, answer
+        return str(answer["window"])
+
+    def shown(self, name: str) -> Any:
+        """Read what has come, and return a window in the form of :func:`expected`."""
+        self.page.messages()
+        told, self.page.told = self.page.told, []
+        for message in told:
+            self._apply(message["params"])
+        window = self._windows[name]
+        if isinstance(window, int):
+            return window
+        return [(key, self._levels.get((name, key)) or self._values[key]) for key in window]
+
+    def _apply(self, params: Any) -> None:
+        self.messages.append(params)
+        for change in params["changes"]:
+            self._values[change["key"]] = change.get("value")
+        for one in params.get("windows", ()):
+            name = one["id"]
+            self._levels |= {(name, p["prefix"]): p["count"] for p in one.get("prefixes", ())}
+            if "placed" not in one:
+                self._windows[name] = one.get("keys", one.get("count"))
+                continue
+            moved = {*one["left"], *(key for _, key in one["placed"])}
+            keys = self._windows[name] = [key for key in self._windows[name] if key not in moved]
+            for place, key in one["placed"]:
+                keys.insert(place, key)

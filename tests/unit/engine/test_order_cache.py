@@ -1,0 +1,157 @@
+"""Orders are built in slices while writes go on, are shared, have limits, and are dropped."""
+
+from __future__ import annotations
+
+import json
+import random
+from typing import Any
+
+import pytest
+
+from nuntwist.database import key_order
+from nuntwist.database.database import Database
+from nuntwist.database.limits import Limits
+from nuntwist.database.member_order import MemberOrder, sort_key
+from nuntwist.database.ranges import EVERYTHING
+from nuntwist.engine import order_cache
+from nuntwist.testing import MemoryNode, PageConnection
+from nuntwist.values import REMOVE, SET
+from tests.support.json_node import kind
+
+LARGE = 1_000
+
+
+def filled(**limits: Any) -> tuple[MemoryNode, Database]:
+    node = MemoryNode(limits=Limits(**limits))
+    sets = "\n".join(f'set q/{n} {{"votes":{n}}}' for n in range(LARGE))
+    node.admin("create-db board tok", "use-db board tok", sets)
+    return node, node.node.catalogue.by_name[b"board"]
+
+
+def top(page: PageConnection, member: str = "votes", pattern: str = "q/*") -> Any:
+    answer = page.call("get", pattern=pattern, order_by=member, reverse=True, limit=1)
+    return answer["entries"][0]["key"] if "entries" in answer else kind(answer)
+
+
+def orders(database: Database) -> int:
+    return sum(map(len, database.order.followers.values()))
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_orders_are_right_after_writes_during_their_build(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(key_order, "BATCH", 3)
+    chance, database = random.Random(seed), Database(1, b"d", b"none")
+    data = {b"%d" % number: number % 7 for number in range(0, 3_000, 2)}
+    database.load([(b"%d" % value, 0, 1, 1, SET, 1, key) for key, value in data.items()])
+
+    def write() -> None:
+        for _ in range(4):
+            key = b"%d" % chance.randrange(3_000)
+            if chance.random() < 0.4:
+                data.pop(key, None)
+                database.store((None, -1, 2, 2, REMOVE, 1, key))
+            else:
+                data[key] = chance.randrange(7)
+                database.store((b"%d" % data[key], 0, 2, 2, SET, 1, key))
+
+    for _ in database.order.build():
+        write()
+    assert database.order.scan(EVERYTHING, 9_000) == sorted(data)
+    by_value = MemberOrder(database, b"", EVERYTHING, None, ())
+    for _ in by_value.build():
+        for _ in range(50):
+            write()
+    write()
+    items = sorted(sort_key(value) + key for key, value in data.items())
+    assert by_value.scan(EVERYTHING, 9_000) == items
+
+
+def test_requests_wait_while_the_keys_are_sorted_after_a_start() -> None:
+    node, database = filled(keys_at_once=10)
+    page, classic = node.page("board"), node.admin("use-db board tok")
+    database.order.discard()
+    assert kind(page.call("remove", pattern="q/99*")) == "unavailable"
+    database.order.discard()
+    assert page.call("get", pattern="q/*", count=True)["count"] == LARGE
+    database.order.discard()
+    assert classic.ask("keys q/99*").count(",") == 11
+    database.order.discard()
+    page.call("watch", patterns=["q/99*"])
+    assert len(page.changes()) == 11
+
+
+def test_an_order_is_shared_and_dropped_some_minutes_after_its_last_use() -> None:
+    node, database = filled()
+    first, second = node.page("board"), node.page("board")
+    assert (top(first), top(second), orders(database)) == ("q/999", "q/999", 1)
+    query = {"pattern": "q/*", "order_by": "votes", "limit": 2}
+    first.call("watch", query=query)
+
+    def wait(minutes: int) -> None:
+        for _ in range(minutes * 6):
+            node.clock.advance(10)
+            first.call("get", key="a")
+
+    wait(10)
+    first.call("unwatch", query=query)
+    wait(4)
+    assert orders(database) == 1
+    wait(3)
+    assert orders(database) == 0
+
+
+def test_a_client_cannot_have_large_orders_built_without_end() -> None:
+    node, database = filled()
+    page = node.page("board")
+    answers = [top(page, f"m{number}") for number in range(order_cache.BUILDS + 1)]
+    assert answers == ["q/999"] * order_cache.BUILDS + ["rate_limited"]
+    assert (orders(database), node.node.counters.orders_refused) == (order_cache.BUILDS, 1)
+    assert top(node.page("board"), "other") == "rate_limited", "it has the same address"
+    assert (top(page, "m0"), top(page, "votes", "q/9*")) == ("q/999", "q/999")
+    node.clock.advance(order_cache.IDLE_SECONDS)
+    assert top(node.page("board"), "other") == "q/999"
+
+
+def test_unused_orders_make_room_and_watched_ones_stay() -> None:
+    node, database = filled(orders=2)
+    page = node.page("board")
+    assert [top(page, "votes", f"q/{n}*") for n in (7, 8, 9)] == ["q/799", "q/899", "q/999"]
+    assert orders(database) == 2
+    for number in (1, 2):
+        page.call("watch", query={"pattern": f"q/{number}*", "order_by": "votes"})
+    assert top(page, "votes", "q/3*") == "too_large"
+
+
+def test_the_same_keys_have_a_limit_of_orders() -> None:
+    node, database = filled()
+    page = node.page("board")
+    for number in range(order_cache.MEMBERS + 5):
+        assert top(page, f"m{number}", "q/99*") == "q/999"
+    assert orders(database) == order_cache.MEMBERS
+    for number in range(order_cache.MEMBERS):
+        assert "window" in page.call("watch", query={"pattern": "q/99*", "order_by": f"w{number}"})
+    assert top(page, "votes", "q/99*") == "too_large"
+
+
+@pytest.mark.parametrize("room", [10_000, 60_000], ids=["known at once", "found in the build"])
+def test_an_order_that_does_not_fit_is_refused_and_keeps_nothing(room: int) -> None:
+    node, database = filled(order_total=room)
+    page = node.page("board")
+    assert (top(page), orders(database)) == ("too_large", 0)
+    assert top(page, "votes", "q/9*") == "q/999"
+
+
+def test_a_database_may_be_dropped_while_its_order_is_built() -> None:
+    node, _ = filled()
+    page, admin = node.page("board"), node.admin()
+    request = {"id": 7, "method": "watch", "params": {"query": {"pattern": "*", "order_by": "a"}}}
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(node, "settle", lambda: None)
+        page.send(json.dumps(request))
+        admin.send("drop-db board")
+    node.settle()
+    (answer,) = page.messages()
+    assert "error" in answer
+    assert node.node.pipeline.subscriptions.total == 0
