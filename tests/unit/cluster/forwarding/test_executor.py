@@ -106,7 +106,7 @@ def test_a_request_runs_once_even_after_a_restart(with_snapshot: bool) -> None:
     assert again.run(1, b"create-db d t") == (CREATED,)
     assert again.run(2, *texts) == replies
     assert again.node.oplog.last.index == last
-    assert again.run(3, b"increment n") == (Written(ANY, ("2",)),)
+    assert again.run(3, b"increment n") == (Written(None),)
     assert state(again.node)[b"d"][b"n"][0] == b"2"
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import struct
 import tracemalloc
+from enum import EnumType
 from types import NoneType, UnionType
 from typing import Any, Union, get_args, get_origin, get_type_hints
 from zlib import crc32
@@ -35,6 +36,8 @@ def values_of(hint: Any) -> st.SearchStrategy[Any]:
     """Values of a field, by its type."""
     if hint in PLAIN:
         return PLAIN[hint]
+    if isinstance(hint, EnumType):
+        return st.sampled_from(list(hint))
     parts = [values_of(part) for part in get_args(hint) if part is not Ellipsis]
     if get_origin(hint) in (Union, UnionType):
         return st.one_of(parts)
