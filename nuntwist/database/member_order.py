@@ -71,7 +71,7 @@ class MemberOrder(Order):
     """Some keys of a database, in the order of a member of their values.
 
     :param prefix: all its keys begin with it.
-    :param ranges: where its keys are.
+    :param ranges: where its keys are; at least one.
     :param shows: decides whether a key in these ranges belongs to it; None if all do.
     :param member: the names that lead to the member; empty for the value itself. With None it is
         in the order of the keys, which serves rights that ranges cannot express.
@@ -136,7 +136,7 @@ class MemberOrder(Order):
 
     def build(self) -> Iterator[None]:
         """Read the keys, a slice a step. The order of the keys must be complete."""
-        high = self._ranges[-1][1] if self._ranges else b""
+        high = self._ranges[-1][1]
         while keys := self.keys.scan(clip(self._ranges, self._built_to, high), _STEP_KEYS):
             parsed = 0
             for key in keys:

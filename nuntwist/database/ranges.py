@@ -62,3 +62,10 @@ def clip(ranges: Ranges, low: bytes, high: bytes) -> Ranges:
 def intersection(many: Ranges, few: Ranges) -> Ranges:
     """Return what two sets of ranges have in common."""
     return tuple(part for low, high in few for part in clip(many, low, high))
+
+
+def common_prefix(ranges: Ranges) -> bytes:
+    """Return a prefix that all keys in a set of ranges have. The set must not be empty."""
+    low, high = ranges[0][0], ranges[-1][1]
+    differing = (at for at, pair in enumerate(zip(low, high, strict=False)) if pair[0] != pair[1])
+    return low[: next(differing, len(low))]

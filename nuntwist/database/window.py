@@ -94,11 +94,14 @@ class Window:
 
     def whole(self) -> bytes:
         """Return the window as a JSON object, for a session that does not know it."""
-        if not self._whole:
-            names = self._names[::-1] if self._query.reverse else self._names
-            keys = {"keys": list(map(self._text, names)), **self._levels(names)}
-            self._whole = self._encode({"count": self._total} if self._query.count else keys)
-        return self._whole
+        if self._whole:
+            return self._whole
+        names = self._names[::-1] if self._query.reverse else self._names
+        keys = {"keys": list(map(self._text, names)), **self._levels(names)}
+        whole = self._encode({"count": self._total} if self._query.count else keys)
+        if len(whole) <= self.size:
+            self._whole = whole
+        return whole
 
     def refresh(self) -> Difference:
         """Bring the window up to date with the writes since the last call."""

@@ -27,7 +27,7 @@ from nuntwist.database.key_order import KeyOrder, Order
 from nuntwist.database.limits import Limits
 from nuntwist.database.member_order import EACH, MemberOrder
 from nuntwist.database.queries import Query, Selection
-from nuntwist.database.ranges import EVERYTHING, Ranges
+from nuntwist.database.ranges import EVERYTHING, Ranges, common_prefix
 from nuntwist.engine.scheduler import Scheduler
 from nuntwist.errors import CommandError, ErrorKind
 from nuntwist.sessions.session import Session
@@ -40,7 +40,9 @@ BUILDS: Final = 10
 ALL_BUILDS: Final = 1_000
 """The same for all sessions together."""
 MEMBERS: Final = 16
-"""Orders of one prefix for the same keys; each write to these keys updates all of them."""
+"""Orders of the same keys; each write to these keys updates all of them."""
+OF_PREFIX: Final = 256
+"""Orders below one prefix, for sessions with different rights; each write there checks them all."""
 _STEPS_AT_ONCE: Final = 3
 """An order that takes more steps is large."""
 _log = Logger()
@@ -57,6 +59,11 @@ class _Identity(NamedTuple):
     policy: Policy | None
     member: tuple[str, ...] | None
 
+    @property
+    def place(self) -> tuple[KeyOrder, bytes]:
+        """The database, and the longest prefix that all keys of the order have."""
+        return self.keys, common_prefix(self.ranges)
+
 
 @dataclass(eq=False)
 class OrderCache:
@@ -67,6 +74,7 @@ class OrderCache:
     _counters: Counters
     # The orders by a member, each with the time of its last use; the longest unused comes first.
     _orders: OrderedDict[_Identity, tuple[MemberOrder, float]] = field(default_factory=OrderedDict)
+    _by_place: dict[tuple[KeyOrder, bytes], list[_Identity]] = field(default_factory=dict)
     _waiting: dict[Order, list[Deferred[None]]] = field(default_factory=dict)
     # When each large order was begun, by which address, and by which user.
     _begun: deque[tuple[float, str, object]] = field(default_factory=deque)
@@ -105,11 +113,11 @@ class OrderCache:
             return unsorted
         policy = client.policy
         ranges, is_exact = policy.shown_ranges(query.pattern)
-        if is_exact and query.member is None:
+        if not ranges or (is_exact and query.member is None):
             return Selection(query, database.order, ranges)
         identity = _Identity(database.order, ranges, None if is_exact else policy, query.member)
         known = self._orders.pop(identity, None)
-        order = known[0] if known else self._begin(client, database, query.prefix, identity)
+        order = known[0] if known else self._begin(client, database, identity)
         self._orders[identity] = order, self._scheduler.seconds()
         if self._timer is None:
             self._timer = self._scheduler.call_later(SWEEP_SECONDS, self._sweep)
@@ -122,14 +130,12 @@ class OrderCache:
 
     # -- building ------------------------------------------------------------------------------
 
-    def _begin(
-        self, client: Session, database: Database, prefix: bytes, identity: _Identity
-    ) -> MemberOrder:
+    def _begin(self, client: Session, database: Database, identity: _Identity) -> MemberOrder:
         keys, ranges, policy, member = identity
-        self._make_room_beside(identity, prefix)
+        self._make_room_beside(identity)
         self._make_room(1, keys.count(ranges) * EACH)
         shows = None if policy is None else partial(policy.shows, is_named=False)
-        order = MemberOrder(database, prefix, ranges, shows, member)
+        order = MemberOrder(database, identity.place[1], ranges, shows, member)
         steps = order.build()
         deque(islice(steps, _STEPS_AT_ONCE), 0)
         if not order.is_complete:
@@ -139,6 +145,7 @@ class OrderCache:
                 deque(order.close(), 0)
                 raise
             self._start(order, self._within_memory(identity, order, steps))
+        self._by_place.setdefault(identity.place, []).append(identity)
         self._size += order.size
         return order
 
@@ -188,17 +195,17 @@ class OrderCache:
             raise self._refusal(text, ErrorKind.RATE_LIMITED)
         begun.append((now, address, user))
 
-    def _make_room_beside(self, identity: _Identity, prefix: bytes) -> None:
-        """Drop an unused order of the same keys, if they have as many as they may."""
-        if len(identity.keys.followers.get(prefix, ())) < MEMBERS:
-            return
-        same = [one for one in self._orders if one[:3] == identity[:3]]
-        if len(same) >= MEMBERS:
-            unused = next(filter(self._is_unused, same), None)
-            if unused is None:
-                text = b"these keys are watched in %d orders already" % MEMBERS
-                raise self._refusal(text, ErrorKind.TOO_LARGE)
-            self._drop(unused)
+    def _make_room_beside(self, identity: _Identity) -> None:
+        """Drop an unused order of the same keys or the same prefix, if they have their limit."""
+        near = self._by_place.get(identity.place, [])
+        same = [one for one in near if one[:3] == identity[:3]]
+        for orders, limit in ((same, MEMBERS), (near, OF_PREFIX)):
+            if len(orders) >= limit:
+                unused = list(filter(self._is_unused, orders))
+                if not unused:
+                    text = b"these keys are watched in %d orders already" % limit
+                    raise self._refusal(text, ErrorKind.TOO_LARGE)
+                self._drop(min(unused, key=lambda one: self._orders[one][1]))
 
     def _make_room(self, count: int, size: int) -> None:
         """Drop unused orders until so many further ones, with so many bytes, fit."""
@@ -228,6 +235,9 @@ class OrderCache:
 
     def _drop(self, identity: _Identity) -> None:
         order, _ = self._orders.pop(identity)
+        self._by_place[identity.place].remove(identity)
+        if not self._by_place[identity.place]:
+            del self._by_place[identity.place]
         self._size -= order.size
         self._scheduler.work(order.close())
 

@@ -145,7 +145,7 @@ class Listening:
         params = WatchParams(list(self.listener.patterns), self._position)
         try:
             try:
-                position, reset = await session.ask(watch(params))
+                position, reset, _ = await session.ask(watch(params))
             except RequestFailed as error:
                 if error.kind in ("invalid", "too_large"):
                     raise

@@ -167,7 +167,9 @@ class Subscriptions:
             )
             self._windows[database, name, audience] = window
             self.total += window.size
-        client.windows[name] = window
+        if name not in client.windows:
+            client.windows[name] = window
+            self._charge_share(client, window.size)
         return window
 
     def unsubscribe(self, client: Session, database: Database, key: bytes) -> None:
@@ -187,7 +189,8 @@ class Subscriptions:
                 client.drop_token(database)
         watchers, group = database.watchers[key], client.audience or client.encoding
         del watchers[group][client]
-        client.windows.pop(key, None)
+        if key in client.windows:
+            self._charge_share(client, -client.windows.pop(key).size)
         if not watchers[group]:
             del watchers[group]
             if (window := self._windows.pop((database, key, group), None)) is not None:
@@ -215,6 +218,11 @@ class Subscriptions:
     def charge(self, client: Session, size: int) -> None:
         """The subscriptions of a session take so many bytes more, or fewer."""
         self.total += size
+        self._charge_share(client, size)
+
+    def _charge_share(self, client: Session, size: int) -> None:
+        """A window counts once in the total, and in full for each of its sessions. So the sessions
+        that fill the memory with windows are those that are closed."""
         client.watched_bytes += size
         if client.watched_bytes > USUAL:
             self._large[client] = None

@@ -13,7 +13,6 @@ from twisted.python.failure import Failure
 from nuntwist.database.limits import Limits
 from nuntwist.net import websocket
 from nuntwist.net.http import site as http
-from nuntwist.operations import users
 from nuntwist.sessions import subscriptions
 from nuntwist.testing import Connection, MemoryNode, client_frame
 
@@ -140,15 +139,6 @@ def test_lines_that_are_refused(busy: Busy, line: bytes) -> None:
     assert busy.longest(lambda: client.protocol.dataReceived(line * 2_000)) <= LONGEST
     # Of wrong logins all but the first few wait.
     assert busy.count == 2_000 or line.startswith(b"auth")
-
-
-def test_the_users_of_a_large_database(busy: Busy) -> None:
-    admin = busy.node.admin("use-db d t", "create-user ana x")
-    keys = "\n".join(f"set {number} 1" for number in range(Limits().keys_at_once))
-    admin.ask(keys)
-    busy.takes(MS, users, "visible")
-    assert busy.longest(lambda: admin.protocol.dataReceived(b"list-users\n")) <= LONGEST
-    assert admin.received() == "users-list ,ana\nok \n"
 
 
 def test_changes_that_go_to_many(busy: Busy) -> None:

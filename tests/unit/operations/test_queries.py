@@ -11,7 +11,9 @@ from hypothesis import strategies as st
 
 from nuntwist.database.limits import Limits
 from nuntwist.testing import MemoryNode, PageConnection
+from tests.support.forwarding_set import at, formed
 from tests.support.json_node import kind, node
+from tests.support.memory_set import MemorySet
 from tests.support.queries import Windows, expected
 
 __all__ = ["node"]
@@ -314,3 +316,28 @@ def test_to_remove_a_pattern_needs_the_right_on_all_that_it_could_match(
     page = node.page("board")
     assert ("removed" in page.call("remove", pattern=pattern)) == is_allowed
     assert (page.call("get", key="a/b") == {}) == is_allowed
+
+
+def test_the_session_that_fills_the_memory_with_windows_is_closed() -> None:
+    node = MemoryNode(limits=Limits(watch_total=1 << 20))
+    node.admin("create-db board tok")
+    sharing, greedy = [node.page("board") for _ in range(20)], node.page("board")
+    assert all("window" in page.call("watch", query=TOP | {"limit": 1000}) for page in sharing)
+    for limit in range(990, 1000):
+        greedy.call("watch", query=TOP | {"limit": limit})
+    assert node.node.counters.watches_closed == 1
+    assert "window" in sharing[0].call("watch", query=TOP | {"limit": 999})
+
+
+def test_a_secondary_keeps_windows_and_forwards_the_removal_of_a_pattern() -> None:
+    nodes = formed(MemorySet())
+    windows = Windows(nodes.nodes[2].page("d", "t"))
+    top, count = windows.watch(**TOP), windows.watch(pattern="q/*", count=True)
+    at(nodes, 1).send("\n".join(f'set q/{n} {{"votes":{n}}}' for n in range(20)))
+    nodes.run(1)
+    assert [key for key, _ in windows.shown(top)] == ["q/19", "q/18", "q/17"]
+    windows.page.call("remove", pattern="q/1*")
+    nodes.run(1)
+    assert [one["result"]["removed"] for one in windows.page.messages() if "id" in one] == [11]
+    assert [key for key, _ in windows.shown(top)] == ["q/9", "q/8", "q/7"]
+    assert windows.shown(count) == 9

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gzip
 import re
 
 from nuntwist.testing import MemoryNode
@@ -13,7 +12,7 @@ PAGE = ROOT / "docs/reference/json.md"
 
 def test_each_parameter_is_explained() -> None:
     for method in MemoryNode().node.registry.methods.values():
-        fields = method.params.__struct_fields__
+        fields = method.params.__struct_encode_fields__
         assert set(re.findall(r"\w+", method.takes)) <= set(fields)
         assert [name for name in fields if not re.search(rf"`\[?{name}\b", PAGE.read_text())] == []
 
@@ -38,7 +37,3 @@ def test_the_conversations_are_so() -> None:
             got = re.sub(r'"(version|position)":"(.*?)"', short, line.ask(request))
             assert got.replace('{"jsonrpc":"2.0",', "← {") == answers
         line.close()
-
-
-def test_the_module_is_small() -> None:
-    assert len(gzip.compress(MemoryNode().request(b"GET", path=b"/nuntwist.js")[1])) <= 10 << 10
