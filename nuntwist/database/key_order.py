@@ -123,8 +123,9 @@ class KeyOrder(Order):
                     waiting[key] = old is None
                 if len(waiting) >= BATCH and self.is_complete:
                     self._current()
-        for length in self._lengths:
-            if length <= len(key):
+        lengths = self._lengths
+        for length in lengths if len(lengths) <= len(key) else range(len(key) + 1):
+            if length <= len(key) and length in lengths:
                 for follower in self.followers.get(key[:length], ()):
                     follower.note(key, old, new)
 

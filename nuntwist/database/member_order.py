@@ -32,6 +32,9 @@ EACH: Final = 48
 _STEP_KEYS: Final = 300
 _STEP_BYTES: Final = 64 << 10
 """Bytes of values that one step of a build parses, unless one value is longer."""
+_BYTES_PER_KEY: Final = 100
+"""To parse so many bytes of a value is as much work as to add a key."""
+_LONG_VALUE: Final = 1_024
 _NULL, _FALSE, _TRUE, _NUMBER, _STRING, _OTHER = (bytes([rank]) for rank in range(1, 7))
 _STRING_END: Final = b"\x00\x01"
 _DOUBLE, _SORTED = struct.Struct(">d"), struct.Struct(">QH")
@@ -56,7 +59,7 @@ def sort_key(value: object) -> bytes:
 
 @lru_cache(maxsize=2)
 def _parsed(text: bytes) -> Any:
-    """Parse a stored text. The old and the new value of a write are parsed once for all orders."""
+    """Parse a stored text. The values of a write are parsed once for all orders."""
     return json.decode(text) if is_json(text) else text.decode("utf-8", "replace")
 
 
@@ -92,6 +95,8 @@ class MemberOrder(Order):
         self._ranges, self._shows, self._member = ranges, shows, member
         # The keys before this one were read by the build, so a write to them counts.
         self._built_to = b""
+        # The items of long values are kept, so that a removal does not have to parse them.
+        self._of_long: dict[bytes, bytes] = {}
         self.size = 0
         self.windows: dict[ItemFollower, None] = {}
         self.keys.follow(prefix, self)
@@ -111,7 +116,10 @@ class MemberOrder(Order):
         value = None if is_secret(key) else _parsed(entry[VALUE])
         for name in self._member:
             value = value.get(name) if isinstance(value, dict) else None
-        return sort_key(value) + key
+        item = sort_key(value) + key
+        if len(entry[VALUE] or b"") > _LONG_VALUE:
+            self._of_long[key] = item
+        return item
 
     def note(self, key: bytes, old: Op | None, new: Op | None) -> None:
         """A key below the prefix has changed."""
@@ -119,7 +127,8 @@ class MemberOrder(Order):
             return
         if not clip(self._ranges, key, key + NEXT) or (self._shows and not self._shows(key)):
             return
-        before, after = old and self._item(old), new and self._item(new)
+        before = None if old is None else self._of_long.pop(key, None) or self._item(old)
+        after = new and self._item(new)
         if before != after:
             if before is not None:
                 self._items.remove(before)
@@ -134,10 +143,15 @@ class MemberOrder(Order):
         self.size += EACH + len(item)
         self._count_additions(1)
 
-    def build(self) -> Iterator[None]:
-        """Read the keys, a slice a step. The order of the keys must be complete."""
+    def build(self, weight: int = 1) -> Iterator[int]:
+        """Read the keys, a slice a step. The order of the keys must be complete.
+
+        :param weight: how many times the usual work a key takes, because of ``shows``.
+        :return: for each step, the number of keys that would be as much work as its values were.
+        """
+        size = max(1, _STEP_KEYS // weight)
         high = self._ranges[-1][1]
-        while keys := self.keys.scan(clip(self._ranges, self._built_to, high), _STEP_KEYS):
+        while keys := self.keys.scan(clip(self._ranges, self._built_to, high), size):
             parsed = 0
             for key in keys:
                 entry, self._built_to = self._find(key), key + NEXT
@@ -146,10 +160,11 @@ class MemberOrder(Order):
                     parsed += len(entry[VALUE] or b"")
                     if parsed > _STEP_BYTES:
                         break
-            yield None
+            yield parsed // _BYTES_PER_KEY
         self.is_complete = True
 
     def close(self) -> Iterator[None]:
         """Stop following the keys; return the steps that free the items."""
         self.keys.unfollow(self.prefix, self)
+        self._of_long.clear()
         return self.clear()

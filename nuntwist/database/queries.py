@@ -8,7 +8,6 @@ A shallow query folds the keys below a further ``/`` into one *level*, as a list
 from __future__ import annotations
 
 from dataclasses import dataclass
-from hashlib import blake2b
 from typing import Final
 
 from nuntwist.database.key_order import BATCH, Order
@@ -22,6 +21,8 @@ MOST_IN_WINDOW: Final = 1_000
 class Query:
     """What a client asks for. Equal queries have the same answer under the same rights.
 
+    :ivar name: the id of its window, and the name of a subscription to that. No key can have this
+        name, because it has a space.
     :ivar pattern: a key, or a prefix and ``*``.
     :ivar member: the names that lead to the member to order by; empty for the value itself, and
         None for the key.
@@ -29,6 +30,7 @@ class Query:
     :ivar after: the item or level after which the answer begins; empty for the first.
     """
 
+    name: bytes
     pattern: bytes
     limit: int = MOST_IN_WINDOW
     reverse: bool = False
@@ -43,12 +45,6 @@ class Query:
     def prefix(self) -> bytes:
         """What all its keys begin with."""
         return self.pattern.removesuffix(b"*")
-
-    @property
-    def name(self) -> bytes:
-        """The id of its window. It is also the name of a subscription to that, and no key can
-        have this name, because keys have no spaces."""
-        return b"query " + blake2b(repr(self).encode(), digest_size=10).hexdigest().encode()
 
 
 @dataclass(slots=True)

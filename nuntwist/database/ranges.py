@@ -6,7 +6,7 @@ is a sorted tuple of ranges that do not overlap.
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
 from operator import itemgetter
 from typing import Final, TypeAlias
@@ -50,12 +50,12 @@ def union(ranges: Iterable[Range]) -> Ranges:
 
 def clip(ranges: Ranges, low: bytes, high: bytes) -> Ranges:
     """Return the part of a set of ranges that lies within one range."""
-    found = []
-    for at in range(bisect_right(ranges, low, key=itemgetter(1)), len(ranges)):
-        begin, end = max(ranges[at][0], low), min(ranges[at][1], high)
-        if begin >= end:
-            break
-        found.append((begin, end))
+    first = bisect_right(ranges, low, key=itemgetter(1))
+    found = list(ranges[first : bisect_left(ranges, high, key=itemgetter(0))])
+    if not found or low >= high:
+        return ()
+    found[0] = max(found[0][0], low), found[0][1]
+    found[-1] = found[-1][0], min(found[-1][1], high)
     return tuple(found)
 
 

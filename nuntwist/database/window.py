@@ -22,7 +22,7 @@ from nuntwist.values import Op
 
 _BASE: Final = 2_000
 _EACH: Final = 100
-"""Bytes of a window, and of each key that it can hold."""
+"""Bytes of a window, and of each key in it."""
 
 
 class Difference(NamedTuple):
@@ -61,7 +61,7 @@ class Window:
         self._whole = b""
         if not self._query.count:
             self._fill({})
-        self.size = _BASE + len(self._query.after) + _EACH * self._query.limit
+        self.size = 0
         if isinstance(self._order, MemberOrder):
             self._order.windows[self] = None
         elif isinstance(self._order, KeyOrder):
@@ -86,6 +86,15 @@ class Window:
                 if not self._noted:
                     self._touched(self)
                 self._noted.add(self._selection.name_of(item))
+
+    def growth(self) -> int:
+        """Raise ``size`` to what the window holds now; return by how many bytes. It grows in steps,
+        because each of its sessions is charged for that."""
+        bounds = sum(map(len, (self._query.low, self._query.high, self._query.after)))
+        size = _BASE + bounds + _EACH * (1 << len(self._names).bit_length())
+        more = max(0, size - self.size)
+        self.size += more
+        return more
 
     def keys(self) -> list[bytes]:
         """Return the keys in the window, without its levels."""

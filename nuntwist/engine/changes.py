@@ -155,7 +155,7 @@ class Changes:
             if not isinstance(change, Window):
                 group.changed[change[KEY]] = change
             elif clients:
-                text, entries = change.refresh()
+                text, entries = self._subscriptions.refresh(change, clients)
                 group.changed.update(entries)
                 if text:
                     group.windows[change.name] = text

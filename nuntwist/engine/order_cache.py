@@ -4,17 +4,24 @@ The order of keys is built after a start and after a full sync, and then kept. A
 is built at its first use, from the keys that the session may see, and sessions with the same rights
 on these keys share it. A small order is built at once, and a large one in slices while its queries
 wait.
+
+Any reader can ask for an order, and each one costs memory and makes writes slower. So there are
+limits on the orders of the node, on those that one key is in, and on the work of building them. One
+address gets only a part of each, so that it cannot keep others from their queries. Unused orders
+make room first; a query is refused only if that is not enough.
 """
 
 from __future__ import annotations
 
-from collections import OrderedDict, deque
-from collections.abc import Iterator
+from collections import Counter, OrderedDict, deque
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
+from sortedcontainers import SortedDict
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
@@ -27,7 +34,7 @@ from nuntwist.database.key_order import KeyOrder, Order
 from nuntwist.database.limits import Limits
 from nuntwist.database.member_order import EACH, MemberOrder
 from nuntwist.database.queries import Query, Selection
-from nuntwist.database.ranges import EVERYTHING, Ranges, common_prefix
+from nuntwist.database.ranges import END, EVERYTHING, Ranges, common_prefix
 from nuntwist.engine.scheduler import Scheduler
 from nuntwist.errors import CommandError, ErrorKind
 from nuntwist.sessions.session import Session
@@ -35,16 +42,19 @@ from nuntwist.sessions.session import Session
 IDLE_SECONDS: Final = 300.0
 """How long an order is kept after its last use, at least."""
 SWEEP_SECONDS: Final = 60.0
-BUILDS: Final = 10
-"""Large orders that one address, and one user, may begin within ``IDLE_SECONDS``."""
-ALL_BUILDS: Final = 1_000
-"""The same for all sessions together."""
-MEMBERS: Final = 16
-"""Orders of the same keys; each write to these keys updates all of them."""
-OF_PREFIX: Final = 256
-"""Orders below one prefix, for sessions with different rights; each write there checks them all."""
-_STEPS_AT_ONCE: Final = 3
-"""An order that takes more steps is large."""
+OF_KEY: Final = 64
+"""Orders that one key may be in; each write to the key updates all of them."""
+SHARE: Final = 4
+"""One address may have asked for this fraction of the orders of a key, and of those of the node."""
+WORK: Final = 2_000_000
+"""Work that the builds of one address, and of one user, may take in ``IDLE_SECONDS``. The unit is
+a key with a short value, which takes some 7 microseconds."""
+LEAST_WORK: Final = 200
+"""What a build counts for beside its keys."""
+_STEPS_AT_ONCE: Final = 2
+"""Steps of a build that run within the request: one that reads keys, and one that finds no more."""
+_RIGHTS_PER_KEY: Final = 40
+"""To check a key against so many bytes of a permission list is as much work as to add it."""
 _log = Logger()
 
 
@@ -59,10 +69,23 @@ class _Identity(NamedTuple):
     policy: Policy | None
     member: tuple[str, ...] | None
 
+
+@dataclass(eq=False, slots=True)
+class _Cached:
+    """An order by a member.
+
+    :ivar address: of the session that asked for it first; None for an admin.
+    :ivar used: when it was last used.
+    """
+
+    identity: _Identity
+    order: MemberOrder
+    address: str | None
+    used: float
+
     @property
-    def place(self) -> tuple[KeyOrder, bytes]:
-        """The database, and the longest prefix that all keys of the order have."""
-        return self.keys, common_prefix(self.ranges)
+    def is_unused(self) -> bool:
+        return self.order.is_complete and not self.order.windows
 
 
 @dataclass(eq=False)
@@ -72,12 +95,14 @@ class OrderCache:
     _scheduler: Scheduler
     _limits: Limits
     _counters: Counters
-    # The orders by a member, each with the time of its last use; the longest unused comes first.
-    _orders: OrderedDict[_Identity, tuple[MemberOrder, float]] = field(default_factory=OrderedDict)
-    _by_place: dict[tuple[KeyOrder, bytes], list[_Identity]] = field(default_factory=dict)
+    # The one that was not asked for the longest comes first.
+    _cached: OrderedDict[_Identity, _Cached] = field(default_factory=OrderedDict)
+    _by_prefix: dict[KeyOrder, SortedDict[bytes, list[_Cached]]] = field(default_factory=dict)
+    _by_address: dict[str | None, dict[_Cached, None]] = field(default_factory=dict)
     _waiting: dict[Order, list[Deferred[None]]] = field(default_factory=dict)
-    # When each large order was begun, by which address, and by which user.
-    _begun: deque[tuple[float, str, object]] = field(default_factory=deque)
+    # The work of each address and each user, until the period ends.
+    _work: Counter[object] = field(default_factory=Counter)
+    _period_ends: float = 0.0
     _size: int = 0
     _timer: Any = None
 
@@ -116,12 +141,10 @@ class OrderCache:
         if not ranges or (is_exact and query.member is None):
             return Selection(query, database.order, ranges)
         identity = _Identity(database.order, ranges, None if is_exact else policy, query.member)
-        known = self._orders.pop(identity, None)
-        order = known[0] if known else self._begin(client, database, identity)
-        self._orders[identity] = order, self._scheduler.seconds()
-        if self._timer is None:
-            self._timer = self._scheduler.call_later(SWEEP_SECONDS, self._sweep)
-        return self._when_built(order) or Selection(query, order, EVERYTHING)
+        cached = self._cached.get(identity) or self._begin(client, database, identity)
+        cached.used = self._scheduler.seconds()
+        self._cached.move_to_end(identity)
+        return self._when_built(cached.order) or Selection(query, cached.order, EVERYTHING)
 
     def stop(self) -> None:
         """Cancel the timer."""
@@ -130,38 +153,42 @@ class OrderCache:
 
     # -- building ------------------------------------------------------------------------------
 
-    def _begin(self, client: Session, database: Database, identity: _Identity) -> MemberOrder:
+    def _begin(self, client: Session, database: Database, identity: _Identity) -> _Cached:
         keys, ranges, policy, member = identity
-        self._make_room_beside(identity)
-        self._make_room(1, keys.count(ranges) * EACH)
+        prefix, count = common_prefix(ranges), keys.count(ranges)
+        address = None if client.admin else address_of(client.peer)
+        charge = self._account(client, database)
+        charge(LEAST_WORK + self._make_room_for_keys(keys, prefix, address))
+        while address and len(self._by_address.get(address, ())) >= self._limits.orders // SHARE:
+            self._drop_one(self._by_address[address], b"your address has too many orders in use")
+        self._make_room(1, count * EACH)
         shows = None if policy is None else partial(policy.shows, is_named=False)
-        order = MemberOrder(database, identity.place[1], ranges, shows, member)
-        steps = order.build()
+        weight = 1 + len((policy and policy.text) or b"") // _RIGHTS_PER_KEY
+        charge(count * weight)
+        order = MemberOrder(database, prefix, ranges, shows, member)
+        cached = self._cached[identity] = _Cached(identity, order, address, 0.0)
+        self._by_prefix.setdefault(keys, SortedDict()).setdefault(prefix, []).append(cached)
+        self._by_address.setdefault(address, {})[cached] = None
+        if self._timer is None:
+            self._timer = self._scheduler.call_later(SWEEP_SECONDS, self._sweep)
+        steps = self._build(cached, weight, charge)
         deque(islice(steps, _STEPS_AT_ONCE), 0)
         if not order.is_complete:
-            try:
-                self._count_build(client, database)
-            except CommandError:
-                deque(order.close(), 0)
-                raise
-            self._start(order, self._within_memory(identity, order, steps))
-        self._by_place.setdefault(identity.place, []).append(identity)
-        self._size += order.size
-        return order
+            self._start(order, steps)
+        return cached
 
-    def _within_memory(
-        self, identity: _Identity, order: MemberOrder, steps: Iterator[None]
-    ) -> Iterator[None]:
-        size = order.size
-        for _ in steps:
+    def _build(self, cached: _Cached, weight: int, charge: Callable[[int], None]) -> Iterator[None]:
+        order, size = cached.order, 0
+        for work in order.build(weight):
+            charge(work)
             self._size, size = self._size + order.size - size, order.size
             try:
                 self._make_room(0, 0)
             except CommandError:
-                self._drop(identity)
+                self._drop(cached)
                 raise
             yield None
-        self._orders[identity] = self._orders.pop(identity)[0], self._scheduler.seconds()
+        cached.used = self._scheduler.seconds()
 
     def _start(self, order: Order, steps: Iterator[None]) -> None:
         def ended(outcome: object) -> None:
@@ -181,41 +208,54 @@ class OrderCache:
 
     # -- limits --------------------------------------------------------------------------------
 
-    def _count_build(self, client: Session, database: Database) -> None:
-        if client.admin:
-            return
-        begun, now, address = self._begun, self._scheduler.seconds(), address_of(client.peer)
+    def _account(self, client: Session, database: Database) -> Callable[[int], None]:
+        """Return a function that counts work for the address and the user of a session.
+
+        :raise CommandError: if one of them has used up its work for now.
+        """
+        if (now := self._scheduler.seconds()) >= self._period_ends:
+            self._work, self._period_ends = Counter(), now + IDLE_SECONDS
+        payers: list[object] = [] if client.admin else [address_of(client.peer)]
         # All visitors with the token of the database are one principal, so only addresses count.
-        user = client.principal.user and (database.number, client.principal.user)
-        while begun and begun[0][0] <= now - IDLE_SECONDS:
-            begun.popleft()
-        own = sum(one[1] == address or (user is not None and one[2] == user) for one in begun)
-        if own >= BUILDS or len(begun) >= ALL_BUILDS:
+        if payers and client.principal.user is not None:
+            payers.append((database.number, client.principal.user))
+        if any(self._work[payer] >= WORK for payer in payers):
             text = b"too many new orders were asked for: try again in some minutes"
             raise self._refusal(text, ErrorKind.RATE_LIMITED)
-        begun.append((now, address, user))
+        return lambda work: self._work.update(dict.fromkeys(payers, work))
 
-    def _make_room_beside(self, identity: _Identity) -> None:
-        """Drop an unused order of the same keys or the same prefix, if they have their limit."""
-        near = self._by_place.get(identity.place, [])
-        same = [one for one in near if one[:3] == identity[:3]]
-        for orders, limit in ((same, MEMBERS), (near, OF_PREFIX)):
-            if len(orders) >= limit:
-                unused = list(filter(self._is_unused, orders))
-                if not unused:
-                    text = b"these keys are watched in %d orders already" % limit
-                    raise self._refusal(text, ErrorKind.TOO_LARGE)
-                self._drop(min(unused, key=lambda one: self._orders[one][1]))
+    def _make_room_for_keys(self, keys: KeyOrder, prefix: bytes, address: str | None) -> int:
+        """Drop unused orders until each key below a prefix may be in one more.
+
+        :return: how many prefixes it has looked at.
+        """
+        places = self._by_prefix.get(keys, SortedDict())
+        # These are the orders that a key is in, for each prefix on the way to the present one.
+        path = [(b"", [one for end in range(len(prefix)) for one in places.get(prefix[:end], ())])]
+        below = [prefix, *places.irange(prefix, prefix + END, inclusive=(False, False))]
+        for place in below:
+            while not place.startswith(path[-1][0]):
+                path.pop()
+            path.append((place, path[-1][1] + places.get(place, [])))
+            if len(path[-1][1]) >= OF_KEY // SHARE:
+                self._thin_out(path[-1][1], address)
+        return len(below)
+
+    def _thin_out(self, orders: list[_Cached], address: str | None) -> None:
+        """Drop one of the orders of a key, if there is no room for a further one of an address."""
+        left = [one for one in orders if one in self._by_address.get(one.address, ())]
+        own = [one for one in left if address and one.address == address]
+        if len(own) >= OF_KEY // SHARE or len(left) >= OF_KEY:
+            chosen = own if len(own) >= OF_KEY // SHARE else left
+            chosen.sort(key=lambda one: one.used)
+            self._drop_one(chosen, b"these keys are watched in too many orders already")
 
     def _make_room(self, count: int, size: int) -> None:
         """Drop unused orders until so many further ones, with so many bytes, fit."""
         limits = self._limits
-        while len(self._orders) + count > limits.orders or self._size + size > limits.order_total:
-            unused = next(filter(self._is_unused, self._orders), None)
-            if unused is None or size > limits.order_total:
-                text = b"there is no room for the order of this query: use a longer prefix"
-                raise self._refusal(text, ErrorKind.TOO_LARGE)
-            self._drop(unused)
+        while len(self._cached) + count > limits.orders or self._size + size > limits.order_total:
+            candidates = self._cached.values() if size <= limits.order_total else ()
+            self._drop_one(candidates, b"there is no room for this order: use a longer prefix")
 
     def _refusal(self, text: bytes, kind: ErrorKind) -> CommandError:
         self._counters.orders_refused += 1
@@ -229,26 +269,39 @@ class OrderCache:
 
     # -- dropping ------------------------------------------------------------------------------
 
-    def _is_unused(self, identity: _Identity) -> bool:
-        order, _ = self._orders[identity]
-        return order.is_complete and not order.windows
+    def _drop_one(self, candidates: Iterable[_Cached], refusal: bytes) -> None:
+        """Drop the first unused one of some orders.
 
-    def _drop(self, identity: _Identity) -> None:
-        order, _ = self._orders.pop(identity)
-        self._by_place[identity.place].remove(identity)
-        if not self._by_place[identity.place]:
-            del self._by_place[identity.place]
+        :raise CommandError: with that text, if all are in use.
+        """
+        unused = next((one for one in candidates if one.is_unused), None)
+        if unused is None:
+            raise self._refusal(refusal, ErrorKind.TOO_LARGE)
+        self._drop(unused)
+
+    def _drop(self, cached: _Cached) -> None:
+        order, places = cached.order, self._by_prefix[cached.order.keys]
+        del self._cached[cached.identity], self._by_address[cached.address][cached]
+        places[order.prefix].remove(cached)
+        if not places[order.prefix]:
+            del places[order.prefix]
+        if not places:
+            del self._by_prefix[order.keys]
+        if not self._by_address[cached.address]:
+            del self._by_address[cached.address]
         self._size -= order.size
         self._scheduler.work(order.close())
 
     def _sweep(self) -> None:
         now = self._scheduler.seconds()
-        for identity, (order, used) in list(self._orders.items()):
-            if not self._is_unused(identity):
-                self._orders[identity] = order, now
-            elif used < now - IDLE_SECONDS:
-                self._drop(identity)
+        for cached in list(self._cached.values()):
+            if not cached.is_unused:
+                cached.used = now
+            elif cached.used < now - IDLE_SECONDS:
+                self._drop(cached)
         # Writes have changed the sizes since they were counted.
-        self._size = sum(order.size for order, _ in self._orders.values())
+        self._size = sum(cached.order.size for cached in self._cached.values())
+        with suppress(CommandError):
+            self._make_room(0, 0)
         again = partial(self._scheduler.call_later, SWEEP_SECONDS, self._sweep)
-        self._timer = again() if self._orders else None
+        self._timer = again() if self._cached else None

@@ -69,7 +69,8 @@ class Writes:
     def remove_matching(self, client: Session, pattern: bytes) -> Written | Error:
         """Remove the first ``MOST_WRITES`` keys of a pattern, as one transaction.
 
-        :return: a result whose values are the number of keys, and whether there are more.
+        :return: a result whose values are the number of keys, and whether there are more. The
+            number is null for a session that may not list them all.
         """
         database, ranges = selected(client), matched_by(pattern)
         # The right may not depend on the keys that exist, or a refusal would tell of them.
@@ -84,7 +85,9 @@ class Writes:
         result = self.writer.write(Author.of(client), database, writes)
         if isinstance(result, Error):
             return structs.replace(result, index=None)
-        return Written(result.version, (str(len(writes)), str(len(keys) > MOST_WRITES).lower()))
+        may_list = client.policy.ranges(Action.LIST, pattern) == (ranges, True)
+        count = str(len(writes)) if may_list else "null"
+        return Written(result.version, (count, str(len(keys) > MOST_WRITES).lower()))
 
     @operation(Needs.ADMIN | Needs.DATABASE, writes=True, waits=True)
     def write_secure(self, client: Session, write: Write) -> Outcome:

@@ -19,7 +19,7 @@ left.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, Final, TypeAlias
 
 from twisted.logger import Logger
@@ -30,7 +30,7 @@ from nuntwist.database.database import Database, is_secret
 from nuntwist.database.json_values import HIDDEN
 from nuntwist.database.limits import Limits
 from nuntwist.database.queries import Selection
-from nuntwist.database.window import Window
+from nuntwist.database.window import Difference, Window
 from nuntwist.errors import CommandError, ErrorKind
 from nuntwist.sessions.output import Delivery
 from nuntwist.sessions.session import Audience, Session
@@ -166,11 +166,20 @@ class Subscriptions:
                 database, selection, lambda one: self.noted.append((audience, clients, one))
             )
             self._windows[database, name, audience] = window
-            self.total += window.size
+            self.total += window.growth()
         if name not in client.windows:
             client.windows[name] = window
             self._charge_share(client, window.size)
         return window
+
+    def refresh(self, window: Window, clients: Iterable[Session]) -> Difference:
+        """Bring a window up to date, and charge its sessions if it has grown."""
+        difference = window.refresh()
+        if more := window.growth():
+            self.total += more
+            for client in clients:
+                self._charge_share(client, more)
+        return difference
 
     def unsubscribe(self, client: Session, database: Database, key: bytes) -> None:
         """End a subscription, if there is one."""

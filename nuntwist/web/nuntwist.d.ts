@@ -116,11 +116,11 @@ export declare class Database {
     remove(key: string, options?: Options): Promise<void>;
     /** Remove up to 1,000 keys of a pattern, as one transaction. Call it again while there are `more`.
      * @param {string} pattern @param {{signal?: AbortSignal}} [options]
-     * @returns {Promise<{removed: number, more: boolean}>} */
+     * @returns {Promise<{removed: number | null, more: boolean}>} */
     removeMatching(pattern: string, options?: {
         signal?: AbortSignal;
     }): Promise<{
-        removed: number;
+        removed: number | null;
         more: boolean;
     }>;
     /** Do several operations, or none of them; gives the sums of its increments.

@@ -158,8 +158,10 @@ const matches = (pattern, key) =>
  * @param {string} pattern @param {Query & {count?: boolean}} options */
 const queryOf = (pattern, { last, ...given }) => {
   if (last !== undefined) given = { ...given, limit: last, reverse: !given.reverse };
+  /** @param {string} name @param {any} value */
+  const isDefault = (name, value) => (value ?? false) === false || (name === "after" && value === "");
   const members = Object.entries(given)
-    .filter(([name, value]) => value !== undefined && (value !== false || /^(from|to|equal)$/.test(name)));
+    .filter(([name, value]) => (/^(from|to|equal)$/.test(name) ? value !== undefined : !isDefault(name, value)));
   if (!members.length) return undefined;
   const limit = given.count ? {} : { limit: given.limit ?? 1000 };
   return copyOf({ pattern, ...limit, ...Object.fromEntries(members.sort()) });
@@ -311,7 +313,11 @@ export class Database {
     const url = new URL(nodes[this.#attempts++ % nodes.length].replace(/\/?$/, "/v1/ws"), import.meta.url);
     const socket = (this.#socket = new WebSocket(url.href.replace(/^http/, "ws")));
     socket.onopen = () => this.#login(socket);
-    socket.onmessage = (event) => socket === this.#socket && this.#receive(decode(event.data));
+    // Node gives several messages in one task. What awaits an answer must run before the next one.
+    let inbox = Promise.resolve();
+    socket.onmessage = ({ data }) => {
+      inbox = inbox.then(() => safely(() => socket === this.#socket && this.#receive(decode(data))));
+    };
     socket.onclose = socket.onerror = () => socket === this.#socket && this.#lost();
     this.#heard();
   }
@@ -673,7 +679,7 @@ export class Database {
 
   /** Remove up to 1,000 keys of a pattern, as one transaction. Call it again while there are `more`.
    * @param {string} pattern @param {{signal?: AbortSignal}} [options]
-   * @returns {Promise<{removed: number, more: boolean}>} */
+   * @returns {Promise<{removed: number | null, more: boolean}>} */
   async removeMatching(pattern, options) {
     const { removed, more } = await this.#call("remove", { pattern, ...options });
     return { removed, more };

@@ -43,7 +43,7 @@ const follow = (page, pattern, ...options) => {
   seen.end = page.watch(pattern, ...options, (state, changed) => {
     seen.calls += 1;
     seen.keys = state instanceof Map ? Object.fromEntries(state) : state;
-    seen.changed = [...changed];
+    seen.changed = [...(changed ?? [])];
   });
   return seen;
 };
@@ -215,6 +215,32 @@ test("a live query keeps its answer, in order, also across a reconnect", async (
   assert.deepEqual(again.keys, { "top/3": { votes: 3 }, "top/5": { votes: 1 } });
   const refused = new Promise((done) => page.watch("top/*", { limit: 1001 }, () => {}, done));
   assert.match((await refused).message, /limit/);
+});
+
+test("live queries that mean the same do not end each other", async () => {
+  const page = open();
+  const pairs = [[{ limit: 20 }, { limit: 20, after: "" }], [{ count: true }, { count: true, order_by: "v" }]];
+  const seen = pairs.map((pair) => pair.map((query) => follow(page, "alike/*", query)));
+  await until(() => seen.flat().every(({ calls }) => calls));
+  for (const [first] of seen) first.end();
+  await page.set("alike/1", 1);
+  assert.deepEqual(seen.map(([, second]) => second.keys), [{ "alike/1": 1 }, 1]);
+});
+
+test("windows are whole when many messages come together", async () => {
+  const writer = open(), text = "x".repeat(300);
+  await writer.transaction(Array.from({ length: 300 }, (_, n) => ({ key: `chunk/${n}`, value: text })));
+  for (let round = 0; round < 5; round++) {
+    const page = open();
+    follow(page, "other");
+    let seen = follow(page, "chunk/*", { limit: 300 });
+    for (let again = 0; again < 3; again++) {
+      await until(() => seen.calls);
+      assert.deepEqual(Object.values(seen.keys), Array(300).fill(text));
+      seen.end();
+      seen = follow(page, "chunk/*", { limit: 300 });
+    }
+  }
 });
 
 test("queries, levels, and the removal of a pattern", async () => {

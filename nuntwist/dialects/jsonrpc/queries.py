@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import base64
+from hashlib import blake2b
 from typing import Annotated, Final
 
-from msgspec import Meta, Raw, Struct, field, json
+from msgspec import Meta, Raw, Struct, field, json, structs
 
 from nuntwist.database.json_values import is_json, pattern_of
 from nuntwist.database.member_order import LONGEST_STRING, sort_key
@@ -54,8 +55,12 @@ def query_of(params: QueryParams) -> Query:
     if params.count and (low, high, after) == (b"", END, b""):
         member = None  # The order makes no difference, so it need not be built.
     pattern, limit = pattern_of(params.pattern), params.limit or MOST_IN_WINDOW
+    # The name follows the parameters, not their meaning. Otherwise a client that ends one query
+    # would also end another one that it takes for different.
+    given = repr([bytes(one) if isinstance(one, Raw) else one for one in structs.astuple(params)])
+    name = b"query " + blake2b(given.encode(), digest_size=10).hexdigest().encode()
     return Query(
-        pattern, limit, params.reverse, member, low, high, after, params.count, params.shallow
+        name, pattern, limit, params.reverse, member, low, high, after, params.count, params.shallow
     )
 
 

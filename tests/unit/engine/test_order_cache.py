@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from nuntwist.database import key_order
+from nuntwist.database import key_order, member_order
 from nuntwist.database.database import Database
 from nuntwist.database.limits import Limits
 from nuntwist.database.member_order import MemberOrder, sort_key
@@ -31,6 +31,13 @@ def filled(**limits: Any) -> tuple[MemoryNode, Database]:
 def top(page: PageConnection, member: str = "votes", pattern: str = "q/*") -> Any:
     answer = page.call("get", pattern=pattern, order_by=member, reverse=True, limit=1)
     return answer["entries"][0]["key"] if "entries" in answer else kind(answer)
+
+
+def elsewhere(node: MemoryNode, number: int = 1) -> PageConnection:
+    """Connect a page from another address."""
+    page = node.page("board")
+    page.protocol.client.peer = f"192.0.2.{number}:4000"
+    return page
 
 
 def orders(database: Database) -> int:
@@ -102,37 +109,60 @@ def test_an_order_is_shared_and_dropped_some_minutes_after_its_last_use() -> Non
     assert orders(database) == 0
 
 
-def test_a_client_cannot_have_large_orders_built_without_end() -> None:
+def test_a_client_cannot_have_orders_built_without_end(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(order_cache, "WORK", 3 * LARGE)
     node, database = filled()
     page = node.page("board")
-    answers = [top(page, f"m{number}") for number in range(order_cache.BUILDS + 1)]
-    assert answers == ["q/999"] * order_cache.BUILDS + ["rate_limited"]
-    assert (orders(database), node.node.counters.orders_refused) == (order_cache.BUILDS, 1)
-    assert top(node.page("board"), "other") == "rate_limited", "it has the same address"
-    assert (top(page, "m0"), top(page, "votes", "q/9*")) == ("q/999", "q/999")
+    assert [top(page, f"m{number}") for number in range(4)] == ["q/999"] * 3 + ["rate_limited"]
+    assert (orders(database), node.node.counters.orders_refused) == (3, 1)
+    assert top(node.page("board"), "other", "q/99*") == "rate_limited", "it has the same address"
+    assert top(page, "m0") == top(elsewhere(node), "other") == "q/999"
     node.clock.advance(order_cache.IDLE_SECONDS)
-    assert top(node.page("board"), "other") == "q/999"
+    assert top(node.page("board"), "new") == "q/999"
 
 
-def test_unused_orders_make_room_and_watched_ones_stay() -> None:
-    node, database = filled(orders=2)
+def test_long_values_count_as_work_and_are_not_parsed_for_their_removal(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(order_cache, "WORK", 3 * LARGE)
+    node, _ = filled()
+    page = node.page("board")
+    page.call("set", key="long/1", value={"text": "x" * 400_000})
+    assert [top(page, member, "long/*") for member in "ab"] == ["long/1", "rate_limited"]
+    monkeypatch.delattr(member_order, "_parsed")
+    assert page.call("remove", pattern="long/*")["removed"] == 1
+    assert page.call("get", pattern="long/*", order_by="a")["entries"] == []
+
+
+def watch(page: PageConnection, pattern: str, member: str = "votes") -> str:
+    answer = page.call("watch", query={"pattern": pattern, "order_by": member})
+    return "window" if "window" in answer else kind(answer)
+
+
+def test_unused_orders_make_room_and_an_address_gets_only_its_share() -> None:
+    node, database = filled(orders=8)
     page = node.page("board")
     assert [top(page, "votes", f"q/{n}*") for n in (7, 8, 9)] == ["q/799", "q/899", "q/999"]
     assert orders(database) == 2
-    for number in (1, 2):
-        page.call("watch", query={"pattern": f"q/{number}*", "order_by": "votes"})
-    assert top(page, "votes", "q/3*") == "too_large"
+    assert [watch(page, f"q/{n}*") for n in (1, 2, 3)] == ["window", "window", "too_large"]
+    answers = [watch(elsewhere(node, n), f"q/{n}*") for n in range(10, 17)]
+    assert answers == ["window"] * 6 + ["too_large"]
 
 
-def test_the_same_keys_have_a_limit_of_orders() -> None:
+@pytest.mark.parametrize("step", [1, -1], ids=["longer and longer", "shorter and shorter"])
+def test_a_key_is_in_a_limited_number_of_orders(step: int) -> None:
     node, database = filled()
-    page = node.page("board")
-    for number in range(order_cache.MEMBERS + 5):
-        assert top(page, f"m{number}", "q/99*") == "q/999"
-    assert orders(database) == order_cache.MEMBERS
-    for number in range(order_cache.MEMBERS):
-        assert "window" in page.call("watch", query={"pattern": "q/99*", "order_by": f"w{number}"})
-    assert top(page, "votes", "q/99*") == "too_large"
+    key, share = "k" * 100, order_cache.OF_KEY // order_cache.SHARE
+    page, patterns = node.page("board"), [key[:end] + "*" for end in range(1, 100)][::step]
+    page.call("set", key=key, value=1)
+    assert {top(page, "votes", pattern) for pattern in patterns} == {key}
+    assert orders(database) == share
+    answers = [
+        [watch(page, patterns.pop()) for _ in range(share + 1)].count("window")
+        for page in [page, *(elsewhere(node, number) for number in range(4))]
+    ]
+    assert answers == [share] * 4 + [0]
+    assert watch(page, "q/1*") == "window"
 
 
 @pytest.mark.parametrize("room", [10_000, 60_000], ids=["known at once", "found in the build"])

@@ -321,6 +321,7 @@ def test_to_remove_a_pattern_needs_the_right_on_all_that_it_could_match(
 def test_the_session_that_fills_the_memory_with_windows_is_closed() -> None:
     node = MemoryNode(limits=Limits(watch_total=1 << 20))
     node.admin("create-db board tok")
+    fill(node.page("board"), 1_000)
     sharing, greedy = [node.page("board") for _ in range(20)], node.page("board")
     assert all("window" in page.call("watch", query=TOP | {"limit": 1000}) for page in sharing)
     for limit in range(990, 1000):
@@ -341,3 +342,19 @@ def test_a_secondary_keeps_windows_and_forwards_the_removal_of_a_pattern() -> No
     assert [one["result"]["removed"] for one in windows.page.messages() if "id" in one] == [11]
     assert [key for key, _ in windows.shown(top)] == ["q/9", "q/8", "q/7"]
     assert windows.shown(count) == 9
+
+
+def test_a_window_counts_for_what_it_holds(node: MemoryNode) -> None:
+    page, subscriptions = node.page("board"), node.node.pipeline.subscriptions
+    page.call("watch", query={"pattern": "q/*", "limit": 1000})
+    assert subscriptions.total < 3_000
+    fill(page, 500)
+    assert subscriptions.total == page.protocol.client.watched_bytes > 50_000
+    page.call("unwatch", query={"pattern": "q/*", "limit": 1000})
+    assert subscriptions.total == page.protocol.client.watched_bytes == 0
+
+
+def test_a_removal_tells_no_count_to_a_session_that_may_not_list(node: MemoryNode) -> None:
+    node.admin("use-db board tok", "set a/b 1", "set-permissions all x a/*|l -")
+    answer = node.page("board").call("remove", pattern="a/*")
+    assert (answer["removed"], answer["more"]) == (None, False)
