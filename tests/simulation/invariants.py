@@ -12,6 +12,7 @@
   operations from its log.
 - Nodes that compare their states find no difference, unless a test has caused one.
 - After the faults there is one primary, and all states and logs are equal.
+- At the end, the order of keys of each database on each node equals its sorted keys.
 """
 
 from __future__ import annotations
@@ -25,9 +26,11 @@ from operator import itemgetter
 from typing import Final
 
 from nuntwist.cluster.election.states import State
+from nuntwist.database.database import SERVER_PREFIXES
+from nuntwist.database.ranges import EVERYTHING
 from nuntwist.database.view import checksum
 from nuntwist.oplog.record import split
-from nuntwist.values import INDEX, NO_EPOCH, START, Epoch, Op, Position
+from nuntwist.values import INDEX, NO_EPOCH, START, VALUE, Epoch, Op, Position
 from tests.simulation.acknowledged_writes import AcknowledgedWrites, Violation
 from tests.simulation.node import SimulatedNode
 from tests.simulation.states import States
@@ -219,6 +222,23 @@ class Invariants:
             for one in nodes
         }
         return None if len(set(sums.values())) == 1 else f"states differ: {sums}"
+
+
+def unsorted(nodes: Sequence[SimulatedNode]) -> str | None:
+    """Describe the first order of keys that differs from the sorted keys; None if none does."""
+    for node in nodes:
+        for name, database in node.node.catalogue.by_name.items():
+            keys = sorted(
+                key
+                for shard in database.shards
+                for key, op in shard.items()
+                if op[VALUE] is not None and not key.startswith(SERVER_PREFIXES)
+            )
+            if not database.order.is_complete:
+                return f"node {node.place} has not built the order of {name!r}"
+            if (found := database.order.scan(EVERYTHING, len(keys) + 1)) != keys:
+                return f"node {node.place} has {found} in the order of {name!r}, not {keys}"
+    return None
 
 
 def _serve_both(node: SimulatedNode, other: SimulatedNode) -> bool:

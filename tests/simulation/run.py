@@ -32,6 +32,7 @@ from tests.simulation.clients.pages import GUEST, Page, RoomPage
 from tests.simulation.clients.writers import Watcher, Writer
 from tests.simulation.cluster import Cluster
 from tests.simulation.conflict_checks import check_decided
+from tests.simulation.invariants import unsorted
 from tests.simulation.linearizability.history import GET_SAFE, History
 from tests.simulation.linearizability.search import Verdict, check
 from tests.simulation.node import SimulatedNode
@@ -110,6 +111,7 @@ class Run:
         self.clock.advance(2.0)
         self._stop_clients()
         self._until(self._are_alike, "not alike")
+        self._until(lambda _: unsorted(cluster.members()), "keys are not in order")
         self._record_compared()
         self._check_lost_writes()
         if self.arbiters:

@@ -28,6 +28,9 @@ from nuntwist.cluster.replication.read_index import ReadIndex
 from nuntwist.cluster.replication.receiver import LogReceiver
 from nuntwist.cluster.replication.replica import Replica
 from nuntwist.cluster.replication.sender import last_index
+from nuntwist.database.key_order import KeyOrder
+from nuntwist.database.queries import Selection
+from nuntwist.database.window import Window
 from nuntwist.engine.arbitration import Arbitration
 from nuntwist.engine.changes import Changes
 from nuntwist.engine.history import History
@@ -42,7 +45,7 @@ from nuntwist.net.tcp import TcpProtocol
 from nuntwist.operations.conflicts import Conflicts
 from nuntwist.oplog.segment import Segment
 from nuntwist.sessions.session import Audience
-from nuntwist.values import KEY, NO_EPOCH, SET, Epoch, Op, Position
+from nuntwist.values import KEY, NO_EPOCH, SET, VALUE, Epoch, Op, Position
 from tests.simulation.clients.pages import Page
 from tests.simulation.plan import PLANS, Plan
 from tests.simulation.run import Run, simulate
@@ -395,6 +398,42 @@ def split_a_transaction(patch: Patch) -> None:
     patch.setattr(Page, "_write", write)
 
 
+def leave_a_window_short(patch: Patch) -> None:
+    """A window that has lost a key is not refilled."""
+    usual = Selection.names
+
+    def names(self: Selection, limit: int, after: bytes | None = None) -> list[bytes]:
+        return usual(self, limit) if after is None else []
+
+    patch.setattr(Selection, "names", names)
+
+
+def overlook_the_last_of_a_window(patch: Patch) -> None:
+    """The far bound of a full window leaves out its last key, so a write to that is missed."""
+    usual = Window._fill
+
+    def fill(self: Window, before: dict[bytes, int]) -> None:
+        usual(self, before)
+        if len(self._names) == self._query.limit:
+            if self._query.reverse:
+                self._low += b"\x00"
+            else:
+                self._high = self._names[-1]
+
+    patch.setattr(Window, "_fill", fill)
+
+
+def keep_removed_keys_in_order(patch: Patch) -> None:
+    """A removed key stays in the order of keys."""
+    usual = KeyOrder.note
+
+    def note(self: KeyOrder, key: bytes, old: Op | None, new: Op | None) -> None:
+        if new is not None and new[VALUE] is not None:
+            usual(self, key, old, new)
+
+    patch.setattr(KeyOrder, "note", note)
+
+
 def leave_a_timer(patch: Patch) -> None:
     """Something is scheduled, and never taken back."""
     usual = Run._read_all
@@ -460,6 +499,9 @@ CASES: Final[list[tuple[Callable[[Patch], None], str, Plan]]] = [
     (send_a_page_twice, WRONG_PICTURE, PAGES),
     (show_all_keys, "sees other values", PAGES),
     (split_a_transaction, "a part of a transaction", PAGES),
+    (leave_a_window_short, "has a wrong window", PAGES),
+    (overlook_the_last_of_a_window, "has a wrong window", PAGES),
+    (keep_removed_keys_in_order, "keys are not in order", replace(QUIET, rest=3.0)),
     (leave_a_timer, "delayed calls are left", QUIET),
 ]
 """The fault, what the simulation says, and a plan that provokes it."""

@@ -1,7 +1,7 @@
 """Pages: clients of the JSON dialect, which do what the module for browsers does.
 
-A page watches patterns and writes, over a WebSocket. When its connection is lost it goes on over
-another one, with its last position, and sends again what was not answered::
+A page watches patterns and live queries, and writes, over a WebSocket. When its connection is lost
+it goes on over another one, with its last position, and sends again what was not answered::
 
     start ──connected──▶ login ──▶ unanswered writes, its ephemeral key, watch ──▶ online
       ▲                                                                              │
@@ -9,8 +9,9 @@ another one, with its last position, and sends again what was not answered::
 
 Now and then the page is closed, and another one with a new session takes its place.
 
-At each position that it is told, its picture must equal the content of the database there. Each
-numbered write must run once, and after those with lower numbers.
+At each position that it is told, its picture must equal the content of the database there, and
+each of its windows must equal the answer of its query there. Each numbered write must run once, and
+after those with lower numbers.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from msgspec import json
 from nuntwist.testing import UPGRADE, client_frame, split_frames
 from tests.simulation.acknowledged_writes import Violation
 from tests.simulation.clients.client import DATABASE, TOKEN, Client
+from tests.simulation.clients.windows import QUERIES, Windows
 from tests.simulation.cluster import Cluster
 from tests.simulation.node import pages_address_of
 from tests.simulation.states import Picture
@@ -64,6 +66,7 @@ class Page(Client):
     """One page, and those that take its place.
 
     :ivar checked: how many pictures were compared.
+    :ivar windows_checked: how many windows were compared.
     :ivar resumed: how often it went on from its position.
     :ivar gone: the sessions of closed pages.
     """
@@ -71,6 +74,7 @@ class Page(Client):
     address = staticmethod(pages_address_of)
     shows_presence = True
     writes_a_second = 10.0
+    live_queries = 3
 
     def __init__(self, cluster: Cluster, number: int) -> None:
         super().__init__(cluster, number)
@@ -81,7 +85,7 @@ class Page(Client):
         if self._user:
             self._patterns, self._shown = ["*"], ("pair/*", "count/*", "card/*")
         self._pairs = [f"pair/{number}" for number in range(3)]
-        self.checked = self.resumed = 0
+        self.checked = self.windows_checked = self.resumed = 0
         self.gone: list[Session] = []
         self.is_writing = True
         self._again: list[int] = []
@@ -92,6 +96,12 @@ class Page(Client):
         self.session = Session(f"{self.number}.{len(self.gone)}")
         self.picture: Picture = {}
         self.position = ""
+        # A query of keys that the guest may not read at all would be refused.
+        allowed = [
+            one for one in QUERIES if not self._user or one["pattern"] in ("*", *self._shown)
+        ]
+        self._queries = self.chance.sample(allowed, self.live_queries)
+        self._windows = Windows()
         self._arriving: list[dict[str, Any]] = []
         self._is_online = False
 
@@ -116,6 +126,7 @@ class Page(Client):
         """The connection is lost: what has arrived since the last position does not count."""
         self._arriving.clear()
         self._again.clear()
+        self._windows = Windows()
         self._is_online = False
 
     def received(self, message: tuple[int, bytes]) -> None:
@@ -130,6 +141,8 @@ class Page(Client):
     def _take(self, message: dict[str, Any]) -> None:
         if message.get("method") == "changes":
             self._arriving += message["params"]["changes"]
+            for window in message["params"].get("windows", ()):
+                self._windows.take(window)
             if self._is_online and "position" in message["params"]:
                 self._see(message["params"]["position"], False)
             return
@@ -149,6 +162,10 @@ class Page(Client):
             self._see(result["position"], result["reset"])
             self._is_online = True
             self.ready()
+        elif number is not None and number.startswith("query "):
+            result = message["result"]
+            self._windows.queries[result["window"]] = self._queries[int(number.split()[1])]
+            self._see(result["position"], False)
 
     def _resume(self) -> None:
         session = self.session
@@ -157,6 +174,8 @@ class Page(Client):
         if self.shows_presence:
             self._write("set", key=session.presence, value=self.number, ephemeral=True)
         self._ask("watch", "watch", patterns=self._patterns, since=self.position)
+        for number, query in enumerate(self._queries):
+            self._ask(f"query {number}", "watch", query=query, since=self.position)
 
     # -- what it sees --------------------------------------------------------------------------
 
@@ -166,17 +185,32 @@ class Page(Client):
             self.picture = {}
         for change in self._arriving:
             key = change["key"]
-            if change.get("removed"):
-                self.picture.pop(key, None)
-                continue
-            before = self.picture.get(key)
-            if before is not None and _index(before[0]) > _index(change["version"]):
-                self._fail(f"was sent {key} {change['version']} after {before[0]}")
-            self.picture[key] = change["version"], change["value"]
+            is_queried = any(key.startswith(query["pattern"][:-1]) for query in self._queries)
+            if is_queried:
+                self._apply(change, self._windows.values)
+            # A key that nothing asks for goes into the picture too, where the check finds it.
+            if not is_queried or self._watches(key):
+                self._apply(change, self.picture)
+        self._windows.forget_what_left()
         self.position = position
         self.checked += 1
+        self.windows_checked += len(self._windows.queries)
         self._check()
         self._arriving.clear()
+
+    def _watches(self, key: str) -> bool:
+        prefixes = tuple(one[:-1] for one in self._patterns if one.endswith("*"))
+        return key in self._patterns or key.startswith(prefixes)
+
+    def _apply(self, change: dict[str, Any], picture: Picture) -> None:
+        key = change["key"]
+        if change.get("removed"):
+            picture.pop(key, None)
+            return
+        before = picture.get(key)
+        if before is not None and _index(before[0]) > _index(change["version"]):
+            self._fail(f"was sent {key} {change['version']} after {before[0]}")
+        picture[key] = change["version"], change["value"]
 
     def _check(self) -> None:
         content = self._states.at(self.position)
@@ -192,6 +226,12 @@ class Page(Client):
                 one, other = (self.picture.get(key[:-1] + end, ("", None))[1] for end in "ab")
                 if one != other:
                     self._fail(f"sees a part of a transaction: {key}")
+        if (why := self._wrong_window(content or {})) is not None:
+            self._fail(why)
+
+    def _wrong_window(self, content: Picture) -> str | None:
+        readable = self._states.part(content, self._shown) if self._user else content
+        return self._windows.difference(readable)
 
     def _fail(self, what: str) -> None:
         raise Violation(f"page {self.session.name} at {self.position}, node {self.place}, {what}")
@@ -344,6 +384,10 @@ class Page(Client):
             return f"page {self.number} waits for {self.session.writes or 'its connection'}"
         if self.picture != self._states.part(content, self._shown):
             return f"page {self.number} does not see the last state"
+        if len(self._windows.queries) < len(self._queries):
+            return f"page {self.number} waits for a window"
+        if (why := self._wrong_window(content)) is not None:
+            return f"page {self.number} {why}"
         for session in self.gone:
             if session.presence in content:
                 return f"{session.presence} is there, and its page is gone"
@@ -367,6 +411,7 @@ class RoomPage(Page):
 
     shows_presence = False
     writes_a_second = 3.0
+    live_queries = 0
     _kinds = (Page._transact,)
 
     def __init__(self, cluster: Cluster, number: int) -> None:
