@@ -1,18 +1,21 @@
 """The OpenAPI description of a node's routes.
 
 ``openapi.json`` has the routes of keys and events. Each method of the registry that REST takes is
-added to them, so the description has the commands of the node's plugins too.
+added to them, so the description has the commands of the node's plugins too. The parameters of a
+query come from ``QueryParams``.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from importlib.resources import files
-from typing import Any, Final
+from types import NoneType
+from typing import Any, Final, Union, get_args, get_origin
 
 from msgspec import Raw, json, structs
 
 from nuntwist.dialects.jsonrpc.methods import Change, Method
+from nuntwist.dialects.jsonrpc.queries import QueryParams
 from nuntwist.operations.write_kinds import KINDS
 from nuntwist.operations.writer import MOST_WRITES
 
@@ -29,9 +32,28 @@ none."""
 _RESULTS: Final[dict[str, Any]] = {
     "version": {"type": ["string", "null"]},
     "values": {"type": "array", "items": {"type": ["integer", "null"]}},
+    "removed": {"type": "integer"},
+    "more": {"type": "boolean"},
 }
 """The members of results that have a type; any other is any JSON value."""
+_BOUND: Final = "With order_by it is JSON, or else a string; without order_by it is a key."
+_QUERY: Final = {
+    "limit": "The most keys to give: 1,000 unless given; at most 10,000, or 1,000 if live.",
+    "reverse": "Begin with the last key.",
+    "after": "The member next of the answer before.",
+    "order_by": "A member of the values, such as votes or author.name; . for the value itself.",
+    "from": f"The lowest value, inclusive. {_BOUND}",
+    "to": f"The highest value, inclusive. {_BOUND}",
+    "equal": f"The only value. {_BOUND}",
+    "count": "Give the number of keys in place of the keys.",
+    "shallow": "Give only keys without a further /, and the deeper levels as prefixes.",
+}
+"""What each parameter of a query means."""
 _PROBLEM: Final = {"$ref": "#/components/responses/Problem"}
+_LONG_HEAD: Final = {
+    "description": "The address and the headers have more than 16 KiB.",
+    "content": {"text/plain": {"schema": {"type": "string"}}},
+}
 
 
 def describe(methods: Mapping[str, Method]) -> bytes:
@@ -41,16 +63,42 @@ def describe(methods: Mapping[str, Method]) -> bytes:
     """
     document = json.decode(files(__package__).joinpath("openapi.json").read_bytes())
     paths = document["paths"]
+    for route in ("keys", "events"):
+        paths[f"/v1/db/{{db}}/{route}"]["get"]["parameters"] += _query_parameters()
     for name, method in methods.items():
         if method.over_http:
             paths[f"/v1/db/{{db}}/{name}"] = {"post": _operation(name, method)}
     for path in paths.values():
         for verb in path.keys() - {"parameters"}:
             path[verb]["responses"] |= dict.fromkeys(("4XX", "503", "504"), _PROBLEM)
+            path[verb]["responses"]["431"] = _LONG_HEAD
         path.setdefault("parameters", []).append({"$ref": "#/components/parameters/db"})
     change = document["components"]["schemas"]["Operation"] = _parameters(Change, ["key"])
     change["properties"]["op"] = {"enum": list(KINDS), "default": "set"}
     return json.encode(document)
+
+
+def _query_parameters() -> list[dict[str, Any]]:
+    """Describe the parameters of a query, except for its pattern, which each route names."""
+    return [
+        {
+            "name": field.encode_name,
+            "in": "query",
+            "required": False,
+            "description": _QUERY[field.encode_name],
+            "schema": json.schema(_type_in_address(field)),
+        }
+        for field in structs.fields(QueryParams)
+        if field.name != "pattern"
+    ]
+
+
+def _type_in_address(field: structs.FieldInfo) -> Any:
+    """Return the type of a parameter in an address, where JSON is text and nothing is null."""
+    if get_origin(field.type) is Union:
+        return next(one for one in get_args(field.type) if one is not NoneType)
+    # The limit of a cursor's length would mislead, because the head of a request ends earlier.
+    return str if field.type is Raw or field.name == "after" else field.type
 
 
 def _operation(name: str, method: Method) -> dict[str, Any]:
@@ -61,6 +109,9 @@ def _operation(name: str, method: Method) -> dict[str, Any]:
         "properties": {one.strip("[]"): _RESULTS.get(one.strip("[]"), {}) for one in members},
     }
     body = _parameters(method.params, _required(method.takes))
+    if "pattern" in body["properties"]:
+        del body["required"]
+        body["oneOf"] = [{"required": ["key"]}, {"required": ["pattern"]}]
     return {
         "operationId": name,
         "summary": method.help,

@@ -18,7 +18,7 @@ import re
 from typing import Any, Final
 from urllib.parse import unquote_to_bytes
 
-from msgspec import MsgspecError, Raw, json, structs
+from msgspec import MsgspecError, Raw, ValidationError, json, structs
 from twisted.web.server import Request
 
 from nuntwist.calls.call import Call
@@ -29,7 +29,7 @@ from nuntwist.dialects.jsonrpc.parser import call_of
 from nuntwist.dialects.jsonrpc.queries import QueryParams
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.engine.registry import Registry
-from nuntwist.errors import CommandError, ErrorKind
+from nuntwist.errors import SHOWN, CommandError, ErrorKind
 from nuntwist.net.http.request import (
     REFUSED,
     EventStream,
@@ -58,6 +58,8 @@ _ROUTES: Final = {
 }
 _WRITES: Final = {b"PUT": "set", b"PATCH": "merge", b"DELETE": "remove"}
 _BOOLEANS: Final = {"": True, "true": True, "1": True, "false": False, "0": False}
+_QUERY: Final = {one.encode_name: one.type for one in structs.fields(QueryParams)}
+_LOGIN: Final = ("token", "user")
 _raw = json.Decoder(Raw).decode
 
 
@@ -66,6 +68,14 @@ def _text(given: bytes) -> str:
         return given.decode()
     except UnicodeDecodeError:
         raise Problem.of(ErrorKind.INVALID, "the address is not UTF-8") from None
+
+
+def _add_flags(request: Request) -> None:
+    """Give parameters without ``=``, such as ``&reverse``, an empty value; Twisted drops them."""
+    arguments = request.args = request.args or {}
+    for part in request.uri.partition(b"?")[2].split(b"&"):
+        if part and b"=" not in part:
+            arguments.setdefault(unquote_to_bytes(part), []).append(b"")
 
 
 def _argument(request: Request, name: bytes) -> str | None:
@@ -178,6 +188,7 @@ def _translate(request: Request, registry: Registry) -> tuple[str, Call]:
 
     :raise Problem: if the request is invalid; so may CommandError.
     """
+    _add_flags(request)
     path = [*request.path.removeprefix(ROOT).split(b"/", 2), b"", b""]
     database, route, rest = (_text(unquote_to_bytes(part)) for part in path[:3])
     method = registry.methods.get(route)
@@ -212,47 +223,70 @@ def _watch(request: Request) -> methods.WatchParams:
         )
     # A browser connects again to the same address, with the later position in the header.
     last = (request.getHeader(b"last-event-id") or b"").decode("latin-1")
-    since, query = last or _argument(request, b"since") or "", _query(request)
+    since = last or _argument(request, b"since") or ""
+    query = _query(request, "watch", "since")
     if not query:
         return methods.WatchParams(patterns, since)
     if len(patterns) > 1:
-        raise Problem.of(ErrorKind.INVALID, "a live query takes one `watch`")
-    return methods.WatchParams(None, since, QueryParams(patterns[0], **query))
+        raise Problem.of(ErrorKind.INVALID, f"with `{min(query)}`, give only one `watch`")
+    return methods.WatchParams(None, since, _checked(patterns[0], query))
 
 
-def _query(request: Request) -> dict[str, Any]:
-    """Return the parameters of a query that a request has, beside the pattern."""
-    found: dict[str, Any] = _number(request, "limit")
-    if found == {"limit": 0}:
-        raise Problem.of(ErrorKind.INVALID, "limit must be 1 or more")
-    for one in structs.fields(QueryParams):
-        text = _argument(request, one.encode_name.encode())
-        if text is None or one.name in ("pattern", "limit"):
+def _query(request: Request, *own: str) -> dict[str, Any]:
+    """Return the parameters of a query that a request has, beside the pattern, as JSON values.
+
+    :param own: the further parameters that the route takes.
+    :raise Problem: if there is any other; a misspelt bound must not select all keys.
+    """
+    found: dict[str, Any] = {}
+    for given, values in (request.args or {}).items():
+        name = _text(given)
+        if len(values) > 1 and name not in ("watch", *_LOGIN):
+            raise Problem.of(ErrorKind.INVALID, f"`{name[:SHOWN]}` is given more than once")
+        if name in own or name in _LOGIN:
             continue
-        if one.type is bool:
+        if name not in _QUERY or name == "pattern":
+            raise Problem.of(ErrorKind.INVALID, f"this resource takes no `{name[:SHOWN]}`")
+        text = _text(values[0])
+        if name == "limit":
+            found |= _number(request, name)
+        elif _QUERY[name] is bool:
             if text not in _BOOLEANS:
-                raise Problem.of(ErrorKind.INVALID, f"{one.name} must be true or false")
-            found[one.name] = _BOOLEANS[text]
-        elif one.type is Raw:
-            # As with stored values, a text that is no JSON is a string. So is each key.
-            is_key = _argument(request, b"order_by") is None
-            found[one.name] = Raw(json.encode(text) if is_key else to_json(text.encode()))
+                raise Problem.of(ErrorKind.INVALID, f"`{name}` must be true or false")
+            found[name] = _BOOLEANS[text]
+        elif _QUERY[name] is Raw and _argument(request, b"order_by") is not None:
+            # As with stored values, a text that is not JSON is a string. A key always is one.
+            found[name] = Raw(to_json(text.encode()))
         else:
-            found[one.name] = text
+            found[name] = text
     return found
 
 
+def _checked(pattern: str, query: dict[str, Any]) -> methods.GetParams:
+    """Decode a query as JSON-RPC does, because only decoding checks the limits of its fields."""
+    try:
+        return json.decode(json.encode({"pattern": pattern, **query}), type=methods.GetParams)
+    except ValidationError as error:
+        raise Problem.of(ErrorKind.INVALID, str(error)) from None
+
+
 def _of_pattern(request: Request) -> Call:
-    pattern, query = _argument(request, b"pattern"), _query(request)
+    pattern, query = _argument(request, b"pattern"), _query(request, "pattern")
     if request.method != b"DELETE":
-        return methods.get(methods.GetParams(pattern or "*", **query))
-    if not pattern or query or _conditions(request):
-        raise Problem.of(ErrorKind.INVALID, "DELETE takes a key, or `pattern` and nothing else")
+        return methods.get(_checked(pattern or "*", query))
+    if not pattern:
+        raise Problem.of(ErrorKind.INVALID, "DELETE needs a key or `pattern`")
+    if query or _conditions(request):
+        extra = f"`{min(query)}`" if query else "conditions"
+        raise Problem.of(ErrorKind.INVALID, f"DELETE of a pattern takes no {extra}")
     return methods.remove_matching(pattern)
 
 
 def _of_key(request: Request, key: str) -> Call:
     verb = request.method
+    for given in request.args or ():
+        if (name := given.decode("latin-1")) in _QUERY:
+            raise Problem.of(ErrorKind.INVALID, f"a request for one key takes no `{name}`")
     if verb not in _WRITES:
         return methods.get(methods.GetParams(key=key))
     params = _conditions(request)
