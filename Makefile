@@ -64,7 +64,7 @@ fuzz: $(VENV)/.fuzz-installed
 	$(BIN)/python -m tests.fuzz run $(TARGET) --seconds $(SECONDS_EACH)
 
 demo: $(VENV)/.run-installed
-	$(BIN)/python -m nuntwist.cli.demo $(ARGS)
+	$(BIN)/python -m nuntwist.cli.demo examples
 
 bench: $(VENV)/.bench-installed
 	$(BIN)/python -m benchmarks $(ARGS)

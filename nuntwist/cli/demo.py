@@ -1,7 +1,8 @@
 """Runs a temporary node for a demonstration: ``python -m nuntwist.cli.demo`` (``make demo``).
 
 The node is a child process on loopback, with free ports and a data directory of its own. Ctrl-C
-stops it and removes the directory.
+stops it and removes the directory. An argument names the directory of the example pages; the node
+then serves them, and has their database.
 """
 
 from __future__ import annotations
@@ -24,8 +25,11 @@ TEXT = """A node with a database is running. Open this in two windows, side by s
 
     {}
 
-Set a value in one of them and watch the other.
-Ctrl-C stops the node and removes its data."""
+Set a value in one of them and watch the other."""
+EXAMPLES = """The examples run too, such as a live top 20:
+
+    {}/leaderboard.html
+"""
 
 
 def main() -> int:
@@ -39,6 +43,9 @@ def main() -> int:
     node = RemoteNode(f"http://{http}", "nun", secrets.token_urlsafe(18), None, 10.0)
     kept = {name: text for name, text in os.environ.items() if not name.startswith("NUN_")}
     kept |= {"NUN_USER": node.user, "NUN_PWD": node.password, "NUN_LOG_LEVEL": "warn"}
+    examples = sys.argv[1] if len(sys.argv) > 1 else None
+    if examples:
+        kept["NUN_PUBLIC_DIR"] = os.path.abspath(examples)
     with tempfile.TemporaryDirectory(prefix="nuntwist-") as place:
         command = [sys.executable, "-m", "nuntwist.cli", "start", "--dbs-dir", place]
         child = subprocess.Popen([*command, "-w", ws, "-h", http, "-t", tcp], env=kept)
@@ -48,7 +55,12 @@ def main() -> int:
                 with suppress(CliError):
                     node.send(f"create-db demo {token};use-db demo {token};set board hello")
                     fields = urlencode({"db": "demo", "token": token})
-                    print(TEXT.format(f"{node.host}/#{fields}"), flush=True)
+                    told = [TEXT.format(f"{node.host}/#{fields}")]
+                    if examples:
+                        node.send("create-db examples examples-token")
+                        told.append(EXAMPLES.format(node.host))
+                    print(*told, "Ctrl-C stops the node and removes its data.", sep="\n")
+                    sys.stdout.flush()
                     child.wait()
             return child.returncode
         except KeyboardInterrupt:

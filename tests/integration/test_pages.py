@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shlex
 import shutil
@@ -16,6 +17,7 @@ from tests.support.board import BOARD, README, ROOT
 from tests.support.browser import browser as browser  # a fixture
 from tests.support.browser import expect
 from tests.support.browser import pytestmark as pytestmark
+from tests.support.documents import blocks
 from tests.support.harness import Process
 from tests.support.ports import free_ports
 from tests.support.replica_set import Nodes
@@ -101,6 +103,25 @@ def test_a_board_from_the_command_line(browser: Any, node: Process) -> None:
         told.kill()
 
 
+def test_the_guide_to_queries(browser: Any, node: Process) -> None:
+    """Its scripts run one after the other, and print what their comments say."""
+    guide = ROOT / "docs/guide/queries.md"
+    page = open_page(browser, node, "nuntwist.d.ts")
+    script = "window.printed = []; console.log = (value) => printed.push(value);"
+    expected = []
+    for block in blocks(guide, "js"):
+        expected += [json.loads(text) for text in re.findall(r"// → (.*)", block)]
+        script += f"{block} while (printed.length < {len(expected)}) "
+        script += "await new Promise(requestAnimationFrame);"
+    page.add_script_tag(content=f"{script} document.title = 'done';", type="module")
+    expect(page).to_have_title("done")
+    assert page.evaluate("printed") == expected
+    (line,) = blocks(guide, "sh")
+    command = shlex.split(line.replace("127.0.0.1:3013", node.variables["NUN_HTTP_ADDR"]))
+    done = subprocess.run([*command, "-sS"], capture_output=True, check=True, timeout=60)
+    assert [one["key"] for one in json.loads(done.stdout)["entries"]] == ["questions/c"]
+
+
 # -- examples --------------------------------------------------------------------------------------
 
 
@@ -183,6 +204,25 @@ def test_the_dashboard_is_fed_by_its_own_line(browser: Any, node: Process) -> No
             expect(page.locator("output")).to_have_text(f"{int(figure):,}")
 
 
+def test_the_leaderboard(browser: Any, node: Process) -> None:
+    one, two = (open_page(browser, node, "leaderboard.html") for _ in range(2))
+    one.get_by_label("Your name").fill("<b>Ann</b>")
+    one.get_by_role("button", name="Play").click()
+    expect(two.locator("li b")).to_have_text("<b>Ann</b>")
+    expect(one.locator("#result")).to_contain_text("place 1.")
+    two.get_by_role("button", name="Add 1,000").click()
+    expect(one.locator("#count")).to_have_text("1,001")
+    expect(one.locator("li")).to_have_count(20)
+    stored = one.request.get(
+        f"http://{node.variables['NUN_HTTP_ADDR']}/v1/db/examples/keys?limit=2000&token=examples-token"
+    )
+    points = sorted((entry["value"]["points"] for entry in stored.json()["entries"]), reverse=True)
+    expect(one.locator("li data")).to_have_text([f"{number:,}" for number in points[:20]])
+    one.get_by_role("button", name="Clear").click()
+    expect(two.locator("#count")).to_have_text("0")
+    expect(two.locator("li")).to_have_count(0)
+
+
 def test_the_poll(browser: Any, node: Process) -> None:
     one, two = open_page(browser, node, "poll.html"), open_page(browser, node, "poll.html")
     one.get_by_role("button", name="Tabs").click()
@@ -194,6 +234,6 @@ def test_the_poll(browser: Any, node: Process) -> None:
 
 def test_an_example_tells_how_to_make_its_database(browser: Any, node: Process) -> None:
     node.admin("drop-db examples")
-    for file in ("board", "chat", "dashboard", "poll"):
+    for file in ("board", "chat", "dashboard", "leaderboard", "poll"):
         page = open_page(browser, node, f"{file}.html")
         expect(page.locator("[role=status]")).to_contain_text("nun-db create-db -d examples")

@@ -13,8 +13,12 @@ from nuntwist.calls.call import Needs
 from nuntwist.calls.requests import TIMEOUT_MS
 from nuntwist.config import ELSEWHERE, OF_NUNDB, SETTINGS
 from nuntwist.database.limits import OUTPUT_LIMIT, Limits
+from nuntwist.database.member_order import LONGEST_STRING
+from nuntwist.database.queries import MOST_IN_WINDOW
 from nuntwist.dialects.classic.commands import BY_WORD, TABLE
+from nuntwist.engine.order_cache import ALL_BUILDS, BUILDS, IDLE_SECONDS, MEMBERS, OF_PREFIX
 from nuntwist.net.limits import PolicySettings
+from nuntwist.operations.reads import LONGEST_ANSWER, MOST_LISTED
 from nuntwist.testing import EPOCH_2026, LineConnection, MemoryNode
 from tests.support.documents import ROOT, blocks
 
@@ -81,6 +85,20 @@ def test_fixed_limits_are_those_of_the_code() -> None:
         f"`majority` | {TIMEOUT_MS // 1000} s |",
     )
     assert [text for text in told if text not in rows] == []
+
+
+def test_the_limits_of_queries_are_those_of_the_code() -> None:
+    guide, limits = (ROOT / "docs/guide/queries.md").read_text(), Limits()
+    both = (
+        f"| {limits.windows}, each of {MOST_IN_WINDOW:,} keys |",
+        f"| {limits.orders:,}, of {limits.order_total >> 20} MiB together; {MEMBERS} for the same",
+        f"and {OF_PREFIX} for one prefix",
+        f"in {IDLE_SECONDS / 60:g} minutes | {BUILDS} for an address or a user, {ALL_BUILDS:,} for",
+    )
+    own = (f"| {MOST_LISTED:,} keys", f"{LONGEST_ANSWER >> 10} KiB", f"{LONGEST_STRING:,} bytes")
+    settings = (ROOT / "docs/reference/settings.md").read_text()
+    assert [text for text in both if text not in settings] == []
+    assert [text for text in (*both, *own) if text not in guide] == []
 
 
 @pytest.mark.parametrize(("name", "least"), [("users.md", 8), ("clients.md", 4)])

@@ -26,8 +26,8 @@ def test_the_conversations_are_so() -> None:
         count = sum(name[0] == letter for name in opaque.values())
         return f'"{found[1]}":"{opaque.setdefault(found[2], f"{letter}{count + 1}")}"'
 
-    first, second = blocks(PAGE, "conversation")
-    for text in (first, second):
+    first, second, queries = blocks(PAGE, "conversation")
+    for text in (first, second, queries):
         line = node.tcp()
         line.send("hello v1")
         for exchange in text.split("→ ")[1:]:
@@ -35,5 +35,6 @@ def test_the_conversations_are_so() -> None:
             for real, name in opaque.items():
                 request = request.replace(f'"{name}"', f'"{real}"')
             got = re.sub(r'"(version|position)":"(.*?)"', short, line.ask(request))
+            got = re.sub(r'"query [0-9a-f]+"', '"W1"', got)
             assert got.replace('{"jsonrpc":"2.0",', "← {") == answers
         line.close()
