@@ -32,7 +32,7 @@ none."""
 _RESULTS: Final[dict[str, Any]] = {
     "version": {"type": ["string", "null"]},
     "values": {"type": "array", "items": {"type": ["integer", "null"]}},
-    "removed": {"type": "integer"},
+    "removed": {"type": ["integer", "null"]},
     "more": {"type": "boolean"},
 }
 """The members of results that have a type; any other is any JSON value."""
