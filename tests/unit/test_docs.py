@@ -16,7 +16,7 @@ from nuntwist.database.limits import OUTPUT_LIMIT, Limits
 from nuntwist.database.member_order import LONGEST_STRING
 from nuntwist.database.queries import MOST_IN_WINDOW
 from nuntwist.dialects.classic.commands import BY_WORD, TABLE
-from nuntwist.engine.order_cache import IDLE_SECONDS, LEAST_WORK, OF_KEY, WORK
+from nuntwist.engine.order_cache import IDLE_SECONDS, OF_KEY, WORK
 from nuntwist.net.limits import PolicySettings
 from nuntwist.operations.reads import LONGEST_ANSWER, MOST_LISTED
 from nuntwist.testing import EPOCH_2026, LineConnection, MemoryNode
@@ -93,7 +93,6 @@ def test_the_limits_of_queries_are_those_of_the_code() -> None:
         f"| {limits.windows}, each of {MOST_IN_WINDOW:,} keys |",
         f"| {limits.orders:,} of {limits.order_total >> 20} MiB together, and {OF_KEY} that have",
         f"| {WORK:,} keys in {IDLE_SECONDS / 60:g} minutes for an address or a user",
-        f"A build counts for {LEAST_WORK} keys more",
     )
     own = (f"| {MOST_LISTED:,} keys", f"{LONGEST_ANSWER >> 10} KiB", f"{LONGEST_STRING:,} bytes")
     settings = (ROOT / "docs/reference/settings.md").read_text()
