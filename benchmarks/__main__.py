@@ -15,6 +15,7 @@ from benchmarks import (
     durability,
     failover,
     fanout,
+    growth,
     hostile,
     lag,
     memory,
@@ -44,6 +45,7 @@ GROUPS = (
     "hostile",
     "reconnect",
     "processor",
+    "growth",
     *pages.GROUPS,
 )
 SETS: dict[str, Callable[[Bench], Iterator[Row]]] = {
@@ -129,6 +131,8 @@ def stages(bench: Bench, groups: set[str]) -> Iterator[Iterator[Row]]:
         yield reconnect.run(bench)
     if "processor" in groups:
         yield processor.run(bench)
+    if "growth" in groups:
+        yield growth.run(bench)
     yield from (pages.run(bench, name) for name in pages.GROUPS if name in groups)
     for name, group in SETS.items():
         if name in groups:
@@ -221,7 +225,8 @@ def _write(
         HISTORY.mkdir(exist_ok=True)
         (HISTORY / f"{options.keep}.json").write_text(encoded)
     if options.plot:
-        say(plot.draw(rows, options.plot))
+        draw = plot.draw_growth if options.only == {"growth"} else plot.draw
+        say(draw(rows, options.plot))
 
 
 if __name__ == "__main__":

@@ -8,7 +8,7 @@ import tarfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from benchmarks import processor, throughput
+from benchmarks import growth, processor, throughput
 from benchmarks.bench import Bench
 from benchmarks.figures import Row
 
@@ -48,3 +48,5 @@ def run(bench: Bench, earlier: Path, name: str, groups: set[str]) -> Iterator[Ro
             yield from throughput.run(bench, ours, theirs, groups)
     if "processor" in groups:
         yield from processor.beside(bench, earlier)
+    if "growth" in groups:
+        yield from growth.run(bench, earlier)

@@ -44,7 +44,8 @@ def processor_seconds(node: Node) -> float:
     return time.clock_gettime(clock.value)
 
 
-def _cost(nodes: Sequence[Node], work: Callable[[], object], operations: int) -> float:
+def cost(nodes: Sequence[Node], work: Callable[[], object], operations: int) -> float:
+    """Do some work; return the microseconds that the nodes took for each of its operations."""
     before = sum(map(processor_seconds, nodes))
     work()
     return (sum(map(processor_seconds, nodes)) - before) * 1e6 / operations
@@ -136,7 +137,7 @@ def _commands(
             # A number that comes again is refused, so each turn has new sessions.
             with closing_all(connect(nodes[-1], clients)) as opened:
                 channels = [Channel(one, batches, at * each, each) for at, one in enumerate(opened)]
-                return _cost(nodes, partial(bench.engine.drive, channels, 3600.0), len(requests))
+                return cost(nodes, partial(bench.engine.drive, channels, 3600.0), len(requests))
 
         yield turn
 
@@ -172,7 +173,7 @@ def _deliveries(watch: Callable[[Node], tuple[list[socket.socket], Ring]]) -> Lo
             channels = [Channel(writer, once(node.dialect.set(b"fan/1", value_of(1))))]
             channels += [Channel(watcher, event) for watcher in watchers]
             yield partial(
-                _cost, nodes, partial(bench.engine.deliver, channels, rounds), rounds * WATCHERS
+                cost, nodes, partial(bench.engine.deliver, channels, rounds), rounds * WATCHERS
             )
 
     return load
@@ -231,20 +232,25 @@ FORWARDED: dict[str, tuple[str, Load]] = {
 # -- rows ------------------------------------------------------------------------------------------
 
 
+def take_turns(turns: Sequence[Turn], rounds: int) -> list[Side]:
+    """Run some turns in rotation; return the figures of each."""
+    figures: list[list[float]] = [[] for _ in turns]
+    order = list(zip(turns, figures, strict=True))
+    for _ in range(rounds + 1):
+        for turn, kept in order:
+            kept.append(turn())
+        # The load that goes first may find colder caches.
+        order.reverse()
+    # The first turn only warms the node up.
+    return [Side(kept[1:]) for kept in figures]
+
+
 def _row(bench: Bench, name: str, title: str, *players: tuple[Load, Sequence[Node]]) -> Row:
     """Let loads take turns, each on its own nodes."""
     bench.say(f"processor time: {name}")
-    costs: list[list[float]] = [[] for _ in players]
     with ExitStack() as prepared:
         turns = [prepared.enter_context(load(bench, nodes)) for load, nodes in players]
-        order = list(zip(turns, costs, strict=True))
-        for _ in range(bench.settings.rounds + 1):
-            for turn, kept in order:
-                kept.append(turn())
-            # The load that goes first may find colder caches.
-            order.reverse()
-    # The first turn only warms the node up.
-    return Row(name, title, "µs", *(Side(kept[1:]) for kept in costs))
+        return Row(name, title, "µs", *take_turns(turns, bench.settings.rounds))
 
 
 def run(bench: Bench) -> Iterator[Row]:
