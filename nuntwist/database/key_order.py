@@ -3,7 +3,7 @@
 The order is a cache: it follows from the dictionaries of the database, and is in no log and no
 snapshot. An overwrite does not touch it. Keys that come or go are collected and join it in batches,
 which is faster than one by one, and a read first adds those that wait. After a snapshot was loaded
-the order is built in slices, a shard after the other, while writes go on.
+the order is built in slices, while writes go on.
 
 *Followers* are told of each write below a prefix. Orders by a member, windows and long listings
 keep themselves current that way.
@@ -11,8 +11,9 @@ keep themselves current that way.
 
 from __future__ import annotations
 
+from bisect import bisect
 from collections.abc import Iterator, Sequence
-from itertools import islice
+from itertools import chain, islice
 from typing import Final, Protocol
 
 from sortedcontainers import SortedList
@@ -22,9 +23,20 @@ from nuntwist.values import KEY, VALUE, Op, freeze_heap
 
 BATCH: Final = 500
 """Items that are added to an order, or read from it, in one step: one to three milliseconds."""
-_FREEZE_AFTER: Final = 200_000
+_FREEZE_AFTER: Final = 10_000
 """Additions after which the lists of an order are hidden from the garbage collector. It would take
-50 ms to walk a million items, and they hold no cycles."""
+50 ms to walk a million items, and they hold no cycles. The number is small, because lists that fill
+at the same pace are all split, and so replaced by new ones, at about the same time."""
+_SAMPLE: Final = 4
+"""One in this many keys of the first shard begins a bucket of the build. So a bucket has 256 keys
+on average, and rarely over 2,500."""
+
+
+class _Items(SortedList[bytes]):
+    """A sorted list with short sublists. An insertion among a million takes a quarter less time."""
+
+    # The type stubs call it final, but the library reads it from the instance.
+    DEFAULT_LOAD_FACTOR = 250  # type: ignore[misc]
 
 
 class Follower(Protocol):
@@ -41,7 +53,7 @@ class Order:
     """
 
     def __init__(self) -> None:
-        self._items: SortedList[bytes] = SortedList()
+        self._items = _Items()
         self._added = 0
         self.is_complete = False
 
@@ -105,6 +117,8 @@ class KeyOrder(Order):
         self._waiting: dict[bytes, bool] = {}
         # The list and the waiting keys together have all keys of this many shards.
         self._covered = len(shards)
+        # The steps of the build, once it has begun. All callers of `build` share them.
+        self._steps: Iterator[None] | None = None
         self._lengths: dict[int, int] = {}
         self.followers: dict[bytes, dict[Follower, None]] = {}
         self.listings = 0
@@ -147,25 +161,46 @@ class KeyOrder(Order):
         """Stop keeping the order until it is built again. A database that no client uses yet is
         loaded faster without it."""
         if self._covered:
-            self._items, self._waiting = SortedList(), {}
-            self._covered, self.is_complete = 0, False
+            self._items, self._waiting = _Items(), {}
+            self._covered, self._steps, self.is_complete = 0, None, False
 
     def build(self) -> Iterator[None]:
         """Complete the order, a slice a step. Several callers may take turns."""
-        left = 0
         while not self.is_complete:
-            waiting = self._waiting
-            if waiting:
-                # A step also takes what has come since the last one, so that the build ends.
-                count = min(len(waiting), BATCH + max(0, len(waiting) - left))
-                self._merge(dict([waiting.popitem() for _ in range(min(count, 4 * BATCH))]))
-            elif self._covered < len(self._shards):
-                for op in self._shards[self._covered].values():
+            self._steps = self._steps or chain(self._sort_shards(), self._add_waiting())
+            if next(self._steps, True):
+                self._steps, self.is_complete = None, True
+            yield None
+
+    def _sort_shards(self) -> Iterator[None]:
+        """Fill the list by a sample sort, because appending is much faster than inserting.
+
+        The keys are dealt into buckets, and these are sorted one by one. The bounds of the buckets
+        come from the first shard, which is a random sample of the keys.
+        """
+        bounds = sorted(islice(self._shards[0], 0, None, _SAMPLE))
+        buckets: list[list[bytes]] = [[] for _ in range(len(bounds) + 1)]
+        while self._covered < len(self._shards):
+            # From now on, the keys that come to this shard or leave it are noted as waiting.
+            entries = list(self._shards[self._covered].values())
+            self._covered += 1
+            for start in range(0, len(entries), 2 * BATCH):
+                for op in entries[start : start + 2 * BATCH]:
                     if op[VALUE] is not None and not op[KEY].startswith(self._left_out):
-                        waiting[op[KEY]] = True
-                self._covered += 1
-            else:
-                self.is_complete = True
+                        buckets[bisect(bounds, op[KEY])].append(op[KEY])
+                yield None
+            self._count_additions(len(entries))
+        for bucket in buckets:
+            self._merge(dict.fromkeys(bucket, True))
+            bucket.clear()
+            yield None
+
+    def _add_waiting(self) -> Iterator[None]:
+        left = len(self._waiting)
+        while waiting := self._waiting:
+            # A step also takes what has come since the last one, so that the build ends.
+            count = min(len(waiting), BATCH + max(0, len(waiting) - left), 4 * BATCH)
+            self._merge(dict([waiting.popitem() for _ in range(count)]))
             left = len(waiting)
             yield None
 

@@ -122,7 +122,8 @@ class Watches:
         if not are_few:
             if (unsorted := self.orders.when_sorted(database)) is not None:
                 return unsorted.addCallback(lambda _: self._watch(client, wanted, position))
-            are_few = database.order.count(patterns.ranges()) < STEP_KEYS
+            # A count would make the order keep positions, and that slows down each new key.
+            are_few = len(database.order.scan(patterns.ranges(), STEP_KEYS)) < STEP_KEYS
         self._subscribe(client, wanted)
         is_reset = True
 

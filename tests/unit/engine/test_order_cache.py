@@ -75,6 +75,20 @@ def test_orders_are_right_after_writes_during_their_build(
     assert by_value.scan(EVERYTHING, 9_000) == items
 
 
+def test_callers_share_a_build_and_a_load_begins_it_again() -> None:
+    database, keys = Database(1, b"d", b"none"), [b"%d" % number for number in range(4_000)]
+    database.load([(b"1", 0, 1, 1, SET, 1, key) for key in keys[:2_000]])
+    first, second = database.order.build(), database.order.build()
+    for _ in range(20):
+        next(first)
+        next(second)
+    assert not database.order.is_complete
+    database.load([(b"1", 0, 1, 1, SET, 1, key) for key in keys[2_000:]])
+    for _ in zip(first, second, strict=False):
+        pass
+    assert database.order.scan(EVERYTHING, 9_000) == sorted(keys)
+
+
 def test_requests_wait_while_the_keys_are_sorted_after_a_start() -> None:
     node, database = filled(keys_at_once=10)
     page, classic = node.page("board"), node.admin("use-db board tok")
