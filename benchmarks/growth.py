@@ -32,6 +32,7 @@ ROOM = 20
 SMALL, MIDDLE = 1_000, 100_000
 """The keys of the two smaller nodes. The large one has ``Settings.keys``."""
 TURN_SECONDS = 0.05
+STARTS = 3
 WRITERS = 20
 SETS_A_PAGE = 3_200
 """A page opens a room after this many sets."""
@@ -225,10 +226,10 @@ def _build(node: Node, name: str, title: str, query: dict[str, Any]) -> Iterator
     yield Row(f"growth-{name}-clock", "  the same by the clock", "ms", Side([max(waits)]))
 
 
-def _restart(node: Node, number: signal.Signals) -> Side:
+def _restart(node: Node, number: signal.Signals) -> float:
     node.stop(number)
     node.start()
-    return Side([processor_seconds(node)])
+    return processor_seconds(node)
 
 
 def _starts(bench: Bench, large: Sequence[_Filled]) -> Iterator[Row]:
@@ -238,7 +239,8 @@ def _starts(bench: Bench, large: Sequence[_Filled]) -> Iterator[Row]:
         ("stopped", "a stop", signal.SIGTERM),
     ):
         bench.say(f"growth: start after {words}")
-        sides = [_restart(filled.node, number) for filled in reversed(large)]
+        rounds = [[_restart(one.node, number) for one in reversed(large)] for _ in range(STARTS)]
+        sides = [Side(seconds) for seconds in zip(*rounds, strict=True)]
         yield Row(f"growth-start-{name}", f"Start after {words}", "s", *reversed(sides))
     query = {"pattern": "rooms/*", "limit": 1}
     yield from _build(large[0].node, "sort", "Then the order of keys is built", query)
@@ -350,5 +352,5 @@ def run(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
         # A start also drops the order by votes, which each write would have to update.
         yield from _starts(bench, large)
         if earlier is not None:
-            yield from _writes(bench, *large)
+            yield from _writes(bench, large[0], large[1])
             yield from _writes(bench, plain, middle[1], "-middle")
