@@ -24,7 +24,7 @@ from nuntwist.values import KEY, VALUE, Op, freeze_heap
 BATCH: Final = 500
 """Items that are added to an order, or read from it, in one step: one to three milliseconds."""
 _FREEZE_AFTER: Final = 10_000
-"""Additions after which the lists of an order are hidden from the garbage collector. It would take
+"""Growth after which the lists of an order are hidden from the garbage collector. It would take
 50 ms to walk a million items, and they hold no cycles. The number is small, because lists that fill
 at the same pace are all split, and so replaced by new ones, at about the same time."""
 _SAMPLE: Final = 4
@@ -54,7 +54,7 @@ class Order:
 
     def __init__(self) -> None:
         self._items = _Items()
-        self._added = 0
+        self._frozen_size = 0
         self.is_complete = False
 
     def key_of(self, item: bytes) -> bytes:
@@ -94,10 +94,11 @@ class Order:
                 self._items.pop()
             yield None
 
-    def _count_additions(self, count: int) -> None:
-        self._added += count
-        if self._added > _FREEZE_AFTER:
-            self._added = 0
+    def _note_size(self, size: int) -> None:
+        # Only growth counts. A freeze also keeps the cycles of other code in the process that are
+        # alive at that moment, so it must not recur while the data stay the same size.
+        if size > self._frozen_size + _FREEZE_AFTER:
+            self._frozen_size = size
             freeze_heap()
 
 
@@ -189,7 +190,8 @@ class KeyOrder(Order):
                     if op[VALUE] is not None and not op[KEY].startswith(self._left_out):
                         buckets[bisect(bounds, op[KEY])].append(op[KEY])
                 yield None
-            self._count_additions(len(entries))
+            self._note_size(sum(map(len, buckets)))
+        self._frozen_size = 0
         for bucket in buckets:
             self._merge(dict.fromkeys(bucket, True))
             bucket.clear()
@@ -218,4 +220,4 @@ class KeyOrder(Order):
                 add(key)
             else:
                 discard(key)
-        self._count_additions(len(changed))
+        self._note_size(len(self._items))

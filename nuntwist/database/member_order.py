@@ -141,7 +141,7 @@ class MemberOrder(Order):
     def _add(self, item: bytes) -> None:
         self._items.add(item)
         self.size += EACH + len(item)
-        self._count_additions(1)
+        self._note_size(len(self._items))
 
     def build(self, weight: int = 1) -> Iterator[int]:
         """Read the keys, a slice a step. The order of the keys must be complete.

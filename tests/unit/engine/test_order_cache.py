@@ -89,6 +89,16 @@ def test_callers_share_a_build_and_a_load_begins_it_again() -> None:
     assert database.order.scan(EVERYTHING, 9_000) == sorted(keys)
 
 
+def test_only_growth_freezes_the_heap(monkeypatch: pytest.MonkeyPatch) -> None:
+    database, freezes = Database(1, b"d", b"none"), list[None]()
+    monkeypatch.setattr(key_order, "_FREEZE_AFTER", 100)
+    monkeypatch.setattr(key_order, "freeze_heap", lambda: freezes.append(None))
+    for number in range(5_000):
+        database.store((b"1", 0, 1, 1, SET, 1, b"%d" % number))
+        database.store((None, -1, 1, 1, REMOVE, 1, b"%d" % (number - 600)))
+    assert len(freezes) == 1
+
+
 def test_requests_wait_while_the_keys_are_sorted_after_a_start() -> None:
     node, database = filled(keys_at_once=10)
     page, classic = node.page("board"), node.admin("use-db board tok")
