@@ -23,5 +23,7 @@ same log has the same state.
   computes the checksum that the nodes of a set compare
 - ``clock_skew``             warns if the clocks of two nodes differ
 
+Which orders exist, and their limits, is decided in :mod:`nuntwist.engine.order_cache`.
+
 Read ``database`` first, then ``catalogue``. Nothing here reads a clock, a file or a socket.
 """

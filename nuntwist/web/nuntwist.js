@@ -640,7 +640,9 @@ export class Database {
    * @param {string} pattern @param {Omit<Query, "last"> & {signal?: AbortSignal}} [options]
    * @returns {Promise<{entries: Map<string, any>, prefixes: Map<string, number>, next?: string}>} */
   async query(pattern, options) {
-    const { entries, prefixes, next } = await this.#call("get", { pattern, ...options });
+    if ("count" in (options ?? {})) throw failure("invalid", "`count` is a method of its own");
+    const params = { pattern, ...options, after: options?.after ?? undefined };
+    const { entries, prefixes, next } = await this.#call("get", params);
     const pairs = entries.map((/** @type {any} */ { key, value }) => [key, value]);
     return { entries: new Map(pairs), prefixes: levelsOf(prefixes), next };
   }

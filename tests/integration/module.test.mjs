@@ -247,7 +247,8 @@ test("queries, levels, and the removal of a pattern", async () => {
   const page = open(), levels = [];
   await page.transaction(["a/1", "a/2", "b", "c/1"].map((key, value) => ({ key: `tree/${key}`, value })));
   page.watch("tree/*", { shallow: true }, (keys, _, prefixes) => levels.push(`${[...keys]} ${[...prefixes]}`));
-  const first = await page.query("tree/*", { order_by: ".", from: 1, limit: 2 });
+  const first = await page.query("tree/*", { order_by: ".", from: 1, limit: 2, after: null });
+  await fails(page.query("tree/*", { count: true }), "invalid");
   assert.deepEqual([...first.entries], [["tree/a/2", 1], ["tree/b", 2]]);
   const rest = await page.query("tree/*", { order_by: ".", after: first.next });
   assert.deepEqual([[...rest.entries], rest.next], [[["tree/c/1", 3]], undefined]);
