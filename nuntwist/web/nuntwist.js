@@ -938,12 +938,14 @@ export class Database {
    * @param {string[]} names several patterns, or one live query @param {string} [since] */
   async #fetch(names, since = "") {
     const sources = names.map((one) => /** @type {Source} */ (this.#sources.get(one)));
-    const [{ query, hasState, isKnown }] = sources;
+    const [{ pattern, query, hasState, isKnown }] = sources;
     const state = { names, keys: new Set(), isResumed: isKnown };
     this.#arriving.add(state);
     try {
-      // A listener needs no keys, so it begins at the present position.
-      if (!hasState && !isKnown) since = (await this.#ask("watch", { patterns: [] })).position;
+      if (!hasState && !isKnown && pattern.endsWith("*")) {
+        // A listener does not need the keys of its pattern, so it begins at the present position.
+        since = (await this.#ask("watch", { patterns: [] })).position;
+      }
       const patterns = query ? [] : names.filter((one) => this.#sources.has(one));
       const { position, reset, window } = await this.#ask("watch", { ...(query ? { query } : { patterns }), since });
       for (const key of reset ? this.#knownOf(patterns) : []) {

@@ -79,7 +79,7 @@ test("keys are ordered by code point", async () => {
   await writer.transaction(more.map((key) => ({ key, value: 1 })));
   await until(() => last.state.has(more[3]));
   equal([...last.state.keys()], more.slice(1));
-  equal(sent.filter(({ method }) => method === "get").length, 1);
+  equal(sent.filter(({ method, params }) => method === "get" || params.query).length, 1);
 });
 
 test("keys of add follow the clock of the node", async () => {
@@ -158,7 +158,7 @@ test("a page may change the values that it is given", async () => {
 });
 
 test("published values are copies", async () => {
-  const db = open(), heard = [], sender = await online(open());
+  const sender = await online(open()), db = open(), heard = [];
   db.listen("point", (key, point) => { point.x = "changed"; });
   db.listen("point", (key, point) => heard.push(point.x));
   await online(db);
@@ -308,6 +308,7 @@ test("a page leaves a node that is not current, and keeps its picture", async ()
   intercept = ({ method }) => method === refusals[0]?.[0] && unavailable(refusals.shift()[1]);
   sent.length = 0;
   sockets[0].receive({ method: "ended", params: { patterns: ["stale/*"], reason: "no primary" } });
+  await until(() => statuses.length);
   await online(db);
   equal([refusals, statuses, seen.errors, seen.calls], [[], ["offline", "online"], [], calls]);
   equal(sockets.map(({ url }) => url.includes("localhost")), [false, true, false, true, false]);
