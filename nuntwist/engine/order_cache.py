@@ -15,7 +15,6 @@ from __future__ import annotations
 
 from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
@@ -294,14 +293,12 @@ class OrderCache:
 
     def _sweep(self) -> None:
         now = self._scheduler.seconds()
+        # Writes have changed the sizes since they were counted.
+        self._size = sum(cached.order.size for cached in self._cached.values())
         for cached in list(self._cached.values()):
             if not cached.is_unused:
                 cached.used = now
-            elif cached.used < now - IDLE_SECONDS:
+            elif cached.used < now - IDLE_SECONDS or self._size > self._limits.order_total:
                 self._drop(cached)
-        # Writes have changed the sizes since they were counted.
-        self._size = sum(cached.order.size for cached in self._cached.values())
-        with suppress(CommandError):
-            self._make_room(0, 0)
         again = partial(self._scheduler.call_later, SWEEP_SECONDS, self._sweep)
         self._timer = again() if self._cached else None

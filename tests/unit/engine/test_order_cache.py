@@ -209,3 +209,12 @@ def test_a_database_may_be_dropped_while_its_order_is_built() -> None:
     (answer,) = page.messages()
     assert "error" in answer
     assert node.node.pipeline.subscriptions.total == 0
+
+
+def test_orders_that_outgrow_their_memory_are_dropped_and_no_refusal_is_counted() -> None:
+    node, database = filled(order_total=5_000)
+    page = node.page("board")
+    assert (watch(page, "new/*"), top(page, "votes", "q/99*")) == ("window", "q/999")
+    node.admin("use-db board tok", *(f"set new/{number} 1" for number in range(100)))
+    node.clock.advance(order_cache.SWEEP_SECONDS)
+    assert (orders(database), node.node.counters.orders_refused) == (1, 0)
