@@ -119,10 +119,18 @@ class Node:
             call_at_end=call_at_end,
             validated=validators.databases,
         )
-        state = self.state = pipeline.state
+        self.state = pipeline.state
+        self.orders = OrderCache(pipeline.scheduler, limits, counters)
+        self._add_services(validators)
+        self._add_operations()
+        self._add_local_access()
+
+    def _add_services(self, validators: Validators) -> None:
+        """Build the parts that write keys or act on applied operations."""
+        pipeline, catalogue, journal = self.pipeline, self.catalogue, self.journal
         scheduler, batches, connections = pipeline.scheduler, pipeline.batches, pipeline.connections
-        self.orders = OrderCache(scheduler, limits, counters)
-        # What follows from its operations.
+        state, limits, counters, stamps = self.state, self.limits, self.counters, self.stamps
+        wall, seconds, call_later = self.wall, scheduler.seconds, scheduler.call_later
         self.arbitration = Arbitration(state.feed, connections, journal, scheduler, batches, limits)
         self.access = Access(
             catalogue,
@@ -137,14 +145,14 @@ class Node:
             call_later,
         )
         self.snapshots = Snapshotter(
-            catalogue, storage, journal, scheduler, batches.commit, limits, counters
+            catalogue, self.storage, journal, scheduler, batches.commit, limits, counters
         )
         state.feed.of_drops.append(self.snapshots.drop)
         self.writer = Writer(
             catalogue, state, self.arbitration, validators, stamps, limits, counters, wall, seconds
         )
         self.expiry = Expiry(state.feed, self.writer, journal, scheduler, catalogue, wall)
-        address = info.address.encode()
+        address = self.info.address.encode()
         self.presence = Presence(pipeline, catalogue, self.expiry, address, self._reachable)
         self.login_throttle = LoginThrottle(limits.failed_logins, seconds)
         take_if_due = self.snapshots.take_if_due
@@ -155,8 +163,11 @@ class Node:
             Transfers("restore", call_later),
             partial(Restore, state, journal, scheduler, batches.commit, catalogue, take_if_due),
         )
-        self._add_operations()
-        # The code that shares its process.
+
+    def _add_local_access(self) -> None:
+        """Build what serves the code that shares the process of the node."""
+        pipeline, catalogue, journal = self.pipeline, self.catalogue, self.journal
+        scheduler, limits, info = pipeline.scheduler, self.limits, self.info
         own = partial(NodeSession, pipeline)
         self.local_requests = LocalRequests(own, catalogue, journal, self.registry, limits.line)
         calls = self.plugin_calls
@@ -164,7 +175,7 @@ class Node:
             Listening(
                 one, self.database(one.database), own, catalogue, journal, scheduler, info, calls
             )
-            for one in filter(IChangeListener.providedBy, plugins)
+            for one in filter(IChangeListener.providedBy, self.plugins)
         ]
 
     def database(self, name: str) -> LocalDatabase:
