@@ -20,4 +20,6 @@ __all__ = [*_MODULES]
 def __getattr__(name: str) -> object:
     if name not in _MODULES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    if name == "NodeService":
+        import_module("nuntwist.errors").require_unix("A node")
     return getattr(import_module(_MODULES[name]), name)

@@ -234,3 +234,17 @@ def damaged_file(error: CorruptData, where: str) -> StartError:
         f"{error}; nothing was changed: `nun-db oplog repair` says what can be done and what would"
         f" be lost; or restore {where} from a backup."
     )
+
+
+def require_unix(what: str) -> None:
+    """Refuse to go on where the files of a node cannot be locked and flushed, as on Windows.
+
+    :param what: the subject of the error message.
+    :raise StartError: if this is no Unix.
+    """
+    try:
+        import fcntl  # noqa: F401
+    except ImportError:
+        raise StartError(
+            f"{what} needs Linux, macOS or WSL; on Windows itself only the client works."
+        ) from None

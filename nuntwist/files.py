@@ -12,6 +12,7 @@ import fcntl
 import io
 import os
 import struct
+import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
 from typing import Any, BinaryIO, Final, TypeAlias
@@ -63,6 +64,26 @@ _BTIME: Final = struct.Struct("=qI")
 _BTIME_AT: Final = 80
 
 
+def flush_to_disk(descriptor: int) -> None:
+    """Flush a file or a directory, so that it survives a loss of power.
+
+    On macOS, ``fsync`` leaves the data in the cache of the drive, and only ``F_FULLFSYNC`` empties
+    that cache. Some file systems there, such as SMB, support nothing better than ``fsync``.
+
+    :raise OSError: if the flush fails.
+    """
+    full_flush: int | None = getattr(fcntl, "F_FULLFSYNC", None)
+    if full_flush is not None:
+        try:
+            fcntl.fcntl(descriptor, full_flush)
+            return
+        except OSError as error:
+            # After any other error the data may be lost, and a second flush would hide that.
+            if error.errno not in (errno.ENOTSUP, errno.EINVAL, errno.ENOTTY):
+                raise
+    os.fsync(descriptor)
+
+
 class DiskHandle(io.FileIO):
     """A file that is open for appending, without a buffer. All methods raise OSError."""
 
@@ -97,12 +118,12 @@ class DiskHandle(io.FileIO):
         """Ask the system to begin writing the file to the disk, so that ``sync`` has little left to
         do. Without that a flush of 100 MB takes 80 ms and blocks other writes; with it, 3 ms.
         """
-        if hasattr(os, "posix_fadvise"):
+        if sys.platform != "darwin" and hasattr(os, "posix_fadvise"):
             os.posix_fadvise(self.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
     def sync(self) -> None:
         """Flush the file to the disk. If that fails, any of its data may be missing there."""
-        os.fsync(self.fileno())
+        flush_to_disk(self.fileno())
 
 
 class DiskFiles:
@@ -234,7 +255,7 @@ class DiskFiles:
 def _sync_directory(path: str) -> None:
     descriptor = os.open(path, os.O_RDONLY)
     try:
-        os.fsync(descriptor)
+        flush_to_disk(descriptor)
     finally:
         os.close(descriptor)
 

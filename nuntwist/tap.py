@@ -37,7 +37,7 @@ from twisted.python.logfile import LogFile
 
 from nuntwist import __version__
 from nuntwist.config import SETTINGS, NodeConfig, every_interface, make_config
-from nuntwist.errors import StartError
+from nuntwist.errors import StartError, require_unix
 from nuntwist.logs import LineWriter, make_observer, renderer, write_unbuffered
 from nuntwist.settings import Setting
 
@@ -176,6 +176,7 @@ def make_tac_service(arguments: Sequence[str]) -> IService:
 
 def _make(options: Mapping[str, str | None], twistd: TwistdSettings) -> IService:
     try:
+        require_unix("A node")
         config = make_config(options, os.environ)
         # Import late, because --help and errors about settings do not need the node.
         from nuntwist.server.service import NodeProgram

@@ -33,7 +33,7 @@ import click
 
 from nuntwist import __version__
 from nuntwist.cli.output import complain, flush, shown
-from nuntwist.errors import NuntwistError
+from nuntwist.errors import NuntwistError, require_unix
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
@@ -64,6 +64,8 @@ _SUBCOMMANDS: Final = {
     "help": ("help", "Explain a subcommand"),
 }
 """Where each subcommand is (module:function), and what ``--help`` says of it."""
+_NEED_UNIX: Final = ("start", "transfer", "import_data", "oplog")
+"""The modules that use the file handling of a node."""
 _COMPLETE: Final = "_NUN_DB_COMPLETE"
 """The variable by which the script of a shell asks for completions."""
 
@@ -78,6 +80,8 @@ class _Subcommands(click.Group):
         module, _, function = _SUBCOMMANDS.get(name, ("", ""))[0].partition(":")
         if not function:
             return super().get_command(context, name)
+        if module in _NEED_UNIX:
+            require_unix("A node" if name == "start" else f"nun-db {name}")
         command: click.Command = getattr(import_module(f"nuntwist.cli.{module}"), function)
         return command
 

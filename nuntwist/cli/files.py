@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterator
 from typing import IO, Any, Final
 
 from nuntwist.cli.output import CliError, shown, write
-from nuntwist.files import DiskFiles
+from nuntwist.files import DiskFiles, flush_to_disk
 
 STANDARD: Final = "-"
 S3: Final = "s3://"
@@ -61,7 +61,7 @@ def _replace_file(path: str, name: str, force: bool) -> Iterator[Write]:
         with os.fdopen(descriptor, "wb") as file:
             yield file.write
             file.flush()
-            os.fsync(descriptor)
+            flush_to_disk(descriptor)
         _check_free(path, name, force)
         os.rename(temporary, path)
     except BaseException:

@@ -162,13 +162,15 @@ class Identity:
     def record_start(self, boot: str, flushed: bool, is_alone: bool) -> None:
         """Record a start, and mark the log as incomplete if the machine may have lost writes.
 
-        :param boot: boot id of the machine; empty if it is not known.
+        :param boot: boot id of the machine. If it is empty, as on macOS, a crash of the process
+            cannot be told from a loss of power, and counts as one.
         :param flushed: whether the log is flushed before the node answers.
         :param is_alone: whether it runs without other nodes.
         :raise OSError: if it could not be written.
         """
         hard_state = self.hard_state
-        lost = not hard_state.clean and bool(boot) and boot != hard_state.boot and not flushed
+        is_same_boot = bool(boot) and boot == hard_state.boot
+        lost = not hard_state.clean and not is_same_boot and not flushed
         incomplete, own_data = hard_state.incomplete or lost, hard_state.own_data or is_alone
         self.save(boot=boot, clean=False, incomplete=incomplete, own_data=own_data)
 

@@ -47,6 +47,8 @@ BULK_READS = 8
 """How many connections with much input one iteration reads, which takes about 3 ms. Reading
 thousands of them would take half a second and delay every client. So they take turns, after the
 connections with little input."""
+_READABLE = 1
+"""``select.EPOLLIN``, a name that exists only on Linux."""
 
 
 class CountedTransport:
@@ -264,7 +266,7 @@ class FastLoop:
         bulk: list[int] = []
         for descriptor, event in events:
             selectable = selectables.get(descriptor)
-            if event == select.EPOLLIN and type(selectable) is FastTransport:
+            if event == _READABLE and type(selectable) is FastTransport:
                 if selectable.expected == LARGE_READ:
                     bulk.append(descriptor)
                     continue

@@ -41,9 +41,13 @@ LINGER_SECONDS: Final = 1.0
 """How long a connection is read after the node has closed its own side."""
 CLOSING_SECONDS: Final = 15.0
 """How long a closed connection stays open while the client takes nothing of what is left for it."""
-KEEP_ALIVE: Final = (("TCP_KEEPIDLE", 30), ("TCP_KEEPINTVL", 10), ("TCP_KEEPCNT", 3))
-"""When the system probes a silent client (seconds), the time between probes (seconds), and their
-number. Its own defaults take over two hours."""
+KEEP_ALIVE: Final = (
+    ("TCP_KEEPIDLE" if hasattr(socket, "TCP_KEEPIDLE") else "TCP_KEEPALIVE", 30),
+    ("TCP_KEEPINTVL", 10),
+    ("TCP_KEEPCNT", 3),
+)
+"""When the system probes a silent client (seconds; macOS has another name for this option), the
+time between probes (seconds), and their number. Its own defaults take over two hours."""
 VANISHED_MS: Final = 60_000
 """Milliseconds after which the system drops a client that does not acknowledge or read its data.
 Keep-alive probes do not cover this, because none are sent while data is in flight."""

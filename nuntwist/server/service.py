@@ -29,6 +29,7 @@ from typing import Any, NoReturn
 from twisted.application.service import IService, Service
 from twisted.internet.defer import Deferred, inlineCallbacks, succeed
 from twisted.internet.protocol import Factory
+from twisted.internet.selectreactor import SelectReactor
 from twisted.internet.task import LoopingCall, deferLater
 from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
@@ -90,6 +91,10 @@ TICK_SECONDS = 1.0
 """How often the log is told that time has passed."""
 OPEN_FILES = 200
 """Files that a node may need to open, without the connections of clients."""
+SELECT_FILES = 1024
+"""``FD_SETSIZE``: ``select``, which Twisted uses on macOS, fails for a descriptor from here on."""
+DARWIN_OPEN_MAX = 10_240
+"""The limit of open files that every version of macOS grants."""
 GRACE_SECONDS = 5.0
 """How long a stop waits for clients to read their last answers."""
 
@@ -168,30 +173,33 @@ class NodeService(Service):
             self._log.warn("{warning}", warning=warning)
 
     def _allowed_connections(self) -> int:
-        """The configured limit of connections, or fewer if the process may not open so many
-        files.
-        """
+        """The configured limit of connections, or fewer if the process cannot serve so many."""
         most = self.config.max_connections
         # A snapshot opens a file for each partition.
         own = max(OPEN_FILES, OPEN_FILES // 2 + self.config.s3_number_of_partitions)
         wanted = most + own
-        soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-        if soft == resource.RLIM_INFINITY or soft >= wanted:
+        watchable = (
+            min(wanted, SELECT_FILES) if isinstance(self._reactor, SelectReactor) else wanted
+        )
+        allowed = _raise_file_limit(watchable)
+        if allowed == wanted:
             return most
-        allowed = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
-        with contextlib.suppress(OSError, ValueError):
-            resource.setrlimit(resource.RLIMIT_NOFILE, (allowed, hard))
-            soft = allowed
-        if soft >= wanted:
-            return most
-        fitting = max(1, soft - own)
+        fitting = max(1, allowed - own)
+        if allowed < watchable:
+            reason, remedy = "this process may open", f"ulimit -n {wanted}"
+        else:
+            reason, remedy = (
+                "Twisted's select reactor can watch",
+                "another reactor (twistd --reactor)",
+            )
         self._log.info(
-            "this process may open {allowed} files, so {fitting} connections are allowed and not"
-            " {most} (NUN_MAX_CONNECTIONS); ulimit -n {wanted} allows them",
-            allowed=soft,
+            "{reason} {allowed} files, so {fitting} connections are allowed and not {most}"
+            " (NUN_MAX_CONNECTIONS); {remedy} allows them",
+            reason=reason,
+            allowed=allowed,
             fitting=fitting,
             most=most,
-            wanted=wanted,
+            remedy=remedy,
         )
         return fitting
 
@@ -599,6 +607,21 @@ class NodeProgram(NodeService):
         self._log.info("stopping on {name}", name=name)
         if self._reactor.running:
             self._reactor.stop()
+
+
+def _raise_file_limit(wanted: int) -> int:
+    """Raise the soft limit of open files; return how many of ``wanted`` the process may open."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if soft == resource.RLIM_INFINITY or soft >= wanted:
+        return wanted
+    allowed = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
+    # macOS reports no hard limit, but refuses more than a limit of the kernel.
+    for attempt in (allowed, min(allowed, DARWIN_OPEN_MAX)):
+        if attempt > soft:
+            with contextlib.suppress(OSError, ValueError):
+                resource.setrlimit(resource.RLIMIT_NOFILE, (attempt, hard))
+                return attempt
+    return soft
 
 
 def _limits(config: NodeConfig) -> Limits:

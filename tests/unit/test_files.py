@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import errno
+import fcntl
+import os
 
 import pytest
 
 from nuntwist.errors import StartError
-from nuntwist.files import MemoryFiles, Stopped, replace_durably, write_all
+from nuntwist.files import MemoryFiles, Stopped, flush_to_disk, replace_durably, write_all
 
 
 @pytest.fixture
@@ -166,3 +168,29 @@ def test_a_replacement_that_fails_leaves_the_old_one(files: MemoryFiles, operati
         replace_durably(files, "a", b"new")
     files.failing.clear()
     assert read(files, "a") == b"old"
+
+
+@pytest.mark.parametrize(
+    ("error", "calls"),
+    [(None, ["full"]), (errno.ENOTSUP, ["full", "fsync"]), (errno.EIO, ["full", "raised"])],
+)
+def test_a_flush_on_macos_falls_back_to_fsync_only_where_a_full_flush_is_not_supported(
+    monkeypatch: pytest.MonkeyPatch, error: int | None, calls: list[str]
+) -> None:
+    made = []
+
+    def control(descriptor: int, command: int) -> None:
+        assert (descriptor, command) == (7, 51)
+        made.append("full")
+        if error:
+            raise OSError(error, os.strerror(error))
+
+    with monkeypatch.context() as patch:
+        patch.setattr(fcntl, "F_FULLFSYNC", 51, raising=False)
+        patch.setattr(fcntl, "fcntl", control)
+        patch.setattr(os, "fsync", lambda _: made.append("fsync"))
+        try:
+            flush_to_disk(7)
+        except OSError:
+            made.append("raised")
+    assert made == calls

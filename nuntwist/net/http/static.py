@@ -14,7 +14,6 @@ on some ``Range`` headers.
 
 from __future__ import annotations
 
-import mimetypes
 import os
 import re
 import stat
@@ -40,21 +39,62 @@ PIECE: Final = 64 << 10
 PIECES_A_TURN: Final = 8
 """The pieces that all downloads together send in one turn of the reactor, so that many downloads
 do not delay other clients."""
-TYPES: Final = {
-    # A new instance has Python's own table, without the entries of this machine.
-    **mimetypes.MimeTypes().types_map[True],
-    ".js": "text/javascript",
-    ".mjs": "text/javascript",
-    ".map": "application/json",
-    ".md": "text/markdown",
-    ".webp": "image/webp",
-    ".ogg": "audio/ogg",
-    ".otf": "font/otf",
-    ".ttf": "font/ttf",
-    ".woff": "font/woff",
-    ".woff2": "font/woff2",
+_EXTENSIONS: Final = {
+    "application/epub+zip": "epub",
+    "application/json": "json map",
+    "application/manifest+json": "webmanifest",
+    "application/msword": "doc",
+    "application/pdf": "pdf",
+    "application/postscript": "eps ps",
+    "application/rtf": "rtf",
+    "application/vnd.apple.mpegurl": "m3u m3u8",
+    "application/vnd.ms-excel": "xls",
+    "application/vnd.ms-powerpoint": "ppt",
+    "application/wasm": "wasm",
+    "application/x-tar": "tar",
+    "application/xhtml+xml": "xhtml",
+    "application/xml": "rdf xsl",
+    "application/zip": "zip",
+    "audio/aac": "aac",
+    "audio/flac": "flac",
+    "audio/mp4": "m4a",
+    "audio/mpeg": "mp3",
+    "audio/ogg": "ogg",
+    "audio/opus": "opus",
+    "audio/x-wav": "wav",
+    "font/otf": "otf",
+    "font/ttf": "ttf",
+    "font/woff": "woff",
+    "font/woff2": "woff2",
+    "image/avif": "avif",
+    "image/bmp": "bmp",
+    "image/gif": "gif",
+    "image/heic": "heic",
+    "image/jpeg": "jpeg jpg",
+    "image/png": "png",
+    "image/svg+xml": "svg",
+    "image/tiff": "tif tiff",
+    "image/vnd.microsoft.icon": "ico",
+    "image/webp": "webp",
+    "text/calendar": "ics",
+    "text/css": "css",
+    "text/csv": "csv",
+    "text/html": "htm html",
+    "text/javascript": "js mjs",
+    "text/markdown": "md",
+    "text/plain": "srt txt",
+    "text/tab-separated-values": "tsv",
+    "text/vtt": "vtt",
+    "text/x-vcard": "vcf",
+    "text/xml": "xml",
+    "video/mp4": "mp4",
+    "video/mpeg": "mpeg mpg",
+    "video/quicktime": "mov",
+    "video/webm": "webm",
 }
-"""The content type of each file name extension."""
+TYPES: Final = {f".{one}": kind for kind, names in _EXTENSIONS.items() for one in names.split()}
+"""The content type of each file name extension. The table of ``mimetypes`` is not used, because it
+differs between versions of Python."""
 _ONE_RANGE: Final = re.compile(rb"bytes=([0-9]{0,18})-([0-9]{0,18})")
 _URL_CHARACTERS: Final = "%/?:@!$&'()*+,;="
 

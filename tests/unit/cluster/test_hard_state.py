@@ -198,3 +198,22 @@ def test_an_epoch_seen_elsewhere_is_gone_beyond(files: MemoryFiles) -> None:
 def next_epoch(identity: Identity) -> Epoch:
     identity.raise_epoch(Epoch(identity.epoch.number + 1, identity.node_id))
     return identity.epoch
+
+
+@pytest.mark.parametrize(
+    ("boots", "flushed", "incomplete"),
+    [
+        (("a", "a"), False, False),
+        (("a", "b"), False, True),
+        (("", ""), False, True),
+        (("", ""), True, False),
+    ],
+)
+def test_after_a_crash_the_log_is_complete_only_if_it_is_flushed_or_the_boot_is_known_to_go_on(
+    boots: tuple[str, str], flushed: bool, incomplete: bool
+) -> None:
+    files = MemoryFiles()
+    for boot in boots:
+        identity = Identity(files, random.Random(1))
+        identity.record_start(boot, flushed, is_alone=False)
+    assert identity.hard_state.incomplete == incomplete
