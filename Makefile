@@ -4,6 +4,8 @@
 PYTHON ?= python3
 VENV ?= .venv
 BIN := $(VENV)/bin
+# The newest release of a package may have no wheel for this machine, as on Intel Macs.
+INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check --prefer-binary
 ARGS ?=
 REV ?=
 SEEDS ?= 1000
@@ -48,7 +50,8 @@ test: $(VENV)/.test-installed
 	}; \
 	check ruff check .; \
 	check ruff format --check .; \
-	check mypy; \
+	check mypy --platform linux; \
+	check mypy --platform darwin --cache-dir .mypy_cache/darwin; \
 	check python -m pytest $(UNIT) $(COVERED) $(ARGS); \
 	check python -m pytest $(INTEGRATION) -m smoke $(ARGS); \
 	exit $$status
@@ -109,20 +112,20 @@ $(VENV)/.python:
 	touch $@
 
 $(VENV)/.run-installed: $(VENV)/.python pyproject.toml
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check -e .
+	$(INSTALL) -e .
 	touch $@
 
 # Only what is imported is compiled, then.
 $(VENV)/.test-installed: $(VENV)/.python pyproject.toml
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile -e '.[dev,s3,nats,postgres]'
+	$(INSTALL) --no-compile -e '.[dev,s3,nats,postgres]'
 	touch $@ $(VENV)/.run-installed
 
 # Without atheris, where there is none for this Python, fuzzing goes on, and says so.
 $(VENV)/.fuzz-installed: $(VENV)/.test-installed
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check -e '.[fuzz]' \
+	@$(INSTALL) -e '.[fuzz]' \
 	|| echo "atheris cannot be installed for this Python" >&2
 	touch $@
 
 $(VENV)/.bench-installed: $(VENV)/.python pyproject.toml
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check -e '.[bench]'
+	$(INSTALL) -e '.[bench]'
 	touch $@ $(VENV)/.run-installed

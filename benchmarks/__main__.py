@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import json
-import os
 import sys
 import tempfile
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -42,6 +41,7 @@ from benchmarks.bench import QUICK, Bench, Settings, choose_cores
 from benchmarks.figures import Row
 from benchmarks.load import Engine, LoadError, compile_loops
 from benchmarks.servers import Node, RedisServer, ServerError, allow_files
+from tests.support.launcher import pin
 
 TREE = Path(__file__).resolve().parent.parent
 HISTORY = TREE / "benchmarks" / "history"
@@ -203,7 +203,7 @@ def _main(options: argparse.Namespace, directory: Path) -> int:
     if cores is None:
         say("one core only: servers and generator share it, so figures are low")
     else:
-        os.sched_setaffinity(0, {cores[1]})
+        pin(0, {cores[1]})
     if allow_files(OPEN_FILES) < OPEN_FILES:
         say("the limit of open files is low (ulimit -n): 5,000 watchers may not fit")
     with_redis = RedisServer.installed() and not options.no_redis

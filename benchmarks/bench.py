@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import statistics
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -14,6 +13,7 @@ from typing import TypeAlias, TypeVar
 from benchmarks.figures import Side
 from benchmarks.load import Engine
 from benchmarks.servers import Node, Process, RedisServer
+from tests.support.launcher import own_cores
 
 AnyProcess = TypeVar("AnyProcess", bound=Process)
 
@@ -196,5 +196,5 @@ def side(samples: Sequence[Sample]) -> Side:
 
 def choose_cores() -> tuple[int, int] | None:
     """Give a core for the servers and one for the generator; None where there is one only."""
-    cores = sorted(os.sched_getaffinity(0))
+    cores = sorted(own_cores())
     return (cores[0], cores[1]) if len(cores) > 1 else None

@@ -7,7 +7,6 @@ random order. All times are processor time of the node, unless the title of a ro
 from __future__ import annotations
 
 import json
-import os
 import random
 import select
 import signal
@@ -27,6 +26,7 @@ from benchmarks.load import Channel
 from benchmarks.processor import Turn, cost, processor_seconds, take_turns, until_idle
 from benchmarks.servers import Node, ServerError, ask, closing_all
 from benchmarks.wire import NunTcp, Request, Ring, ring
+from tests.support.launcher import own_cores, pin
 
 ROOM = 20
 SMALL, MIDDLE = 1_000, 100_000
@@ -197,12 +197,12 @@ def _requests(bench: Bench, ours: Sequence[_Filled], theirs: Sequence[_Filled]) 
 def _on_core_of(node: Node) -> Iterator[None]:
     """Share the core of a node. On another core the probe may be held up while the node works on,
     and that work would count as a wait."""
-    own = os.sched_getaffinity(0)
-    os.sched_setaffinity(0, node.cores or own)
+    own = own_cores()
+    pin(0, node.cores or own)
     try:
         yield
     finally:
-        os.sched_setaffinity(0, own)
+        pin(0, own)
 
 
 def _build(node: Node, name: str, title: str, query: dict[str, Any]) -> Iterator[Row]:

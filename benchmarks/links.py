@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import multiprocessing
-import os
 import queue
 import random
 import socket
@@ -30,6 +29,7 @@ from benchmarks.processor import Turn, cost, processor_seconds, take_turns, unti
 from benchmarks.servers import DATABASE, HOST, TOKEN, Node, ServerError, ask, closing_all
 from benchmarks.throughput import fill
 from benchmarks.wire import key_of, random_sets
+from tests.support.launcher import own_cores, pin
 
 RATE = 500
 """Writes a second while their delay is measured."""
@@ -153,7 +153,7 @@ def pair(bench: Bench, keys: int, delay: float = 0.0) -> Iterator[Pair]:
     :param delay: of the line, in seconds.
     """
     with bench.node() as source, bench.made_node() as receiver, ExitStack() as end:
-        receiver.cores = os.sched_getaffinity(0)
+        receiver.cores = own_cores()
         receiver.start()
         fill(bench, source, keys)
         with source.admin_session() as run_command:
@@ -254,7 +254,7 @@ class Waits(NamedTuple):
 
 def _ping(node: Node, pipe: Connection) -> None:
     # On another core the probe may be held up while the node works on, and that would count.
-    os.sched_setaffinity(0, node.cores or os.sched_getaffinity(0))
+    pin(0, node.cores or own_cores())
     most = Waits(0.0, 0.0, 0)
     with closing_all(node.connect(1)) as (probe,):
         pipe.send(None)

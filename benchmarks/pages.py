@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import random
 import re
-import select
+import selectors
 import signal
 import socket
 import statistics
@@ -198,11 +198,11 @@ def _stalled_reader(bench: Bench, node: Node) -> Iterator[Row]:
 
 def _delays(writer: socket.socket, pages: list[socket.socket], seconds: float) -> list[float]:
     """Write 1,000 times a second; gives the seconds from each write to each of its watchers."""
-    by_number, delays = {one.fileno(): one for one in pages}, list[float]()
-    with select.epoll() as poller:
+    delays: list[float] = []
+    with selectors.DefaultSelector() as poller:
         for page in pages:
             page.sendall(fanout.PONG)
-            poller.register(page, select.EPOLLIN)
+            poller.register(page, selectors.EVENT_READ, page)
         begin = time.monotonic()
         for at in range(int(seconds * 1000)):
             time.sleep(max(0.0, begin + at / 1000 - time.monotonic()))
@@ -210,8 +210,8 @@ def _delays(writer: socket.socket, pages: list[socket.socket], seconds: float) -
             while len(delays) < (at + 1) * len(pages) // 100:
                 if time.monotonic() > begin + PATIENCE:
                     raise ServerError("a change did not arrive")
-                for number, _ in poller.poll(1.0):
-                    sent = _SENT.findall(by_number[number].recv(1 << 16))
+                for ready, _ in poller.select(1.0):
+                    sent = _SENT.findall(ready.data.recv(1 << 16))
                     delays += [time.monotonic() - float(one) for one in sent]
     return delays
 

@@ -8,7 +8,7 @@ each client, where the key that they are checked with has to be opened first.
 
 from __future__ import annotations
 
-import select
+import selectors
 import signal
 import socket
 import time
@@ -78,8 +78,7 @@ def come_back(
     :param end: the last bytes of the answers.
     :raise ServerError: one was refused, or they were not back in time.
     """
-    poller = select.epoll()
-    clients: dict[int, _Client] = {}
+    poller = selectors.DefaultSelector()
     begin = time.monotonic()
     try:
         missing, left = len(logins), logins[::-1]
@@ -88,14 +87,13 @@ def come_back(
             for _ in range(min(20, len(left))):
                 client = _Client(node.web_address, left.pop(), path, end)
                 sockets.append(client.socket)
-                clients[client.socket.fileno()] = client
-                poller.register(client.socket, select.EPOLLIN | select.EPOLLOUT)
+                poller.register(client.socket, selectors.EVENT_READ | selectors.EVENT_WRITE, client)
             if time.monotonic() > begin + PATIENCE:
                 raise ServerError(f"{missing} clients are not back after {PATIENCE} s")
-            for number, _ in poller.poll(0.0 if left else 1.0):
-                client = clients[number]
+            for ready, _ in poller.select(0.0 if left else 1.0):
+                client = ready.data
                 if client.go_on():
-                    poller.modify(client.socket, select.EPOLLIN)
+                    poller.modify(client.socket, selectors.EVENT_READ, client)
                 if client.is_back:
                     poller.unregister(client.socket)
                     missing -= 1

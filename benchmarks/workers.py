@@ -19,6 +19,7 @@ from benchmarks.load import Channel
 from benchmarks.processor import Turn, seconds_of_process, take_turns
 from benchmarks.servers import PATIENCE, Node, closing_all
 from benchmarks.wire import Ring, once, value_of
+from tests.support.launcher import pin
 
 WATCHERS = 1_000
 _WORKER = re.compile(r"takes clients, as process (\d+)")
@@ -30,7 +31,7 @@ def _turns(bench: Bench, node: Node, workers: int) -> Iterator[tuple[Turn, Turn]
     node.wait_for_start(lambda: len(_WORKER.findall(node.log)) == workers - 1, PATIENCE)
     processes = [node.pid, *map(int, _WORKER.findall(node.log))]
     for pid in processes:
-        os.sched_setaffinity(pid, range(os.cpu_count() or 1))
+        pin(pid, range(os.cpu_count() or 1))
     rounds = max(1, bench.settings.deliveries // 5 // WATCHERS)
     watchers = [pages.connect(node, "fan/*") for _ in range(WATCHERS)]
     with closing_all([*node.connect(1), *watchers]) as (writer, *_):

@@ -18,6 +18,7 @@ from hypothesis import HealthCheck, settings
 # This must precede the first import of a helper, so that its failed assertions show their values.
 pytest.register_assert_rewrite("tests.support")
 
+from tests.support import reaper  # noqa: E402
 from tests.support.cases import CAMPAIGN  # noqa: E402
 from tests.support.ports import free_ports  # noqa: E402
 
@@ -35,6 +36,12 @@ settings.register_profile(
 )
 settings.register_profile("ci", settings.get_profile("default"), derandomize=True)
 settings.load_profile("ci" if os.environ.get("CI") else "default")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Make sure that no process outlives the run. Workers of xdist share the main one's reaper."""
+    if not hasattr(config, "workerinput"):
+        config.add_cleanup(reaper.start())
 
 
 @pytest.hookimpl(trylast=True)

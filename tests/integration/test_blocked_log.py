@@ -28,6 +28,7 @@ from tests.support.harness import (
     wait_until,
     with_limits,
 )
+from tests.support.platforms import needs_proc
 from tests.support.ports import free_ports
 
 WRONG = 6_000
@@ -123,6 +124,7 @@ def fail_to_log_in(client: Lines, times: int) -> None:
         assert client.answer()[0] == b"invalid auth\n"
 
 
+@needs_proc
 def test_a_log_that_nobody_reads_does_not_stop_the_node(pipe: FullPipe, tmp_path: Path) -> None:
     with logging_to(pipe, tmp_path) as (child, ports):
         wait_until(lambda: listens(ports[2]), "the node to listen")
@@ -144,6 +146,7 @@ def test_a_log_that_nobody_reads_does_not_stop_the_node(pipe: FullPipe, tmp_path
     assert "wrong credentials" in pipe.lines()[len(before)]
 
 
+@needs_proc
 def test_a_node_whose_log_is_blocked_ends_on_sigterm(pipe: FullPipe, tmp_path: Path) -> None:
     with logging_to(pipe, tmp_path) as (child, ports):
         wait_until(lambda: listens(ports[2]), "the node to listen")
@@ -151,6 +154,7 @@ def test_a_node_whose_log_is_blocked_ends_on_sigterm(pipe: FullPipe, tmp_path: P
         assert child.wait(LIMIT) in (0, -signal.SIGTERM)
 
 
+@needs_proc
 def test_a_start_that_fails_ends_though_its_log_is_blocked(pipe: FullPipe, tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     with logging_to(pipe, tmp_path, "--dbs-dir", "file/dbs") as (child, _):

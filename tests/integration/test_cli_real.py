@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import http.client
+import os
 import re
+import shlex
 import signal
 import socket
 import subprocess
-import sys
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import jwt
+import psutil
 import pytest
 
 from tests.support.certificates import Authority
@@ -31,6 +33,7 @@ from tests.support.harness import (
     post,
     wait_until,
 )
+from tests.support.workers import state_of
 
 # -- against a node ----------------------------------------------------------------------------
 
@@ -218,15 +221,10 @@ def test_a_file_that_is_of_no_use(tmp_path: Path, content: bytes | None, part: s
 def processes_in(session: int) -> list[int]:
     """Those that are alive in a session."""
     found = []
-    for entry in Path("/proc").iterdir():
-        if not entry.name.isdigit():
-            continue
-        try:
-            fields = (entry / "stat").read_text().rpartition(")")[2].split()
-        except OSError:
-            continue
-        if int(fields[3]) == session and fields[0] != "Z":
-            found.append(int(entry.name))
+    for pid in psutil.pids():
+        with suppress(OSError):
+            if pid and os.getsid(pid) == session and state_of(pid) != psutil.STATUS_ZOMBIE:
+                found.append(pid)
     return found
 
 
@@ -300,7 +298,7 @@ def test_the_scripts_of_the_page_about_users_do_what_it_says(start: Start, tmp_p
     scripts = re.findall(r"^```sh\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
     node = start()
     node.create("board")
-    own = f'nun-db() {{ {sys.executable} -m nuntwist.cli -h {url(node)} "$@"; }}\n'
+    own = f'nun-db() {{ {shlex.join(NUN_DB)} -h {url(node)} "$@"; }}\n'
     ended = subprocess.run(
         ["bash", "-euo", "pipefail", "-c", own + "".join(scripts)],
         cwd=tmp_path,

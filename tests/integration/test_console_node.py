@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import resource
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -19,6 +18,7 @@ from tests.support.console import Console, check_accessible
 from tests.support.console import console as console  # a fixture
 from tests.support.console import node as node  # a fixture
 from tests.support.harness import PASSWORD, USER, Process, wait_until
+from tests.support.platforms import need_files
 from tests.support.replica_set import Nodes
 
 HOSTILE = "<img/src=x/onerror=alert(1)>"
@@ -55,9 +55,7 @@ def test_one_of_a_thousand_sessions_is_found_and_disconnected(console: Console) 
     node.admin("create-db many tok", "use-db many tok", f"create-user {HOSTILE} secret")
     node.admin("use-db many tok", f"set-permissions {HOSTILE} r *")
     with ExitStack() as clients:
-        # Many systems allow a process 1,024 files unless it asks for more.
-        soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-        resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, 2_048), hard))
+        need_files(1_300)
         for _ in range(1_000):
             clients.enter_context(node.select("many")).ask("watch cards/*")
         wanted = clients.enter_context(node.select("many", f"{HOSTILE} secret"))

@@ -8,10 +8,12 @@ from pathlib import Path
 
 from tests.support.fixtures import Start
 from tests.support.harness import LIMIT
+from tests.support.platforms import needs_proc
 
 HEAD = b"POST / HTTP/1.1\r\nHost: node\r\n"
 
 
+@needs_proc
 def test_requests_with_large_bodies_take_no_files(start: Start) -> None:
     node = start()
 

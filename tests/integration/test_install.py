@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -72,7 +73,7 @@ def programs(tmp_path_factory: pytest.TempPathFactory) -> Path:
         elif (ROOT / name).exists():
             shutil.copy(ROOT / name, source / name)
     commands, _ = of_the_page()
-    commands = commands.replace("python3 ", f"{sys.executable} ")
+    commands = commands.replace("python3 ", f"{shlex.quote(sys.executable)} ")
     commands = commands.replace("/opt/nuntwist", str(place / "venv"))
     quiet = "export PIP_QUIET=1 PIP_COMPILE=0 PIP_DISABLE_PIP_VERSION_CHECK=1\n"
     installed = run("sh", "-ec", quiet + commands, cwd=source)

@@ -35,6 +35,7 @@ from tests.support.harness import (
     run_to_end,
     wait_until,
 )
+from tests.support.platforms import needs_proc
 
 # -- listening -------------------------------------------------------------------------------------
 
@@ -371,6 +372,7 @@ def test_a_used_port_gives_back_what_was_taken_before_it(tmp_path: Path) -> None
         assert node.stop() == 0
 
 
+@needs_proc
 def test_a_port_that_only_root_may_have(tmp_path: Path) -> None:
     setpriv = shutil.which("setpriv")
     low = Path("/proc/sys/net/ipv4/ip_unprivileged_port_start")

@@ -11,6 +11,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
+import psutil
 import pytest
 
 from tests.support.fixtures import Start
@@ -305,17 +306,9 @@ def test_tokens_changed_by_set_are_the_tokens_from_then_on(shared: Process) -> N
 
 
 def _listening(node: Process) -> set[tuple[str, int]]:
-    """Address (hexadecimal) and port of each listening socket of a process."""
-    links = (one.readlink() for one in Path(f"/proc/{node.pid}/fd").iterdir())
-    own = {str(link)[8:-1] for link in links if str(link).startswith("socket:")}
-    found = set()
-    for table in ("tcp", "tcp6"):
-        for line in Path(f"/proc/net/{table}").read_text().splitlines()[1:]:
-            words = line.split()
-            if words[3] == "0A" and words[9] in own:
-                address, port = words[1].split(":")
-                found.add((address, int(port, 16)))
-    return found
+    """Address and port of each listening socket of a process."""
+    sockets = psutil.Process(node.pid).net_connections("tcp")
+    return {tuple(one.laddr) for one in sockets if one.status == psutil.CONN_LISTEN}
 
 
 def test_without_configuration_it_listens_on_loopback_only_and_warns(
@@ -332,7 +325,7 @@ def test_without_configuration_it_listens_on_loopback_only_and_warns(
     node = Process(tmp_path)
     node.variables = {}
     with node:
-        assert _listening(node) == {("0100007F", port) for port in ports}
+        assert _listening(node) == {("127.0.0.1", port) for port in ports}
         assert (tmp_path / "dbs").is_dir()
         (warning,) = [line for line in node.log.splitlines() if " warn " in line]
         assert "No credentials are configured" in warning

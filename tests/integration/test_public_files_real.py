@@ -8,6 +8,7 @@ import os
 import socket
 from pathlib import Path
 
+import psutil
 import pytest
 
 from tests.support.harness import LIMIT, Process
@@ -37,6 +38,6 @@ def test_stalled_downloads_hold_no_files_and_do_not_keep_the_node_running(tmp_pa
             assert client.recv(12) == b"HTTP/1.1 200"
         assert get(node, "/large") == (200, bytes(SIZE))
         assert node.memory() - before < SIZE // 2
-        assert large not in [one.resolve() for one in Path(f"/proc/{node.pid}/fd").iterdir()]
+        assert str(large.resolve()) not in [f.path for f in psutil.Process(node.pid).open_files()]
         assert node.stop() == 0
         assert "Traceback" not in node.log

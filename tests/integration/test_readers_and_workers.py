@@ -13,6 +13,7 @@ from pathlib import Path
 from urllib.error import HTTPError
 from urllib.request import urlopen
 
+import psutil
 import pytest
 
 from nuntwist.client import Admin, Database, Forbidden, connect
@@ -213,7 +214,7 @@ def test_nodes_with_workers_on_an_engine_act_as_single_nodes(start: Start, tmp_p
             assert ended.returncode == 0, ended
         assert "value new" in second.post("use-db d tok; get k")
 
-        commands = [Path(f"/proc/{pid}/cmdline").read_text() for pid in (second.pid, worker)]
+        commands = [" ".join(psutil.Process(pid).cmdline()) for pid in (second.pid, worker)]
         server.pause()
         assert second.stop() == 0
     no_trace_of_trouble(second.log)

@@ -35,6 +35,7 @@ from tests.support.harness import (
     no_trace_of_trouble,
     wait_until,
 )
+from tests.support.platforms import need_files
 
 WATCHERS = 300
 CHANGES = 200
@@ -194,6 +195,7 @@ def events_of(values: list[bytes]) -> bytes:
 
 @pytest.mark.smoke
 def test_every_watcher_gets_every_change_once_and_in_order(node: Process) -> None:
+    need_files(WATCHERS + 300)
     node.create("d")
     watchers = [selected(node, "d") for _ in range(WATCHERS)]
     for one in watchers:

@@ -10,6 +10,8 @@ from contextlib import suppress
 from pathlib import Path
 from urllib.request import urlopen
 
+import psutil
+
 from tests.support.certificates import Authority
 from tests.support.command_line import nun_db, url
 from tests.support.fixtures import Start
@@ -65,7 +67,7 @@ def test_a_node_alone_with_a_worker_acts_as_one_node(start: Start, tmp_path: Pat
         assert page.ask("get k")[0] == b"value 1\n"
         assert node.stop() == 0
         assert close_code(page.rest()[-1][1]) == 1001
-    assert state_of(worker) == "Z"
+    assert state_of(worker) == psutil.STATUS_ZOMBIE
     assert not (node.data / "workers").exists()
     no_trace_of_trouble(node.log, ["worker 1 has ended with status 0"])
 
@@ -80,7 +82,7 @@ def test_a_killed_worker_returns_and_none_outlives_a_killed_node(start: Start) -
     worker = worker_of(node, 2)
     assert "worker 1 has ended by signal 9" in node.log
     os.kill(node.pid, signal.SIGKILL)
-    wait_until(lambda: state_of(worker) == "Z", "the end of the worker")
+    wait_until(lambda: state_of(worker) == psutil.STATUS_ZOMBIE, "the end of the worker")
 
     def is_free() -> bool:
         # A process is a zombie before its last thread has ended and released the port.

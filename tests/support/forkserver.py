@@ -7,16 +7,14 @@ like any other: ``twistd`` with its arguments, environment, directory and log, a
 nobody catches for it.  Where more than NUN_ settings are in its environment (a path for modules,
 a library to load first), or another command is in front of it, it is started the long way.
 
-The requests and answers are lines of JSON over a socket pair, one at a time; the file for its
-output travels with a request.  The server is the parent of the nodes, so it is asked how they
-ended; a dead one keeps its number until somebody asked.
+The requests and answers are lines of JSON over a socket pair, one at a time. The server is the
+parent of the nodes, so it is asked how they ended; a dead node keeps its process id until then.
 """
 
 from __future__ import annotations
 
 import json
 import os
-import select
 import signal
 import socket
 import subprocess
@@ -25,9 +23,11 @@ import threading
 import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import IO, Any
+from typing import Any
 
 ROOT = Path(__file__).parents[2]
+CAN_FORK = sys.platform != "darwin"
+"""The system libraries of macOS may crash in a process that has forked without ``exec``."""
 PRELOADED = (
     "twisted.scripts.twistd",
     "twisted.application.app",
@@ -37,7 +37,6 @@ PRELOADED = (
     "boto3",
     "botocore.session",
 )
-_LONGEST = 1 << 20
 
 
 class Forked:
@@ -49,15 +48,12 @@ class Forked:
     def __init__(self, server: _Server, pid: int) -> None:
         self.pid = pid
         self._server = server
-        self._ended = os.pidfd_open(pid)
         self._status: int | None = None
 
     def poll(self) -> int | None:
         """Its exit status (negative: the signal that ended it), None while it runs."""
         if self._status is None:
             self._status = self._server.ask({"poll": self.pid})
-            if self._status is not None:
-                os.close(self._ended)
         return self._status
 
     def wait(self, timeout: float) -> int:
@@ -67,9 +63,9 @@ class Forked:
         """
         end = time.monotonic() + timeout
         while (status := self.poll()) is None:
-            left = end - time.monotonic()
-            if left <= 0 or not select.select([self._ended], [], [], left)[0]:
+            if time.monotonic() > end:
                 raise subprocess.TimeoutExpired(["twistd"], timeout)
+            time.sleep(0.002)
         return status
 
     def send_signal(self, number: int) -> None:
@@ -82,7 +78,8 @@ class _Server:
     """The process that forks, seen from the tests."""
 
     def __init__(self) -> None:
-        self._socket, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        self._socket, theirs = socket.socketpair()
+        self._answers = self._socket.makefile("rb")
         self._lock = threading.Lock()
         with theirs:
             self._child = subprocess.Popen(
@@ -92,10 +89,10 @@ class _Server:
                 pass_fds=[theirs.fileno()],
             )
 
-    def ask(self, request: Mapping[str, Any], *files: int) -> Any:
+    def ask(self, request: Mapping[str, Any]) -> Any:
         with self._lock:
-            socket.send_fds(self._socket, [json.dumps(request).encode()], files)
-            answer = self._socket.recv(_LONGEST)
+            self._socket.sendall(json.dumps(request).encode() + b"\n")
+            answer = self._answers.readline()
         assert answer, "the process that forks nodes is gone"
         return json.loads(answer)
 
@@ -108,7 +105,7 @@ def fork_node(
     arguments: Sequence[str],
     environment: Mapping[str, str],
     directory: Path,
-    log: IO[bytes],
+    log: Path,
     setup: str,
 ) -> Forked:
     """Start ``twistd`` with arguments, in a directory, after some Python; it prints to a file."""
@@ -120,9 +117,10 @@ def fork_node(
         "arguments": ["twistd", *arguments],
         "environment": dict(environment),
         "directory": str(directory),
+        "log": str(log),
         "setup": setup,
     }
-    return Forked(_server, _server.ask(request, log.fileno()))
+    return Forked(_server, _server.ask(request))
 
 
 # -- the process itself ------------------------------------------------------------------------
@@ -130,27 +128,24 @@ def fork_node(
 
 def _serve(control: socket.socket) -> None:
     """Fork and answer until nobody asks any more; in a node, return as soon as it is one."""
-    while True:
-        data, files, _, _ = socket.recv_fds(control, _LONGEST, 1)
-        if not data:
-            sys.exit()
-        request = json.loads(data)
-        answer: int | None
-        if "poll" in request:
-            pid, status = os.waitpid(request["poll"], os.WNOHANG)
-            answer = os.waitstatus_to_exitcode(status) if pid else None
+    with control, control.makefile("rb") as requests:
+        for line in requests:
+            request = json.loads(line)
+            answer: int | None
+            if "poll" in request:
+                pid, status = os.waitpid(request["poll"], os.WNOHANG)
+                answer = os.waitstatus_to_exitcode(status) if pid else None
+            elif (answer := os.fork()) == 0:
+                break
+            control.sendall(json.dumps(answer).encode() + b"\n")
         else:
-            answer = os.fork()
-            if answer == 0:
-                control.close()
-                _become(request, files[0])
-                return
-            os.close(files[0])
-        control.send(json.dumps(answer).encode())
+            sys.exit()
+    _become(request)
 
 
-def _become(request: Mapping[str, Any], log: int) -> None:
+def _become(request: Mapping[str, Any]) -> None:
     signal.signal(signal.SIGINT, signal.default_int_handler)
+    log = os.open(request["log"], os.O_WRONLY)
     os.dup2(log, 1)
     os.dup2(log, 2)
     os.close(log)

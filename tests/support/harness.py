@@ -25,8 +25,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
+from tests.support.forkserver import CAN_FORK, fork_node
 from tests.support.forkserver import ROOT as ROOT
-from tests.support.forkserver import fork_node
 from tests.support.launcher import LIMIT, NODE_ARGUMENTS, Launcher, clean_environment, twistd
 
 USER, PASSWORD = "admin", "s3cr3t-pwd"
@@ -141,11 +141,11 @@ class Process(Launcher):
         given = {k: v for k, v in self.variables.items() if v is not None}
         environment = clean_environment(**given)
         arguments = [*NODE_ARGUMENTS, *self.options]
-        if self._before or not all(name.startswith("NUN_") for name in given):
+        if self._before or not CAN_FORK or not all(name.startswith("NUN_") for name in given):
             self.spawn([*self._before, *twistd(self.setup), *arguments], environment)
             return
-        with self.new_log() as log:
-            self.child = fork_node(arguments, environment, self.directory, log, self.setup)
+        self.new_log().close()
+        self.child = fork_node(arguments, environment, self.directory, self.log_path, self.setup)
 
     def wait_until_ready(self) -> Self:
         """Return when it says that it is ready."""

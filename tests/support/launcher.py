@@ -1,12 +1,11 @@
 """Starts servers as child processes, for the tests and for the benchmarks.
 
-This module uses only the standard library, because the benchmarks run without pytest.
+This module does not use pytest, because the benchmarks run without it.
 """
 
 from __future__ import annotations
 
 import os
-import re
 import signal
 import subprocess
 import sys
@@ -14,6 +13,8 @@ import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import IO
+
+import psutil
 
 from tests.support.forkserver import ROOT, Forked
 
@@ -41,6 +42,20 @@ def clean_environment(**variables: str) -> dict[str, str]:
     # If this variable is set, each process compiles all modules again.
     kept.pop("PYTHONDONTWRITEBYTECODE", None)
     return {**kept, "PYTHONPATH": str(ROOT), **variables}
+
+
+def own_cores() -> set[int]:
+    """Return the cores on which this process may run."""
+    if sys.platform == "linux":
+        return os.sched_getaffinity(0)
+    else:
+        return set(range(os.cpu_count() or 1))
+
+
+def pin(pid: int, cores: Collection[int]) -> None:
+    """Restrict a process (0: this one) to some cores. Only Linux can do that."""
+    if sys.platform == "linux":
+        os.sched_setaffinity(pid, cores)
 
 
 class Launcher:
@@ -100,7 +115,7 @@ class Launcher:
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
-                preexec_fn=None if cores is None else lambda: os.sched_setaffinity(0, cores),
+                preexec_fn=None if cores is None else lambda: pin(0, cores),
             )
 
     def wait_for_start(self, ready: Callable[[], bool], limit: float = LIMIT) -> None:
@@ -140,15 +155,14 @@ class Launcher:
 
     def cpu(self) -> float:
         """Return the seconds of processor time that all its threads have used."""
-        fields = Path(f"/proc/{self.pid}/stat").read_text().rpartition(")")[2].split()
-        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+        times = psutil.Process(self.pid).cpu_times()
+        return times.user + times.system
 
     def memory(self) -> int:
         """Return its resident memory in bytes."""
-        found = re.search(r"VmRSS:\s+(\d+) kB", Path(f"/proc/{self.pid}/status").read_text())
-        if found is None:
+        if self._running().poll() is not None:
             raise self._error("has ended")
-        return int(found[1]) << 10
+        return int(psutil.Process(self.pid).memory_info().rss)
 
     def _running(self) -> subprocess.Popen[bytes] | Forked:
         if self.child is None:

@@ -11,6 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Self
 
+import psutil
 import psycopg
 import pytest
 
@@ -144,10 +145,9 @@ class Postgres:
         # Each child has a process group of its own.
         assert self._process is not None
         self._process.send_signal(number)
-        for status in Path("/proc").glob("[0-9]*/stat"):
-            with suppress(OSError):
-                if int(status.read_text().rpartition(")")[2].split()[1]) == self._process.pid:
-                    os.kill(int(status.parent.name), number)
+        for child in psutil.Process(self._process.pid).children():
+            with suppress(psutil.NoSuchProcess):
+                child.send_signal(number)
 
     def sql(self, statement: str, database: str = "nuntwist") -> list[Any]:
         """Run a statement as the superuser, without waiting for a standby, and return its rows."""

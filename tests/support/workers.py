@@ -7,7 +7,8 @@ import re
 import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
-from pathlib import Path
+
+import psutil
 
 from tests.support.harness import Frames, Process, wait_until
 
@@ -23,10 +24,11 @@ def worker_of(node: Process, start: int = 1) -> int:
 
 
 def state_of(pid: int) -> str:
+    """Return one of the ``STATUS_`` constants of psutil; a process that is gone is a zombie."""
     try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
-    except OSError:
-        return "Z"
+        return psutil.Process(pid).status()
+    except psutil.NoSuchProcess:
+        return psutil.STATUS_ZOMBIE
 
 
 @contextmanager
@@ -34,7 +36,7 @@ def paused(pid: int) -> Iterator[None]:
     """Let the other process accept all connections."""
     os.kill(pid, signal.SIGSTOP)
     try:
-        wait_until(lambda: state_of(pid) == "T", "the pause")
+        wait_until(lambda: state_of(pid) == psutil.STATUS_STOPPED, "the pause")
         yield
     finally:
         os.kill(pid, signal.SIGCONT)

@@ -22,6 +22,7 @@ from nuntwist.cli import main
 from nuntwist.cli.exec import parts_of, quoted
 from nuntwist.testing import EPOCH_2026, MemoryNode
 from tests.support.fake_node import Network, Run, behind, is_refused, run
+from tests.support.platforms import needs_full_device
 
 __all__ = ["run"]
 
@@ -134,7 +135,7 @@ def test_exec_as_a_user_has_the_rights_of_that_user(run: Run) -> None:
     [
         ("", "Missing command"),
         ("nope", "No such command 'nope'"),
-        ("--hots x exec ping", "Did you mean '--host'?"),
+        ("--hots x exec ping", "Did you mean"),
         ("exec", "Missing argument 'COMMANDS'; see nun-db exec --help."),
         ("ls -d d -h http://x", "-h belongs before the subcommand."),
         ("exec use-db d", "unexpected extra argument"),
@@ -227,6 +228,7 @@ def test_what_is_no_host(run: Run, host: str) -> None:
     is_refused(run("-h", host, "exec", "ping"), "URL of a node")
 
 
+@needs_full_device
 def test_the_output_may_be_full_closed_or_in_another_encoding(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -20,6 +20,7 @@ from nuntwist.testing import (
     MemoryTransport,
     client_frame,
 )
+from tests.support.platforms import needs_tcp_options
 
 HANDSHAKE, COMMAND = 10.0, 60.0
 TEXT, CONTINUATION, CLOSE, PING, PONG = 1, 0, 8, 9, 10
@@ -320,6 +321,7 @@ def test_a_websocket_that_has_vanished_is_found_by_default() -> None:
     assert 600 // 25 <= pings <= 600 // 20
 
 
+@needs_tcp_options
 def test_the_system_finds_a_vanished_client_over_tcp_within_a_minute() -> None:
     with socket.socket() as handle:
         transport = MemoryTransport()
