@@ -69,6 +69,7 @@ class Counters:
     snapshots_failed: int = _event("snapshot_failures", "Rounds of snapshots that failed.")
     deliveries: int = _event("deliveries", "Messages to watchers, counted once for each session.")
     messages_dropped: int = _event("messages_dropped", "Messages not sent to a slow reader.")
+    heavy_pauses: int = _event("heavy_pauses", "Pauses of visitors that use much processor time.")
     slowed: int = _event("rate_limited", "Waits of connections (NUN_COMMAND_RATE).")
     failed_downloads: int = _event("download_failures", "Public files that could not be sent.")
     resumes_failed: int = _event("resume_failures", "Failed reads of the log for a returning page.")

@@ -99,13 +99,12 @@ class Limits:
     :ivar output_high_water: bytes of replies that one session may produce in a turn. Its next
         commands wait until a later turn, and until those replies were read.
     :ivar output_limit: bytes that wait for one session, above which it is closed.
-    :ivar output_total: bytes that wait for all sessions, above which those with the most are
-        closed.
+    :ivar output_total: bytes that wait for all sessions, above which some are closed
+        (:mod:`nuntwist.sessions.eviction`).
     :ivar watches: keys that one session may watch.
-    :ivar watch_total: bytes of all subscriptions, above which the sessions with the most are
-        closed.
+    :ivar watch_total: bytes of all subscriptions, likewise.
     :ivar windows: live queries of one session.
-    :ivar visitor_windows: live queries of one visitor; of one address, if it has no user.
+    :ivar visitor_windows: live queries of one visitor that has a user.
     :ivar orders: orders by a member, for all databases.
     :ivar order_total: bytes of these; above it unused ones are dropped, and new ones refused.
     :ivar arbiters: arbiters of one node, for all its databases.
@@ -142,8 +141,8 @@ class Limits:
     output_total: int = 256 << 20
     watches: int = 100_000
     watch_total: int = 256 << 20
-    windows: int = 100
-    visitor_windows: int = 200
+    windows: int = 1_000
+    visitor_windows: int = 1_000
     orders: int = 20_000
     order_total: int = 512 << 20
     arbiters: int = 100

@@ -115,7 +115,7 @@ class MemberOrder(Order):
         return key.removesuffix(key.split(b"/", self._depth)[-1]) if self._depth else b""
 
     def follow(self, group: bytes, window: ItemFollower) -> None:
-        """Tell a window of the changes in a group, which is empty in an order without groups."""
+        """Tell a follower of the changes in a group, which is empty in an order without groups."""
         self.windows.setdefault(group, {})[window] = None
 
     def unfollow(self, group: bytes, window: ItemFollower) -> None:

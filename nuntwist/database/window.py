@@ -1,54 +1,80 @@
 """A window: the answer of a live query, kept current while the database changes.
 
-A write is only compared with the two ends of the window. If it lies between them, its name is
-noted. ``refresh`` later checks the noted names, and then trims or refills the far end, so its cost
-follows the change. It runs between transactions, so a window is never short for a moment.
+Written items are only compared with the two ends of the window, and those between them are noted.
+``refresh`` later checks the noted items, and then trims or refills the far end, so its cost follows
+the change. It runs between transactions, so a window is never short for a moment.
+
+The window remembers when each name last changed, as a sequence number that its caller gives. So
+``difference`` serves sessions that have seen different earlier states.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable
+from collections.abc import Iterable, Iterator
+from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from msgspec import json
 
 from nuntwist.database.database import Database
-from nuntwist.database.key_order import KeyOrder
-from nuntwist.database.member_order import MemberOrder
 from nuntwist.database.queries import Selection
 from nuntwist.database.ranges import END
 from nuntwist.values import Op
 
+UNKNOWN: Final = -1
+"""The sequence number of a session that has never seen the window."""
+SPARE_NAMES: Final = 32
+"""Names that have left and are remembered, beyond as many as the window has."""
+SPARE_ITEMS: Final = 256
+"""Noted items, beyond twice as many as the window has names; with more it is computed anew."""
 _BASE: Final = 2_000
 _EACH: Final = 100
-"""Bytes of a window, and of each key in it."""
+"""Bytes of a window, and of each name in it or in its history."""
 
 
 class Difference(NamedTuple):
     """How a window has changed.
 
     :ivar text: what entered, moved or left, as a JSON object; empty if its order is the same.
-    :ivar entries: of the keys that are new in it or were written, by key.
+    :ivar keys: those that are new in it or were written.
     """
 
     text: bytes
-    entries: dict[bytes, Op]
+    keys: list[bytes]
+
+
+class _History(NamedTuple):
+    """The sequence numbers at which a name last changed, last entered, and first entered."""
+
+    changed: int = UNKNOWN
+    entered: int = UNKNOWN
+    first_entered: int = UNKNOWN
+
+
+_FROM_THE_START: Final = _History()
+
+
+def _after(histories: dict[bytes, _History], known: int) -> dict[bytes, _History]:
+    found = {}
+    for name, history in reversed(histories.items()):
+        if history.changed <= known:
+            break
+        found[name] = history
+    return found
 
 
 class Window:
     """The present answer of one query, for all sessions with the same rights.
 
-    :param touched: is called at the first write that concerns it since the last refresh.
     :ivar name: its id in messages.
     :ivar pattern: that of its query.
     :ivar size: the bytes that it counts for among the subscriptions of the node.
+    :ivar is_stale: whether writes were noted since the last refresh.
     """
 
-    def __init__(
-        self, database: Database, selection: Selection, touched: Callable[[Window], None]
-    ) -> None:
-        self._database, self._selection, self._touched = database, selection, touched
+    def __init__(self, database: Database, selection: Selection) -> None:
+        self._database, self._selection = database, selection
         self.name, self.pattern = selection.query.name, selection.query.pattern
         self._query, self._order = selection.query, selection.order
         # The names in it, in ascending order whatever the direction of the query.
@@ -56,51 +82,45 @@ class Window:
         # How many items each of them has, which is 1 unless it is a level.
         self._counts: dict[bytes, int] = {}
         self._total = selection.count() if self._query.count else 0
-        self._noted: set[bytes] = set()
+        # None if there were too many to keep.
+        self._noted: list[bytes] | None = []
+        # The names that have changed, and those that have left, in the order of their last change.
+        self._changed: dict[bytes, _History] = {}
+        self._left: dict[bytes, _History] = {}
+        # A session that knows less than this sequence number is sent the whole window.
+        self._remembers_from = 0
         # A write outside this range cannot change the window.
         self._low, self._high = self._query.low, self._query.high
         self._whole = b""
         if not self._query.count:
             self._fill({})
-        self.size = 0
-        if isinstance(self._order, MemberOrder):
-            self._order.follow(self._query.group, self)
-        elif isinstance(self._order, KeyOrder):
-            self._order.follow(self._query.prefix, self)
+        self.size, self.is_stale = 0, False
 
-    def close(self) -> None:
-        """Stop following the order."""
-        self._noted.clear()
-        if isinstance(self._order, MemberOrder):
-            self._order.unfollow(self._query.group, self)
-        elif isinstance(self._order, KeyOrder):
-            self._order.unfollow(self._query.prefix, self)
-
-    def note(self, key: bytes, old: Op | None, new: Op | None) -> None:
-        """A key has changed in the order of keys."""
-        self.note_items(old and key, new and key)
-
-    def note_items(self, old: bytes | None, new: bytes | None) -> None:
-        """The key of an item was written; ``old`` or ``new`` is None if it came or went."""
-        for item in (old, new):
-            if item is not None and self._low <= item < self._high:
-                if not self._noted:
-                    self._touched(self)
-                self._noted.add(self._selection.name_of(item))
+    def note(self, items: list[bytes]) -> None:
+        """Note those of some written items that may change the window; the list is sorted."""
+        first = bisect_left(items, self._low)
+        if first == len(items) or items[first] >= self._high:
+            return
+        self.is_stale = True
+        if self._noted is not None and not self._query.count:
+            end = bisect_left(items, self._high, first)
+            if len(self._noted) + end - first > 2 * len(self._names) + SPARE_ITEMS:
+                self._noted = None
+            else:
+                self._noted += items[first:end]
 
     def growth(self) -> int:
-        """Raise ``size`` to what the window holds now; return by how many bytes. It grows in steps,
-        because each of its sessions is charged for that."""
-        bounds = sum(map(len, (self._query.low, self._query.high, self._query.after)))
-        size = _BASE + bounds + _EACH * (1 << len(self._names).bit_length())
-        more = max(0, size - self.size)
+        """Raise ``size`` to what the window holds now, and return by how many bytes."""
+        query = self._query
+        bounds = len(query.low) + len(query.high) + len(query.after) + len(query.pattern)
+        names = len(self._names) + len(self._changed) + len(self._left)
+        more = max(0, _BASE + bounds + _EACH * (1 << names.bit_length()) - self.size)
         self.size += more
         return more
 
-    def keys(self) -> list[bytes]:
-        """Return the keys in the window, without its levels."""
-        is_level = self._selection.is_level
-        return [self._order.key_of(name) for name in self._names if not is_level(name)]
+    def entries(self, keys: Iterable[bytes]) -> Iterator[Op]:
+        """Yield the entries of some keys of the window."""
+        return filter(None, map(self._database.find, keys))
 
     def whole(self) -> bytes:
         """Return the window as a JSON object, for a session that does not know it."""
@@ -113,34 +133,66 @@ class Window:
             self._whole = whole
         return whole
 
-    def refresh(self) -> Difference:
-        """Bring the window up to date with the writes since the last call."""
-        noted, self._noted, selection = self._noted, set(), self._selection
+    def refresh(self, sequence: int) -> bool:
+        """Bring the window up to date with the noted writes; return whether anything has changed.
+
+        :param sequence: the number of these changes; higher than that of all earlier ones.
+        """
+        noted, self._noted, self.is_stale, selection = self._noted, [], False, self._selection
         if self._query.count:
-            total = selection.count() if noted else self._total
+            total = selection.count()
             if total == self._total:
-                return Difference(b"", {})
-            self._total, self._whole = total, b""
-            return Difference(self.whole(), {})
+                return False
+            self._total, self._whole, self._remembers_from = total, b"", sequence
+            return True
         # The count that each name had before; 0 if it was not in the window.
         before: dict[bytes, int] = {}
-        for name in noted:
+        if noted is None:
+            before, self._counts = self._counts, {}
+            self._names.clear()
+        for name in dict.fromkeys(map(selection.name_of, noted or ())):
             self._set(name, selection.count(name), before)
         self._fill(before)
-        now = sorted((name for name in before if name in self._counts), reverse=self._query.reverse)
-        keys = [self._order.key_of(name) for name in now if not selection.is_level(name)]
-        entries = {key: entry for key in keys if (entry := self._database.find(key))}
-        placed = [[self._place(name), self._text(name)] for name in now if not before[name]]
-        gone = {self._text(name) for name in before if before[name] and name not in self._counts}
+        return self._remember(before, sequence)
+
+    def _remember(self, before: dict[bytes, int], sequence: int) -> bool:
+        has_changed = False
+        for name, had in before.items():
+            count = self._counts.get(name, 0)
+            if had == count and (not count or self._selection.is_level(name)):
+                continue
+            has_changed = True
+            old = self._changed.pop(name, None) or self._left.pop(name, None)
+            _, entered, first_entered = old or (_FROM_THE_START if had else (0, 0, sequence))
+            history = _History(sequence, entered if had else sequence, first_entered)
+            (self._changed if count else self._left)[name] = history
+            if had != count:
+                self._whole = b""
+        for name in list(islice(self._left, max(0, len(self._left) - self._most_left(before)))):
+            self._remembers_from = self._left.pop(name).changed
+        return has_changed
+
+    def _most_left(self, before: dict[bytes, int]) -> int:
+        """The names of the last refresh always fit, so a current session gets a difference."""
+        return max(len(before), len(self._names) + SPARE_NAMES)
+
+    def difference(self, known: int) -> Difference:
+        """Return what a session lacks that knows the window as it was at a sequence number."""
+        is_level, reverse = self._selection.is_level, self._query.reverse
+        changed = _after(self._changed, known)
+        now = self._names if known == UNKNOWN else sorted(changed, reverse=reverse)
+        keys = [self._order.key_of(name) for name in now if not is_level(name)]
+        if known < self._remembers_from:
+            return Difference(self.whole(), keys)
+        placed = [[self._place(n), self._text(n)] for n in now if changed[n].entered > known]
+        left = _after(self._left, known).items()
+        gone = {self._text(name) for name, history in left if history.first_entered <= known}
         members = {
             "left": sorted(gone.difference(key for _, key in placed)),
             "placed": placed,
-            **self._levels([name for name in now if before[name] != self._counts[name]]),
+            **self._levels(now),
         }
-        if not any(members.values()):
-            return Difference(b"", entries)
-        self._whole = b""
-        return Difference(self._encode(members), entries)
+        return Difference(self._encode(members) if any(members.values()) else b"", keys)
 
     def _set(self, name: bytes, count: int, before: dict[bytes, int]) -> None:
         had = self._counts.pop(name, 0)

@@ -53,15 +53,24 @@ class Batches:
 
     # -- adding output -----------------------------------------------------------------------
 
-    def answer(self, client: Session, call: Call, result: Any) -> None:
-        """Add the result of a call, or its error, to a session's output."""
-        if client.watch_count and client.audience is not None:
-            self._changes.before_answer(client, call.arguments)
+    def answer(self, client: Session, call: Call, result: Any, is_write: bool = False) -> None:
+        """Add the result of a call, or its error, to a session's output.
+
+        :param is_write: whether the answer must follow the changes that the call has caused.
+        """
+        must_wait = bool(client.parked)
+        if client.watch_count and client.audience is not None and not must_wait:
+            has_written = is_write and not isinstance(result, Error)
+            must_wait = self._changes.before_answer(client, call.arguments, has_written)
         data = client.encoding.answer(call, result)
         if isinstance(result, Error):
             self._counters.command_errors += 1
             for listener in self.error_listeners:
                 listener(client, call, result)
+        if must_wait:
+            client.parked.append(data)
+            client.waiting = True
+            return
         client.out.append(data)
         client.answers += 1
         client.room -= len(data)
@@ -93,11 +102,9 @@ class Batches:
             journal.write()
             if journal.committed < journal.index:
                 journal.log.acknowledge()
-        # Answers go first, so that a writer does not wait for a thousand pages.
+        if self._subscriptions.doubted:
+            self._changes.notifications.review()
         if delivery.dirty:
-            delivery.send_batch(journal.visible, journal.index)
-        if self._subscriptions.noted or self._subscriptions.doubted:
-            self._changes.flush()
             delivery.send_batch(journal.visible, journal.index)
 
     def progress(self) -> None:
@@ -114,7 +121,9 @@ class Batches:
         """This node is primary no longer: calls whose answers wait are answered ``outcome
         unknown``. Events go on waiting, because the next primary may have what they tell of.
         """
-        delivery = self._delivery
+        delivery, catch_up = self._delivery, self._changes.catch_up
+        for client in catch_up.sessions:
+            catch_up.release_answers(client)
         self.commit()
         self.concerns.fail_writers()
         for client, answers, events in delivery.take_held():

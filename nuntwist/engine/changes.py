@@ -1,105 +1,98 @@
-"""Sends sessions of the JSON dialect the keys that have changed.
+"""Sends sessions of the JSON dialect what has changed; under load, in fewer and larger messages.
 
-Changes are collected and sent together: at the end of a turn, and before a watcher is answered. So
-each message has the latest value of each key, a transaction is whole at each position, and an
-answer comes after the change that it caused. Sessions with the same rights share one message.
+A write is only recorded (:mod:`nuntwist.sessions.topics`). At the end of the turn, each topic with
+news begins a *pass* over its sessions. A session gets one message with the latest values for all
+its watches and with the present position, so a transaction is whole at each position. Sessions that
+lack the same changes share one message.
 
-A session is *behind* while it reads slowly, and after it has begun to watch. Then only the names of
-its changed keys are collected. Their current values follow in pages of ``PAGE`` bytes, each when it
-has read the one before, so it never gets an older value after a newer one.
+A pass over many sessions runs in slices, after the passes that have just begun. Then the topic
+*rests* for twice as long as the pass took, and the changes of that time are merged into the next
+pass. So a large audience takes a bounded share of the node, and delays no small one. A writer that
+watches is served alone before its answer.
 
-The values of a live query's keys travel like all others. What entered or left its window follows in
-the same message. A session that is behind gets the present window with its last page.
+Work for few sessions, such as refreshing a window of their own, is charged to them. A pass does
+only a bounded amount of it; beyond that, and if a session reads slowly, the session falls behind
+and is served in its own queue (:mod:`nuntwist.engine.catch_up`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
-from itertools import chain, islice
-from typing import Final, NamedTuple
+import math
+from collections import deque
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple, TypeAlias
 
-from msgspec import json
-from twisted.internet.defer import Deferred
-from twisted.logger import Logger
-from twisted.python.failure import Failure
-
-from nuntwist.calls.requests import Published, Transaction, Write
-from nuntwist.calls.results import RightsChanged
+from nuntwist.calls.requests import Transaction, Write
 from nuntwist.counters import Counters
-from nuntwist.database.database import Database
-from nuntwist.database.json_values import encode_entry, encode_key
+from nuntwist.database.json_values import encode_entry
 from nuntwist.database.limits import Limits
-from nuntwist.database.window import Window
-from nuntwist.engine.history import STEP_KEYS, Keys, position_of
+from nuntwist.engine.catch_up import CatchUp
 from nuntwist.engine.journal import Journal
+from nuntwist.engine.notifications import BEHIND, Notifications
 from nuntwist.engine.scheduler import Scheduler
 from nuntwist.sessions.output import Delivery
-from nuntwist.sessions.session import Audience, Session
-from nuntwist.sessions.subscriptions import Subscriptions, watchers_of
-from nuntwist.values import EXPIRED, KEY, REMOVE, VALUE, VERSION, Op
+from nuntwist.sessions.session import Session
+from nuntwist.sessions.subscriptions import Subscriptions
+from nuntwist.sessions.topics import KeyTopic, Source, Topic, WindowGroup, WindowTopic
+from nuntwist.values import KEY, VALUE, Op
 
-PAGE: Final = 32 << 10
-"""Bytes of changes that a session which is behind is sent at once, unless one value is longer."""
-BEHIND: Final = 64 << 10
-"""Bytes that may wait for a session before it counts as behind."""
+SLICE: Final = 256
+"""Sessions or windows that a pass visits before other passes get their turn."""
+REST: Final = 2.0
+"""How long a source rests after a pass, as a multiple of the time of that pass."""
+SHORTEST_REST: Final = 0.002
+"""Seconds below which a rest is not worth a timer."""
+HELD_COST: Final = 4.0
+"""What a message costs in all, as a multiple of its time in the pass, if it is sent only later
+because it waits for the log."""
 LONGEST_LIVE: Final = 256 << 10
-"""Bytes of changed keys and values in one live message; more are sent in pages."""
-LAST_KEYS: Final = 2_500
-LAST_BYTES: Final = 4 << 20
-"""Keys, and bytes of their values, that are sent in one go if pages do not keep up with writes."""
-MOST_KEYS: Final = 25_000
-"""Keys that are collected for a session. With more it is closed; it can go on from its position."""
-_EACH: Final = 100
-"""Bytes of a collected key, beside its name."""
+"""Bytes of changed keys and values in one message of a pass."""
+FEW_WINDOWS: Final = 16
+FEW_TOPICS: Final = 256
+"""The windows, and the keys and patterns, of one session that a pass looks at."""
+LARGE_AUDIENCE: Final = 64
+"""Sessions above which the work for a topic counts as shared."""
+SHARED_MESSAGES: Final = 4
+"""Different messages in one slice of a large audience that count as shared."""
+PRIVATE_SHARE: Final = 0.25
+PRIVATE_BURST: Final = 0.01
+"""The share of the node, and the seconds at once, that passes spend on work that is not shared."""
 
-_log = Logger()
-Clients = dict[Session, None]
+
+class _Message(NamedTuple):
+    """A message with the sessions that get it.
+
+    :ivar text: empty if they lack nothing.
+    :ivar sequence: the number of the last change when it was made.
+    """
+
+    text: bytes
+    sequence: int
+    clients: list[Session]
+
+
+_Lack: TypeAlias = tuple[tuple[Topic, int], ...]
+"""The topics that have changed for a session, each with the sequence number that it knows."""
+_Messages: TypeAlias = dict[_Lack, _Message | None]
+"""The messages of one slice; None for one that is too long."""
 
 
 @dataclass(slots=True)
-class _Behind:
-    """What a session is still to be sent.
+class _Pass:
+    """A pass that has begun.
 
-    :ivar audience: with whose rights the keys were chosen.
-    :ivar keys: each with whether its last change was an expiry.
-    :ivar windows: the names of those that it is to be sent whole.
-    :ivar source: further keys, of a watch that is not answered yet.
-    :ivar ready: fires when the source may be read.
-    :ivar done: answers that watch.
-    :ivar size: bytes that count as memory of its subscriptions.
-    :ivar left: how many keys there were before the last page.
+    :ivar followers: the sessions of a topic, or the topics of a group.
+    :ivar sequence: the number of the last change when it began.
+    :ivar done: how many followers it has visited.
+    :ivar cost: its seconds so far.
     """
 
-    database: Database
-    audience: Audience
-    keys: dict[bytes, bool] = field(default_factory=dict)
-    windows: dict[bytes, None] = field(default_factory=dict)
-    source: Keys | None = None
-    ready: Deferred[None] | None = None
-    done: Deferred[bool] | None = None
-    size: int = 0
-    left: int = MOST_KEYS
-
-    def is_for(self, client: Session) -> bool:
-        """Whether a session still has that database and those rights."""
-        return client.database is self.database and client.audience is self.audience
-
-    def entry(self, key: bytes) -> bytes:
-        version = EXPIRED if self.keys[key] else -1
-        return encode_entry(self.database.find(key) or (None, version, 0, 0, REMOVE, 0, key))
-
-
-class _Group(NamedTuple):
-    """What is to be sent to some sessions with the same rights.
-
-    :ivar windows: by name, how each has changed, as JSON.
-    """
-
-    audience: Audience
-    clients: Clients
-    changed: dict[bytes, Op]
-    windows: dict[bytes, bytes]
+    source: Source
+    followers: list[Any]
+    sequence: int
+    done: int = 0
+    cost: float = 0.0
 
 
 def _written_keys(arguments: Sequence[object]) -> Iterator[bytes]:
@@ -122,283 +115,231 @@ class Changes:
         counters: Counters,
     ) -> None:
         self._journal, self._scheduler, self._delivery = journal, scheduler, delivery
-        self._subscriptions, self._limits, self._counters = subscriptions, limits, counters
-        self._behind: dict[Session, _Behind] = {}
+        self._subscriptions, self._tracker = subscriptions, subscriptions.tracker
+        self._most_sends = limits.sends
+        self.notifications = Notifications(journal, scheduler, delivery, subscriptions, counters)
+        self.catch_up = CatchUp(self.notifications, scheduler, delivery, subscriptions, counters)
+        self._long_passes: deque[_Pass] = deque()
+        self._private_until = -math.inf
 
-    def publish(self, database: Database, op: Op) -> None:
-        """Send a published message to the watchers of its key, but not to its sender. It is dropped
-        for those that read slowly."""
-        self._review()
-        message = json.decode(op[VALUE] or b"", type=Published)
-        key, name, text = op[KEY], message.session.encode(), b'"key":%b,"value":%b,"from":%b'
-        sender = json.encode(message.user or message.session)
-        members = text % (encode_key(key), message.value, sender)
-        audiences: dict[Audience, Clients] = {}
-        for watchers in watchers_of(database, key):
-            is_named = watchers is database.watchers.get(key)
-            for audience, clients in watchers.items():
-                if isinstance(audience, Audience) and audience.sees(key, is_named):
-                    audiences.setdefault(audience, {}).update(clients)
-        for audience, clients in audiences.items():
-            others = [c for c in clients if not name or c.name != name]
-            ready = [c for c in others if not c.paused and c.unsent <= BEHIND]
-            self._counters.messages_dropped += len(others) - len(ready)
-            self._write(ready, audience.notify(b"message", b"", members))
+    # -- one session -------------------------------------------------------------------------
 
-    # -- rights that depend on keys ----------------------------------------------------------
-
-    def _review(self) -> None:
-        """End the watches that depend on a key which has come or gone. This comes before anything
-        is sent, and never within a transaction."""
-        doubted = self._subscriptions.doubted
-        while doubted:
-            guard, _ = doubted.popitem()
-            if not guard.holds():
-                self.end_watches(guard.client)
-
-    def end_watches(self, client: Session) -> None:
-        """End all watches of a session, and tell it that its rights have changed. It then watches
-        again, and learns which pattern is refused."""
-        notice = RightsChanged(self._subscriptions.end_all(client))
-        self._write((client,), client.encoding.notice(notice))
-
-    def is_behind(self, client: Session) -> bool:
-        """Whether keys were collected for a session, and are not sent yet."""
-        return client in self._behind
-
-    # -- live --------------------------------------------------------------------------------
-
-    def flush(self) -> None:
-        """Send all sessions what has changed."""
-        self._review()
-        noted, self._subscriptions.noted = self._subscriptions.noted, []
-        by_watch: dict[int, _Group] = {}
-        for audience, clients, change in noted:
-            group = by_watch.get(id(clients))
-            if group is None:
-                group = by_watch[id(clients)] = _Group(audience, clients, {}, {})
-            if not isinstance(change, Window):
-                group.changed[change[KEY]] = change
-            elif clients:
-                text, entries = self._subscriptions.refresh(change, clients)
-                group.changed.update(entries)
-                if text:
-                    group.windows[change.name] = text
-        groups = [group for group in by_watch.values() if group.changed or group.windows]
-        if len(groups) == 1:
-            journal, most = self._journal, self._limits.sends
-            at_once = journal.visible == journal.index and len(groups[0].clients) <= most
-            self._send_live(groups[0], at_once)
+    def update(self, client: Session) -> None:
+        """Send a session what it lacks now, or let it be behind with its changed keys collected."""
+        self.notifications.review()
+        if client.known == self._tracker.sequence:
             return
-        # A session gets one message for all its watches; those with the same watches share it.
-        watched: dict[Session, list[int]] = {}
-        for number, group in enumerate(groups):
-            for client in group.clients:
-                watched.setdefault(client, []).append(number)
-        together: dict[tuple[int, ...], Clients] = {}
-        for client, own in watched.items():
-            together.setdefault(tuple(own), {})[client] = None
-        for numbers, clients in together.items():
-            joined = _Group(groups[numbers[0]].audience, clients, {}, {})
-            for number in numbers:
-                joined.changed.update(groups[number].changed)
-                joined.windows.update(groups[number].windows)
-            self._send_live(joined)
+        message = None
+        if not (client in self.catch_up.sessions or client.paused or client.unsent > BEHIND):
+            message = self._message_for(client, {}, self._is_own_turn(client))
+        if message is None:
+            self.catch_up.collect(client)
+            return
+        client.known = message.sequence
+        if message.text:
+            self.notifications.write((client,), message.text)
 
-    def _send_live(self, group: _Group, at_once: bool = False) -> None:
-        audience, clients, changed, windows = group
-        if sum(len(key) + len(op[VALUE] or b"") for key, op in changed.items()) > LONGEST_LIVE:
-            slow, clients = list(clients), {}
-        else:
-            fewer, more = sorted((clients.keys(), self._behind.keys()), key=len)
-            slow = [c for c in fewer if c in more]
-            if slow:
-                clients = {c: None for c in clients if c not in self._behind}
-        if clients:
-            message = self._message(audience, map(encode_entry, changed.values()), windows.values())
-            if at_once:
-                clients = self._delivery.send_event(clients, message)
-            live: list[Session] = []
-            for client in clients:
-                (slow if client.paused or client.unsent > BEHIND else live).append(client)
-            if live:
-                self._write(live, message)
-        if slow:
-            keys = {key: op[VERSION] == EXPIRED for key, op in changed.items()}
-            for client in slow:
-                self._collect(client, keys, windows)
-
-    def before_answer(self, client: Session, arguments: Sequence[object]) -> None:
+    def before_answer(
+        self, client: Session, arguments: Sequence[object], has_written: bool
+    ) -> bool:
         """Send a watcher the changes of the call that is about to be answered.
 
-        :param arguments: of that call. A session that is behind is sent the keys that they write.
+        :param arguments: of that call.
+        :return: whether the answer has to wait in ``Session.parked`` for these changes.
         """
-        if self._subscriptions.noted or self._subscriptions.doubted:
-            self.flush()
-        one = self._behind.get(client)
-        if one is not None and one.is_for(client):
-            own = [key for key in _written_keys(arguments) if key in one.keys]
-            if own:
-                entries = map(one.entry, own)
-                self._write((client,), self._message(one.audience, entries, (), False))
+        self.update(client)
+        if not has_written or client not in self.catch_up.sessions:
+            return False
+        written = _written_keys(arguments)
+        return self.catch_up.before_answer(client, written, self._is_own_turn(client))
 
-    def _message(
-        self,
-        audience: Audience,
-        entries: Iterable[bytes],
-        windows: Collection[bytes],
-        is_all: bool = True,
-    ) -> bytes:
-        journal = self._journal
-        position = position_of(journal, audience, journal.index) if is_all else b""
-        members = b'"changes":[%b]' % b",".join(entries)
-        if windows:
-            members += b',"windows":[%b]' % b",".join(windows)
-        return audience.notify(b"changes", position, members)
+    def _is_own_turn(self, client: Session) -> bool:
+        return client.account is None or client.account is self._scheduler.running
 
-    def _write(self, clients: Collection[Session], text: bytes) -> None:
-        """Add a message to the output of sessions. It leaves when the current state is visible."""
-        self._delivery.add_event(clients, text, self._journal.index)
+    # -- passes ------------------------------------------------------------------------------
+
+    def run_passes(self) -> bool:
+        """Go on with the passes for one turn; the batch must be empty.
+
+        :return: whether some are left for the next turn.
+        """
+        due, long_passes, scheduler = self._tracker.due, self._long_passes, self._scheduler
+        if due or long_passes:
+            waiting = len(long_passes)
+            deadline, room = scheduler.seconds() + scheduler.turn_seconds, self._most_sends
+            while due and room > 0 and scheduler.seconds() <= deadline:
+                room -= self._advance(self._begin(due.popleft()))
+            # The long passes always get a slice, so that new ones cannot starve them.
+            while long_passes and (waiting or (room > 0 and scheduler.seconds() <= deadline)):
+                room, waiting = room - self._advance(long_passes.popleft()), 0
+        # Windows and collected keys have grown, and here no session is being worked on.
+        self._subscriptions.make_room()
+        return bool(due or long_passes)
+
+    def _begin(self, source: Source) -> _Pass:
+        followers: list[Any]
+        if isinstance(source, WindowGroup):
+            followers = list(source.topics)
+        else:
+            assert isinstance(source, Topic)
+            followers = list(source.clients)
+        if isinstance(source, WindowTopic) and len(followers) > LARGE_AUDIENCE:
+            if source.match():
+                self.notifications.refresh(source)
+            if source.last <= source.floor:
+                followers.clear()
+        source.has_news = False
+        return _Pass(source, followers, self._tracker.sequence)
+
+    def _advance(self, one: _Pass) -> int:
+        """Run one slice of a pass; return how many sessions it has visited."""
+        source, scheduler, before = one.source, self._scheduler, one.done
+        began, weight = scheduler.seconds(), 1.0
+        followers = one.followers[before : before + min(SLICE, self._most_sends)]
+        if isinstance(source, Topic):
+            one.done += self._serve(source, followers, one.sequence, began)
+            weight = HELD_COST if self._journal.visible < self._journal.index else 1.0
+        else:
+            one.done += len(followers)
+            for topic in followers:
+                if topic.clients:
+                    topic.match()
+        one.cost += (scheduler.seconds() - began) * weight
+        if one.done < len(one.followers):
+            self._long_passes.append(one)
+        else:
+            source.passed(one.sequence)
+            if one.cost * REST < SHORTEST_REST:
+                self._tracker.rested(source)
+            else:
+                scheduler.call_later(one.cost * REST, self._end_rest, source)
+        return one.done - before if isinstance(source, Topic) else 0
+
+    def _end_rest(self, source: Source) -> None:
+        self._tracker.rested(source)
         self._scheduler.open_turn()
 
-    # -- behind ------------------------------------------------------------------------------
+    def _serve(self, topic: Topic, clients: list[Session], sequence: int, began: float) -> int:
+        """Bring sessions of a topic up to date that do not know a sequence number yet.
 
-    def send(
-        self,
-        client: Session,
-        keys: Keys,
-        ready: Deferred[None] | None,
-        are_few: bool,
-        windows: Iterable[bytes] = (),
-    ) -> Deferred[bool]:
-        """Send a session the current values of keys of its database, as it reads.
-
-        :param keys: removed ones among them are sent as removed.
-        :param ready: fires when they may be asked for; None for now. Changes are collected at once.
-        :param are_few: whether they are likely to be; then they do not queue behind large states.
-        :param windows: the names of those to send whole after the keys.
-        :return: fires with True when the session knows everything up to the current position; with
-            False if it has lost its database or its rights.
+        :return: how many of them there was time for.
         """
-        one, is_new = self._state_of(client)
-        done: Deferred[bool] = Deferred()
-        one.source, one.ready, one.done = keys, ready, done
-        one.windows.update(dict.fromkeys(windows))
-        if is_new and not (are_few and not ready and client.direct and self._page(client, one)):
-            self._start(client, one)
-        return done
-
-    def _state_of(self, client: Session) -> tuple[_Behind, bool]:
-        one = self._behind.get(client)
-        if one is not None and one.is_for(client):
-            return one, False
-        assert client.database is not None
-        assert client.audience is not None
-        one = self._behind[client] = _Behind(client.database, client.audience)
-        return one, True
-
-    def _collect(self, client: Session, keys: dict[bytes, bool], windows: Iterable[bytes]) -> None:
-        """Let a session be sent the current values of some keys later, and some windows."""
-        if client.database is None or client.revoked:
-            return
-        one, is_new = self._state_of(client)
-        if is_new:
-            self._start(client, one)
-        memory = self._subscriptions
-        size = sum(_EACH + len(key) for key in keys if key not in one.keys)
-        one.keys.update(keys)
-        one.windows.update(dict.fromkeys(windows))
-        one.size += size
-        memory.charge(client, size)
-        if len(one.keys) > MOST_KEYS:
-            self._counters.watchers_closed += 1
-            _log.warn(
-                "closed {peer}: over {limit} changed keys wait for it; the client reads too slowly"
-                " for the keys it watches",
-                peer=client.peer,
-                limit=MOST_KEYS,
-            )
-            client.revoked = True
-            client.connection.abort("output limit")
-        elif size:
-            memory.make_room()
-
-    def _start(self, client: Session, one: _Behind) -> None:
-        self._scheduler.work(self._pages(client, one)).addErrback(self._failed, client, one)
-
-    def _pages(self, client: Session, one: _Behind) -> Iterator[Deferred[None] | None]:
-        while one.is_for(client) and not client.revoked:
-            if one.ready is not None:
-                ready, one.ready = one.ready, None
-                yield ready
-            elif client.paused or client.held or client.ready:
-                yield self._delivery.drained(client)
-            elif self._step(client, one):
-                return
+        scheduler, watching, behind = self._scheduler, topic.clients, self.catch_up.sessions
+        is_large, visited = len(watching) > LARGE_AUDIENCE, len(clients)
+        messages: _Messages = {}
+        # If nothing else has changed, the sequence number of a session decides its message.
+        is_alone, by_known = self._tracker.scheduled == 1, dict[int, _Message]()
+        floor = topic.floor
+        for client in clients:
+            known = client.known
+            if known >= sequence or client not in watching:
+                continue
+            message = None
+            if not (client.paused or client.unsent > BEHIND or client in behind):
+                message = by_known.get(known if known > floor else floor)
+                if message is not None:
+                    message.clients.append(client)
+                    continue
+                is_shared = is_large and len(messages) < SHARED_MESSAGES
+                message = self._message_for(client, messages, False, is_shared)
+            if message is None:
+                self.catch_up.fall_behind(client, topic if isinstance(topic, KeyTopic) else None)
             else:
-                yield None
-        self._end(client, one, False)
-
-    def _step(self, client: Session, one: _Behind) -> bool:
-        """Send a page; or all of them if the last one has gained nothing, because the session
-        would never reach a position. Gives whether it has all."""
-        if one.source is None:
-            before, one.left = one.left, len(one.keys)
-            sizes = (len(one.database.value(key) or b"") + len(key) for key in one.keys)
-            if before <= one.left <= LAST_KEYS and sum(sizes) <= LAST_BYTES:
-                while not self._page(client, one):
-                    pass
-                return True
-        return self._page(client, one)
-
-    def _page(self, client: Session, one: _Behind) -> bool:
-        """Send the next page; gives whether it was the last one."""
-        if self._subscriptions.noted or self._subscriptions.doubted:
-            self.flush()
-        if not one.is_for(client):
-            self._end(client, one, False)
-            return True
-        if one.source is not None and len(one.keys) < STEP_KEYS:
-            # Two steps, so that the end of a source with one step is found at once.
-            steps = list(islice(one.source, 2))
-            one.keys = dict.fromkeys(chain(*steps), False) | one.keys
-            if len(steps) < 2:
-                one.source = None
-        entries: list[bytes] = []
-        size = freed = 0
-        for key in one.keys:
-            entry = one.entry(key)
-            size += len(entry) + 1
-            if entries and size > PAGE:
+                message.clients.append(client)
+                if is_alone:
+                    floor = topic.floor
+                    by_known[max(known, floor)] = message
+            if scheduler.seconds() > began + scheduler.turn_seconds:
+                visited = clients.index(client) + 1
                 break
-            entries.append(entry)
-        for key in list(islice(one.keys, len(entries))):
-            del one.keys[key]
-            freed += _EACH + len(key)
-        self._release(client, one, min(one.size, freed))
-        is_last = not one.keys and one.source is None
-        # The position of a watch is in its answer, which also says whether it is a reset.
-        has_position = is_last and one.done is None
-        names = one.windows if is_last else ()
-        windows = [client.windows[name].whole() for name in names if name in client.windows]
-        if entries or windows or has_position:
-            self._write((client,), self._message(one.audience, entries, windows, has_position))
-        if is_last:
-            self._end(client, one, True)
-        return is_last
+        for message in filter(None, messages.values()):
+            self._send(message)
+        return visited
 
-    def _release(self, client: Session, one: _Behind, size: int) -> None:
-        one.size -= size
-        self._subscriptions.charge(client, -size)
+    def _send(self, message: _Message) -> None:
+        journal, delivery = self._journal, self._delivery
+        text, sequence, clients = message
+        for client in clients:
+            client.known = sequence
+        if text and journal.visible == journal.index:
+            clients = delivery.send_event(clients, text)
+        if text and clients:
+            delivery.add_event(clients, text, journal.index)
+            delivery.send_batch(journal.visible, journal.index)
 
-    def _end(self, client: Session, one: _Behind, is_complete: bool) -> None:
-        if self._behind.get(client) is one:
-            del self._behind[client]
-        self._release(client, one, one.size)
-        if one.done is not None:
-            one.done.callback(is_complete)
+    # -- messages ----------------------------------------------------------------------------
 
-    def _failed(self, reason: Failure, client: Session, one: _Behind) -> None:
-        _log.failure("unexpected error in a watch", failure=reason)
-        client.connection.abort("internal error")
-        self._end(client, one, False)
+    def _message_for(
+        self, client: Session, messages: _Messages, is_own_turn: bool, is_shared: bool = False
+    ) -> _Message | None:
+        """Find or make the message that brings a session up to date; None if it is too costly now.
+
+        :param messages: those that were made for the present state; a new one is added.
+        :param is_own_turn: whether the running task is the session's, which pays for all work.
+        :param is_shared: whether a new message is likely to serve many sessions.
+        """
+        tracker, scheduler, known = self._tracker, self._scheduler, client.known
+        looked_at = min(client.watch_count, len(tracker.key_topics))
+        if len(client.windows) > FEW_WINDOWS or (looked_at > FEW_TOPICS and not is_own_turn):
+            return None
+        topics: list[Topic] = [*tracker.changed_for(client)] if looked_at else []
+        for window in client.windows.values():
+            if window.match():
+                is_free = is_own_turn or len(window.clients) > LARGE_AUDIENCE
+                if not (is_free or self._may_work_for(client)):
+                    return None
+                began = scheduler.seconds()
+                self.notifications.refresh(window)
+                if not is_free:
+                    self._spend(scheduler.seconds() - began)
+            if window.last > known:
+                topics.append(window)
+        lack = tuple([(topic, max(known, topic.floor)) for topic in topics])
+        if lack in messages:
+            return messages[lack]
+        if is_own_turn or is_shared or not lack:
+            messages[lack] = self._compose(client, lack)
+        elif self._may_work_for(client):
+            began = scheduler.seconds()
+            messages[lack] = self._compose(client, lack)
+            self._spend(spent := scheduler.seconds() - began)
+            scheduler.charge(client.account, spent)
+        return messages.get(lack)
+
+    def _may_work_for(self, client: Session) -> bool:
+        scheduler = self._scheduler
+        has_time = self._private_until <= scheduler.seconds() + PRIVATE_BURST / PRIVATE_SHARE
+        return has_time and not scheduler.is_heavy(client.account)
+
+    def _spend(self, seconds: float) -> None:
+        now = self._scheduler.seconds()
+        self._private_until = max(self._private_until, now) + seconds / PRIVATE_SHARE
+
+    def _compose(self, client: Session, lack: _Lack) -> _Message | None:
+        changed: dict[bytes, Op] = {}
+        windows: list[bytes] = []
+        size = 0
+        for topic, known in lack:
+            ops: list[Op] = []
+            if isinstance(topic, WindowTopic):
+                text, keys = topic.window.difference(known)
+                found: Iterator[Op] = topic.window.entries(reversed(keys))
+                if text:
+                    windows.append(text)
+                    size += len(text)
+            else:
+                assert isinstance(topic, KeyTopic)
+                found = topic.since(known)
+            for op in found:
+                size += len(op[KEY]) + len(op[VALUE] or b"")
+                if size > LONGEST_LIVE:
+                    return None
+                ops.append(op)
+            for op in reversed(ops):
+                changed[op[KEY]] = op
+        text = b""
+        if changed or windows:
+            assert client.audience is not None
+            entries = map(encode_entry, changed.values())
+            text = self.notifications.changes(client.audience, entries, windows)
+        return _Message(text, self._tracker.sequence, [])

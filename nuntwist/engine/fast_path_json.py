@@ -64,17 +64,19 @@ def run(pipeline: Core, client: Session, lines: list[bytes], at: int, stop: int)
     numbers, versions = _sets(pipeline, client, database, lines[at:stop])
     if not numbers:
         return at
-    if client.watch_count:
-        written = [Write("json", "set", op[KEY]) for op in journal.ops[-len(numbers) - 2 :]]
-        pipeline.changes.before_answer(client, written)
-    encoding.answered += numbers
-    client.out += map(encoding.wrap, map(_ANSWER.__mod__, zip(numbers, versions, strict=True)))
-    client.answers += len(numbers)
     database.last_index = client.needed = journal.index
     pipeline.counters.sets += len(numbers)
-    if not client.dirty:
-        client.dirty = True
-        pipeline.delivery.dirty.append(client)
+    must_wait = False
+    if client.watch_count:
+        written = [Write("json", "set", op[KEY]) for op in journal.ops[-len(numbers) - 2 :]]
+        must_wait = pipeline.changes.before_answer(client, written, True)
+    encoding.answered += numbers
+    answers = list(map(encoding.wrap, map(_ANSWER.__mod__, zip(numbers, versions, strict=True))))
+    if must_wait:
+        client.parked += answers
+        client.waiting = True
+    else:
+        pipeline.delivery.add_answers(client, answers)
     return at + len(numbers)
 
 

@@ -5,7 +5,7 @@
                                    └─▶ run at once            (dispatch) ──▶ batch ──▶ output
 
 Input that cannot run yet waits in the backlog of its session: while an earlier call of the session
-waits, while its client does not read, and when the time of the turn is over.
+waits, while its client does not read, and when others go first (``scheduler``).
 """
 
 from __future__ import annotations
@@ -64,9 +64,16 @@ class Pipeline:
         self.journal, self.limits, self.counters = journal, limits, counters
         self.validated = validated
         scheduler = self.scheduler = Scheduler(
-            limits.turn_seconds, call_later, seconds, call_at_end, self._end_turn, self._resume
+            limits.turn_seconds,
+            counters,
+            call_later,
+            seconds,
+            call_at_end,
+            self._end_turn,
+            lambda: self.batches.commit(),
+            self._resume,
         )
-        delivery = self.delivery = Delivery(limits, counters, scheduler.enqueue)
+        delivery = self.delivery = Delivery(limits, counters, scheduler.enqueue, seconds)
         watches = self.subscriptions = Subscriptions(limits, counters, delivery)
         changes = self.changes = Changes(journal, scheduler, delivery, watches, limits, counters)
         batches = self.batches = Batches(journal, scheduler, delivery, watches, changes, counters)
@@ -75,6 +82,7 @@ class Pipeline:
             watches,
             delivery,
             scheduler.enqueue,
+            scheduler.assign_account,
             batches.commit,
             scheduler.work,
             batches.notify,
@@ -97,7 +105,18 @@ class Pipeline:
         """
         if client.closed or client.ending:
             return
-        (lines, plain), scheduler = chunk, self.scheduler
+        (lines, plain), scheduler, account = chunk, self.scheduler, client.account
+        if account is None:
+            scheduler.trusted_at = scheduler.seconds()
+        elif account is not scheduler.running:
+            if not scheduler.run_now(account, self._receive, client, lines, plain):
+                client.backlog.append((lines, 0, plain))
+                self._postpone(client)
+            return
+        self._receive(client, lines, plain)
+
+    def _receive(self, client: Session, lines: list[Any], plain: bool) -> None:
+        scheduler = self.scheduler
         started = scheduler.seconds() if self._until_timed <= 1 else None
         is_ready = not (client.waiting or client.paused or client.backlog)
         # A single get or set is run even if the turn is over: to queue it would cost more.
@@ -140,7 +159,8 @@ class Pipeline:
                 elif not client.stalled:
                     client.connection.resume_reading()
                 return
-            if self.scheduler.turn_is_over():
+            is_other = client.account is not None and client.account is not self.scheduler.running
+            if is_other or self.scheduler.turn_is_over():
                 self.scheduler.enqueue(client)
                 return
             if not self._run(client, *client.backlog.popleft()):
@@ -160,7 +180,7 @@ class Pipeline:
 
         :return: whether all were run.
         """
-        client.room = self.limits.output_high_water
+        client.room, account = self.limits.output_high_water, client.account
         while True:
             stop = at + self.limits.slice_commands
             if stop > len(lines):
@@ -170,11 +190,13 @@ class Pipeline:
             elif client.audience is not None:
                 at = fast_path_json.run(self, client, lines, at, stop)
             # The time is checked after each call, because a listing takes milliseconds.
-            if at < stop and client.room >= 0 and self._run_call(client, lines[at]):
-                at += 1
+            if at < stop and client.room >= 0 and not client.waiting:
+                at += self._run_call(client, lines[at])
             if at == len(lines) or client.closed:
                 return True
-            if client.waiting or client.room < 0 or self.scheduler.turn_is_over():
+            # After a login, a visitor has to take its own place in the fair queue.
+            is_other = client.account is not account and client.account is not None
+            if client.waiting or client.room < 0 or is_other or self.scheduler.turn_is_over():
                 client.backlog.appendleft((lines, at, plain))
                 self._postpone(client)
                 return False
@@ -192,7 +214,7 @@ class Pipeline:
             batches.commit()
             self._blocking.run(client, call, operation)
         else:
-            batches.answer(client, call, self.dispatcher.outcome(client, call))
+            batches.answer(client, call, self.dispatcher.outcome(client, call), operation.writes)
         return True
 
     def _time(self, client: Session, started: float, count: int) -> None:
@@ -210,8 +232,10 @@ class Pipeline:
         self.batches.commit()
         if self.journal.log.forwarder.pending:
             self.journal.log.forwarder.start()
+        # The answers have gone first, so that a writer does not wait for a thousand pages.
+        has_passes = self.changes.run_passes()
         self.delivery.pump()
-        return self.delivery.busy
+        return has_passes or self.delivery.busy
 
     def _log_progressed(self) -> None:
         self.batches.progress()

@@ -121,6 +121,7 @@ class Access:
     def make_admin(self, client: Session) -> None:
         """Give a session the rights of an admin, because it knows the credentials of the node."""
         client.principal = client.principal._replace(admin=True)
+        self._connections.assign_account(client)
         for database, principal in client.watched_as.items():
             client.watched_as[database] = principal._replace(admin=True)
         if client.database is not None:

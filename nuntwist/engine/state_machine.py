@@ -152,7 +152,7 @@ class StateMachine:
         elif kind != BEGIN_EPOCH:
             database = catalogue.by_id.get(op[DATABASE])
             if database is not None and kind == PUBLISH:
-                self._changes.publish(database, op)
+                self._changes.notifications.publish(database, op)
             elif database is not None:
                 self._store(database, op)
 

@@ -92,6 +92,8 @@ class ClientConnection:
     """The encoding of a session of the JSON dialect."""
     _has_partial = False
     """Whether a command has begun to arrive."""
+    _partial_size = _waiting_size = 0
+    """The bytes of that command, and of an earlier long one that waits for its turn."""
 
     def _open_session(self, pipeline: Pipeline, encoding: Encoding, peer: str) -> Session:
         client = self.client = Session(self, encoding, peer)
@@ -101,6 +103,7 @@ class ClientConnection:
         self._limiter = RateLimiter(self._policy)
         self._receive = self._limiter.receiver(pipeline)
         self._set_paused = pipeline.connections.set_paused
+        pipeline.scheduler.meter(client)
         pipeline.connections.connect(client)
         self.transport.registerProducer(self, True)
         return client
@@ -118,7 +121,8 @@ class ClientConnection:
         """Return messages of that dialect as the pipeline takes them, and forget old ids."""
         client, encoding = self.client, self._json
         if client and encoding and len(encoding.answered) > encoding.trim_at:
-            encoding.trim(client.answers + sum([count for _, _, count, _ in client.held]))
+            held = sum([count for _, _, count, _ in client.held])
+            encoding.trim(client.answers + held + len(client.parked))
         return texts, False
 
     # -- the producer of the transport's output ------------------------------------------------
@@ -142,7 +146,10 @@ class ClientConnection:
     # -- timeouts ------------------------------------------------------------------------------
 
     def _track_input(self, size: int, is_new: bool) -> None:
-        self._has_partial = self._policy.track_input(self, size, is_new)
+        if is_new and self.client is not None and (self.client.backlog or self.client.waiting):
+            self._waiting_size += self._partial_size
+        self._partial_size = size
+        self._has_partial = self._policy.track_input(self, size, is_new, self._waiting_size)
 
     def _is_busy(self) -> bool:
         """Whether the client may be waiting for the node, so that its own time does not count."""
@@ -153,6 +160,7 @@ class ClientConnection:
             or client.forwards is not None
             or client.unsent > 0
             or bool(client.backlog)
+            or client.queued
             or self._limiter.is_waiting
         )
 
@@ -166,6 +174,9 @@ class ClientConnection:
 
     def resume_reading(self) -> None:
         """Deliver input again, unless the client has to wait because of its rate."""
+        if self._waiting_size:
+            self._waiting_size = 0
+            self._policy.input_memory.set_size(self, self._partial_size)
         if not self._limiter.is_waiting:
             if self._has_partial:
                 # Restart the timeout: the client could not finish its command while it was not

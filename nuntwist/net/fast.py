@@ -26,7 +26,9 @@ somebody else has replaced is left alone, and the reactor gets its own back when
 from __future__ import annotations
 
 import select
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from itertools import chain
+from time import monotonic
 from typing import Any
 
 from twisted.internet import tcp
@@ -47,6 +49,10 @@ BULK_READS = 8
 """How many connections with much input one iteration reads, which takes about 3 ms. Reading
 thousands of them would take half a second and delay every client. So they take turns, after the
 connections with little input."""
+MANY_EVENTS = 32
+READ_SECONDS = 0.02
+"""With more events than ``MANY_EVENTS``, an iteration reads for this long, and postpones the other
+clients. Thousands of handshakes or disconnections at once would otherwise stop the heartbeats."""
 _READABLE = 1
 """``select.EPOLLIN``, a name that exists only on Linux."""
 
@@ -85,10 +91,11 @@ class FastTransport(CountedTransport, tcp.Server):
     """The server side of a TCP connection, which sends at once.
 
     :ivar expected: the size of the next read; ``LARGE_READ`` if the last read filled its buffer.
+    :ivar is_peer: whether the other side is a node; its input never waits for that of clients.
     """
 
     expected = SMALL_READ
-    _queued = _is_paused = False
+    is_peer = _queued = _is_paused = False
     _sender: Session | None = None
 
     def __init__(self, *args: Any) -> None:
@@ -209,6 +216,10 @@ def fast_loop(reactor: Any, call_later: Callable[..., Any]) -> FastLoop | None:
     return FastLoop(reactor, call_later) if type(reactor) is EPollReactor else None
 
 
+def _is_client(selectable: object) -> bool:
+    return type(selectable) is FastTransport and not selectable.is_peer
+
+
 class FastLoop:
     """The iterations of one epoll reactor.
 
@@ -221,6 +232,7 @@ class FastLoop:
         self._call_later = call_later
         self._is_running = False
         self._next_bulk = 0
+        self._postponed: dict[int, None] = {}
         self._calls: list[Callable[[], None]] = []
 
     def install(self) -> None:
@@ -249,7 +261,8 @@ class FastLoop:
                     calls, self._calls = self._calls, []
                     for call in calls:
                         call()
-                if not is_busy or self._reactor.threadCallQueue or not self._reactor.running:
+                is_due = self._postponed or self._reactor.threadCallQueue
+                if not is_busy or is_due or not self._reactor.running:
                     return
                 delay = 0.0
         finally:
@@ -264,10 +277,11 @@ class FastLoop:
         selectables = reactor._selectables
         events = reactor._poller.poll(-1 if delay is None else delay, len(selectables) or 1)
         bulk: list[int] = []
-        for descriptor, event in events:
+        are_many = len(events) > MANY_EVENTS or self._postponed
+        for descriptor, event in self._in_time(dict(events)) if are_many else events:
             selectable = selectables.get(descriptor)
             if event == _READABLE and type(selectable) is FastTransport:
-                if selectable.expected == LARGE_READ:
+                if selectable.expected == LARGE_READ and not selectable.is_peer:
                     bulk.append(descriptor)
                     continue
                 reason = selectable.read_ready()
@@ -280,6 +294,26 @@ class FastLoop:
         if bulk:
             self._read_bulk(bulk)
         return bool(events)
+
+    def _in_time(self, events: dict[int, int]) -> Iterator[tuple[int, int]]:
+        """Yield the events for which there is time; epoll reports the others again. New events go
+        first, so that one request does not wait for a burst of thousands."""
+        selectables, earlier = self._reactor._selectables, self._postponed
+        late: list[int] = []
+        deadline = monotonic() + READ_SECONDS
+        for descriptor, event in events.items():
+            if descriptor not in earlier:
+                if monotonic() > deadline and _is_client(selectables.get(descriptor)):
+                    late.append(descriptor)
+                else:
+                    yield descriptor, event
+        waiting = (descriptor for descriptor in earlier if descriptor in events)
+        deadline = monotonic() + READ_SECONDS
+        for descriptor in waiting:
+            yield descriptor, events[descriptor]
+            if monotonic() > deadline:
+                break
+        self._postponed = dict.fromkeys(chain(waiting, late))
 
     def _read_bulk(self, descriptors: list[int]) -> None:
         """Read some of the connections with much input. If there are many, they take turns."""

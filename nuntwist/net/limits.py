@@ -12,7 +12,7 @@ closes it at once, and ``timed_out`` closes it because a handshake or a command 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass
 from functools import partial
 from typing import Any, Final
@@ -24,8 +24,9 @@ from nuntwist.access.login_throttle import address_of
 from nuntwist.addresses import peer_name
 from nuntwist.counters import Counters
 from nuntwist.net.proxy import TrustedProxies
-from nuntwist.net.timeouts import CLOSING_SECONDS, PONG_SECONDS, Closing, Timeout
+from nuntwist.net.timeouts import CLOSING_SECONDS, PONG_SECONDS, Closing, Timeout, has_unread_input
 from nuntwist.net.tls import failed_tls
+from nuntwist.sessions.eviction import VISITOR, Holder, holder_of, victims
 
 LOG_SECONDS: Final = 60.0
 """Time between two log lines for the same reason."""
@@ -171,8 +172,8 @@ class InputMemory:
     """The memory of all commands that have begun to arrive and have not ended.
 
     Each command has a limit, but thousands of connections may each hold back the end of a long one.
-    Where the sum is over the limit, the connections that hold most are closed: only a few at once,
-    as closing hundreds holds up all others. Connections that send whole commands are not counted.
+    Where the sum is over the limit, connections are closed (:mod:`nuntwist.sessions.eviction`).
+    A long command also counts while it waits for its turn. Short ones are not counted.
 
     :param limit: the most bytes that all connections may hold together.
     :param closed: is told of each connection that was closed.
@@ -194,16 +195,23 @@ class InputMemory:
                 self._close_largest()
 
     def _close_largest(self) -> None:
-        for connection in sorted(self._sizes, key=self._sizes.__getitem__, reverse=True):
-            size = self._sizes[connection]
+        sizes = self._sizes.copy()
+        for connection in victims(sizes, self.total, self._limit, _holder):
             self.set_size(connection, 0)
-            # Prefer the session's address; the transport's may be a proxy's.
-            client = getattr(connection, "client", None)
-            address = peer_name(connection.transport) if client is None else client.peer
-            self._closed(f"{address}, which had sent {size} bytes")
+            self._closed(f"{_peer_of(connection)}, which had sent {sizes[connection]} bytes")
             connection.abort("unfinished commands take too much memory")
-            if self.total <= self._limit - (self._limit >> 6):
-                break
+
+
+def _peer_of(connection: Any) -> str:
+    """Prefer the session's address; the transport's may be a proxy's."""
+    client = getattr(connection, "client", None)
+    return peer_name(connection.transport) if client is None else client.peer
+
+
+def _holder(connection: Any) -> Holder:
+    """An HTTP request has no session before its body is complete."""
+    client = getattr(connection, "client", None)
+    return holder_of(client) if client else Holder(VISITOR, address_of(_peer_of(connection)))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -260,9 +268,8 @@ class ConnectionPolicy:
             settings.input_total, partial(self.report, "unfinished_closed")
         )
         clock = call_later, seconds
-        self.handshakes = Timeout(
-            settings.handshake, *clock, partial(self._late, "late_handshakes")
-        )
+        self._has_warned_of_proxy = False
+        self.handshakes = Timeout(settings.handshake, *clock, self._late_handshake)
         self.commands = Timeout(settings.command, *clock, partial(self._late, "late_commands"))
         self.pings = Timeout(settings.ping, *clock, lambda websocket: websocket.ping())
         self.pongs = Timeout(PONG_SECONDS, *clock, lambda websocket: websocket.pong_is_due())
@@ -278,18 +285,30 @@ class ConnectionPolicy:
         setattr(self._counters, event, getattr(self._counters, event) + 1)
         self._throttles[event].add(address, reason)
 
-    def track_input(self, connection: Any, size: int, is_new: bool) -> bool:
+    def client_behind(self, host: str | None, forwarded: Sequence[bytes]) -> str | None:
+        """As :meth:`TrustedProxies.client_behind`; warn once of a proxy that is not trusted."""
+        if forwarded and not self._has_warned_of_proxy and not self.trusted.includes(host):
+            self._has_warned_of_proxy = True
+            _log.warn(
+                "{host} sends X-Forwarded-For, but is not in NUN_TRUSTED_PROXIES. If it is your"
+                " proxy, add it there: until then all its visitors share the limits of one address",
+                host=host or "a unix socket",
+            )
+        return self.trusted.client_behind(host, forwarded)
+
+    def track_input(self, connection: Any, size: int, is_new: bool, waiting: int = 0) -> bool:
         """Limit the time and the memory of a command that has begun to arrive.
 
         :param size: bytes that the connection holds of it; 0 if there is none.
         :param is_new: whether an earlier one has ended, so that this one has the whole time.
+        :param waiting: bytes of earlier commands that have not run yet.
         :return: whether there is one.
         """
         if not size:
             self.commands.cancel(connection)
         elif is_new or connection not in self.commands:
             self.commands.start(connection)
-        self.input_memory.set_size(connection, size)
+        self.input_memory.set_size(connection, size + waiting)
         return size > 0
 
     def connection_lost(self, connection: Any, reason: Failure, port: str) -> None:
@@ -316,6 +335,13 @@ class ConnectionPolicy:
         """The node has stopped: cancel all timeouts."""
         for timeout in (self.handshakes, self.commands, self.pings, self.pongs, self.closing):
             timeout.stop()
+
+    def _late_handshake(self, connection: Any) -> None:
+        if has_unread_input(connection.transport):
+            # The node is late, not the client.
+            self.handshakes.start(connection)
+        else:
+            self._late("late_handshakes", connection)
 
     def _late(self, event: str, connection: Any) -> None:
         address = connection.timed_out()

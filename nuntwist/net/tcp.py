@@ -33,7 +33,7 @@ from nuntwist.engine.pipeline import Pipeline
 from nuntwist.net.connection import ClientConnection
 from nuntwist.net.fast import FastTransport
 from nuntwist.net.limits import ConnectionPolicy
-from nuntwist.net.timeouts import set_socket_options
+from nuntwist.net.timeouts import below_tls, set_socket_options
 from nuntwist.net.tls import (
     HTTP_REQUESTS,
     NO_TLS,
@@ -169,6 +169,8 @@ class TcpProtocol(ClientConnection, Protocol):
         # The session must no longer write to this socket.
         if isinstance(transport, FastTransport):
             transport.detach_sender()
+        if isinstance(below := below_tls(transport), FastTransport):
+            below.is_peer = True
         transport.unregisterProducer()
         self._disconnect()
         switch_protocol(transport, peer, data)

@@ -199,6 +199,17 @@ def unsent_bytes(transport: Any) -> int:
     return int(waiting + getattr(below, "_tempDataLen", 0))
 
 
+def has_unread_input(transport: Any) -> bool:
+    """Whether bytes have arrived that the node has not read; then the client is not silent."""
+    below = below_tls(transport)
+    if not hasattr(below, "getHandle") or not below.connected:
+        return False
+    try:
+        return bool(below.getHandle().recv(1, socket.MSG_PEEK))
+    except OSError:
+        return False
+
+
 def set_socket_options(transport: Any, vanished_ms: int = VANISHED_MS) -> None:
     """Send small writes at once, and notice that the other side has vanished.
 

@@ -6,9 +6,9 @@ each chunk in one go (:func:`read_small_frames`), and replies are written to the
 framed.
 
 A long message may hold half a million commands. So input is taken a few frames, or a part of a
-message, at a time. When the time of a turn is over, the rest waits with the backlogs of others, and
-the connection is not read meanwhile. A partial frame at the end of a chunk waits in ``_pending``
-until it is whole (or, if it is large, until Autobahn has begun it).
+message, at a time. When other work goes first (:mod:`nuntwist.engine.scheduler`), the rest waits,
+and the connection is not read meanwhile. A partial frame at the end of a chunk waits in
+``_pending`` until it is whole (or, if it is large, until Autobahn has begun it).
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from nuntwist.net.http.site import HEAD_TOO_LARGE, plain_response
 from nuntwist.net.limits import ConnectionPolicy
 from nuntwist.net.origins import FOREIGN_HOST, Origins, sent_origin
 from nuntwist.net.proxy import headers_in
-from nuntwist.net.timeouts import set_socket_options
+from nuntwist.net.timeouts import has_unread_input, set_socket_options
 from nuntwist.net.tls import NO_TLS, TLS_RECORD, TLS_SPOKEN
 from nuntwist.sessions.session import SIGNED_OUT, SILENT
 
@@ -212,7 +212,7 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
         policy = self._policy
         host = getattr(self.transport.getPeer(), "host", None)
         forwarded = headers_in(self.http_request_data, b"x-forwarded-for")
-        client = policy.trusted.client_behind(host, forwarded)
+        client = policy.client_behind(host, forwarded)
         has_tls = ISSLTransport.providedBy(self.transport)
         self._is_json = JSON_PROTOCOL in request.protocols or is_json_path(request.path)
         origins = self.factory.origins
@@ -252,10 +252,14 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
         if self._pending:
             data = self._pending + data
             self._pending = b""
+        client = self.client
         if self._is_feeding:
             self._pending = data
-        else:
+            self.transport.pauseProducing()
+        elif client is None or client.account is None or client.closed:
             self._take(data)
+        elif not self.factory.pipeline.scheduler.run_now(client.account, self._take, data):
+            self._keep(data)
         if self._pending or self.inside_message or self._has_partial:
             self._track_message()
 
@@ -303,10 +307,13 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
             ):
                 break
         if data or self._parts:
-            self._pending = data
-            self._is_feeding = True
-            self.transport.pauseProducing()
-            self._feed_later()
+            self._keep(data)
+
+    def _keep(self, data: bytes) -> None:
+        """Keep input until it is the turn of this connection, and read no more meanwhile."""
+        self._pending, self._is_feeding = data, True
+        self.transport.pauseProducing()
+        self._feed_later()
 
     def _feed_later(self) -> None:
         if self.client is None or self.client.closed:
@@ -325,10 +332,13 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
         self._track_message()
         if self._is_feeding or self.client is None:
             return
-        if self.client.closed:
+        client = self.client
+        if client.closed:
             self.transport.resumeProducing()
+        elif self._is_busy() or client.stalled or client.ending:
+            self.factory.pipeline.scheduler.enqueue(client)
         else:
-            self.factory.pipeline.scheduler.enqueue(self.client)
+            super().resume_reading()
 
     def _between_messages(self) -> bool:
         return (
@@ -407,7 +417,7 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
             self.transport.write(PING)
             if self._json is not None:
                 self._policy.pongs.start(self)
-        else:
+        elif not has_unread_input(self.transport):
             self._policy.report("idle_closed", self.client.peer)
             self.sendCloseFrame(GOING_AWAY, SILENT)
             return

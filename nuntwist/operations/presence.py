@@ -8,7 +8,7 @@ ends the sessions of nodes that it cannot reach.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from hashlib import sha256
 from typing import Final
 
@@ -27,6 +27,9 @@ from nuntwist.sessions.session import Session
 NODE_SECONDS: Final = 10.0
 """What is added to the grace time for the sessions of a node that cannot be reached."""
 SWEEP_SECONDS: Final = 1.0
+SLICE: Final = 2_000
+END_COST: Final = 100
+"""Owners that are checked in one step, and how many checks ending one owner counts for."""
 
 
 class Presence:
@@ -71,9 +74,8 @@ class Presence:
     def stop(self) -> None:
         """The node stops; the other nodes end its sessions if it does not return."""
         self._has_stopped = True
-        if self._timer is not None:
+        if self._timer is not None and self._timer.active():
             self._timer.cancel()
-            self._timer = None
 
     def name(self, client: Session, secret: bytes) -> None:
         """Name a session, and close an earlier connection with the same name.
@@ -105,25 +107,40 @@ class Presence:
                     self._end(database, client.owner)
 
     def _sweep(self) -> None:
-        self._timer = None
-        now, reachable = self._pipeline.scheduler.seconds(), self._reachable()
-        seen: dict[bytes, float] = {}
-        for database in tuple(self._catalogue.by_id.values()):
-            for owner in tuple(database.lifetimes.by_owner):
-                name, _, node = owner.partition(b"@")
-                is_here = node == self._address
-                if is_here:
-                    is_alive, grace = name in self._connected, self._grace
-                elif reachable is not None:
-                    is_alive, grace = node in reachable, self._grace + NODE_SECONDS
-                else:
-                    continue
-                seen[owner] = now if is_alive else self._seen.get(owner, now)
-                if now - seen[owner] >= grace:
-                    self._end(database, owner)
-        self._seen = seen
-        if seen:
+        def again(outcome: object) -> object:
+            self._timer = None
             self.watch_all_owners()
+            return outcome
+
+        self._pipeline.scheduler.work(self._check_owners()).addBoth(again)
+
+    def _check_owners(self) -> Iterator[None]:
+        """End the owners that have been gone for their grace time. This runs in slices, because
+        thousands may have gone together."""
+        now, reachable = self._pipeline.scheduler.seconds(), self._reachable()
+        databases = self._catalogue.by_id.values()
+        owners = [
+            (database, owner) for database in databases for owner in database.lifetimes.by_owner
+        ]
+        earlier, self._seen, work = self._seen, {}, 0
+        for database, owner in owners:
+            if work >= SLICE:
+                work = 0
+                yield None
+            if self._has_stopped:
+                return
+            work += 1
+            name, _, node = owner.partition(b"@")
+            if node == self._address:
+                is_alive, grace = name in self._connected, self._grace
+            elif reachable is not None:
+                is_alive, grace = node in reachable, self._grace + NODE_SECONDS
+            else:
+                continue
+            seen = self._seen.setdefault(owner, now if is_alive else earlier.get(owner, now))
+            if now - seen >= grace and self._catalogue.by_id.get(database.number) is database:
+                work += END_COST
+                self._end(database, owner)
 
     def _end(self, database: Database, owner: bytes) -> None:
         """Let the primary remove the keys of an owner."""

@@ -98,6 +98,8 @@ class Watches:
         for pattern in [wanted.pattern] if isinstance(wanted, Query) else wanted:
             check_pattern(self.limits, client, pattern)
         self.batches.commit()
+        # A new watch must not bring changes from before its beginning.
+        self.changes.update(client)
         if isinstance(wanted, Query):
             return self._watch_query(client, wanted)
         return self._watch_patterns(client, wanted, position)
@@ -107,11 +109,11 @@ class Watches:
         selection = self.orders.select(client, database, query)
         if isinstance(selection, Deferred):
             return selection.addCallback(lambda _: self._watch(client, query, ""))
-        window = self.subscriptions.open_window(client, database, selection)
-        self.subscriptions.guard(client, window.name, query.pattern)
-        self._check_memory(client, [window.name])
-        sent = self.changes.send(client, iter([window.keys()]), None, True, [window.name])
-        return sent.addCallback(self._answer, client, True, window.name)
+        self.subscriptions.open_window(client, database, selection)
+        self.subscriptions.guard(client, query.name, query.pattern)
+        self._check_memory(client)
+        sent = self.changes.catch_up.send(client, None, None, True, query.name)
+        return sent.addCallback(self._answer, client, True, query.name)
 
     def _watch_patterns(
         self, client: Session, wanted: list[bytes], position: str
@@ -141,7 +143,7 @@ class Watches:
             written = journal.when(lambda: journal.durable >= until)
             # A full sync closes the session.
             written.addErrback(lambda reason: reason.trap(StorageUnavailable))
-        sent = self.changes.send(client, lacking(), written, are_few)
+        sent = self.changes.catch_up.send(client, lacking(), written, are_few)
         return sent.addCallback(lambda is_complete: self._answer(is_complete, client, is_reset))
 
     def _answer(
@@ -166,16 +168,15 @@ class Watches:
         except CommandError:
             self.unwatch(client, *new)
             raise
-        self._check_memory(client, new)
+        self._check_memory(client)
 
-    def _check_memory(self, client: Session, new: list[bytes]) -> None:
-        """End new subscriptions again if there is no room for them.
+    def _check_memory(self, client: Session) -> None:
+        """Make room for the new subscriptions of a session.
 
-        :raise CommandError: if so.
+        :raise CommandError: if the session itself was closed for that.
         """
-        # A revoked session was closed for the memory of its subscriptions.
-        if not self.subscriptions.make_room() or client.revoked:
-            self.unwatch(client, *new)
+        self.subscriptions.make_room()
+        if client.revoked:
             text = b"too many watches of all connections together: they may take %d bytes"
             raise CommandError(text % self.limits.watch_total, ErrorKind.TOO_LARGE)
 
@@ -185,9 +186,11 @@ class Watches:
         for pattern in patterns:
             if client.audience is None:
                 _refuse_other_pattern(b"unwatch", pattern)
-            elif self.changes.is_behind(client) and self.subscriptions.is_guarded(client, pattern):
+            elif client in self.changes.catch_up.sessions and self.subscriptions.is_guarded(
+                client, pattern
+            ):
                 # The keys that were collected for it would be sent without a guard.
-                self.changes.end_watches(client)
+                self.changes.notifications.end_watches(client)
             self.subscriptions.unsubscribe(client, selected(client), pattern)
 
     @operation(Needs.DATABASE, waits=True)

@@ -2,7 +2,7 @@
 
 A condition such as ``exists members/{board}/{me}`` is decided when the watch begins. A guard then
 follows each key that was looked for, present or absent. When one comes or goes, the guard is *in
-doubt*, and :mod:`nuntwist.engine.changes` checks it before it sends anything more.
+doubt*, and :mod:`nuntwist.engine.notifications` checks it before it sends anything more.
 
 All watches of a session that depend on a key share its guard. Otherwise a visitor with many watches
 could hold up the node by creating and removing that key.

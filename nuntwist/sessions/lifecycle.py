@@ -45,6 +45,7 @@ class Connections:
     """Connects and disconnects the sessions of a node.
 
     :param enqueue: lets the backlog of a session be run in a later turn.
+    :param assign_account: is told of a session whose principal has changed.
     :param commit: ends the current batch.
     :param work: runs a generator, one step a turn.
     :param notify: notifies the watchers of a key.
@@ -61,6 +62,7 @@ class Connections:
         subscriptions: Subscriptions,
         delivery: Delivery,
         enqueue: Callable[[Session], None],
+        assign_account: Callable[[Session], None],
         commit: Callable[[], None],
         work: Callable[[Iterator[None]], object],
         notify: Callable[[Database, Op], None],
@@ -70,6 +72,7 @@ class Connections:
         self._subscriptions = subscriptions
         self._delivery = delivery
         self._enqueue = enqueue
+        self.assign_account = assign_account
         self._commit = commit
         self._work = work
         self._notify = notify
@@ -123,6 +126,7 @@ class Connections:
             client.drop_token(database)
         for client in database.selected:
             client.forget_database()
+            self.assign_account(client)
             for listener in self.left_listeners:
                 listener(client, database)
         database.selected.clear()
@@ -217,6 +221,7 @@ class Connections:
             database.selected[client] = None
             self._count(database)
         client.principal = principal
+        self.assign_account(client)
 
     def deselect(self, client: Session) -> None:
         """Leave the selected database, if there is one."""
@@ -224,6 +229,7 @@ class Connections:
         client.forget_database()
         if database is None or client not in database.selected:
             return
+        self.assign_account(client)
         for listener in self.left_listeners:
             listener(client, database)
         del database.selected[client]

@@ -10,6 +10,7 @@ ready or in a full transport) never exceed ``Limits.output_limit``.
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
 
@@ -17,7 +18,8 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from nuntwist.counters import Counters
-from nuntwist.database.limits import Limits
+from nuntwist.database.limits import TELL_SECONDS, Limits
+from nuntwist.sessions.eviction import holder_of, victims
 from nuntwist.sessions.session import Event, Session
 
 
@@ -25,14 +27,20 @@ class Delivery:
     """Sends the output of all sessions of a node.
 
     :param resume: called with a session that may be read again.
+    :param seconds: monotonic time, in seconds.
     :ivar dirty: the sessions that the current batch sends something to.
     """
 
     _log = Logger()
 
     def __init__(
-        self, limits: Limits, counters: Counters, resume: Callable[[Session], None]
+        self,
+        limits: Limits,
+        counters: Counters,
+        resume: Callable[[Session], None],
+        seconds: Callable[[], float],
     ) -> None:
+        self._seconds, self._logged_at = seconds, -math.inf
         self._limits = limits
         self._resume = resume
         self._counters = counters
@@ -69,17 +77,25 @@ class Delivery:
                 client.dirty = True
                 dirty.append(client)
 
-    def send_event(self, clients: Collection[Session], data: bytes) -> dict[Session, None]:
+    def add_answers(self, client: Session, answers: Sequence[bytes]) -> None:
+        """Add encoded answers to the batch. The caller opens a turn."""
+        client.out += answers
+        client.answers += len(answers)
+        if not client.dirty:
+            client.dirty = True
+            self.dirty.append(client)
+
+    def send_event(self, clients: list[Session], data: bytes) -> list[Session]:
         """Send a message about visible operations at once, without a batch.
 
         :return: the sessions that did not get it, because other output is ahead of it.
         """
-        others: dict[Session, None] = {}
+        others: list[Session] = []
         size = len(data)
         self._counters.deliveries += len(clients)
-        for client in tuple(clients):
+        for client in clients:
             if client.dirty or not client.direct:
-                others[client] = None
+                others.append(client)
                 continue
             try:
                 taken = client.send(data)
@@ -230,6 +246,7 @@ class Delivery:
         client.answers = 0
         client.ready.clear()
         client.out.clear()
+        client.parked.clear()
         self._held.pop(client, None)
         self._waiting_for.pop(client, None)
         waiting = self._drained.pop(client, None)
@@ -267,33 +284,38 @@ class Delivery:
         return False
 
     def _limit_total(self) -> None:
-        """If too much waits for all sessions together, close those with the most output.
+        """If too much waits for all sessions together, close some of them.
 
         The sum is computed again only when a small part of the limit has been added since. So it
         costs nothing for clients that read, and few are closed at once.
         """
         self._grown = 0
-        self._waiting_for = {client: None for client in self._waiting_for if client.unsent}
-        limit, waits = self._limits.output_total, sum(client.unsent for client in self._waiting_for)
+        closed_above = self._limits.output_limit
+        sizes = {one: one.unsent for one in self._waiting_for if 0 < one.unsent <= closed_above}
+        self._waiting_for = dict.fromkeys(sizes)
+        limit, waits = self._limits.output_total, sum(sizes.values())
         if waits <= limit:
             return
-        for client in sorted(self._waiting_for, key=lambda one: one.unsent, reverse=True):
-            waits -= client.unsent
+        for client in victims(sizes, waits, limit, holder_of):
             del self._waiting_for[client]
             self._cut_off(client, limit, " for all together (by NUN_MAX_CONNECTIONS)")
             # Nothing more is kept for it until its transport reports the end.
-            client.unsent = max(client.unsent, self._limits.output_limit + 1)
-            if waits <= limit - (limit >> 6):
-                break
+            client.unsent = max(client.unsent, closed_above + 1)
 
     def _cut_off(self, client: Session, limit: int, of_all: str = "") -> None:
         self._counters.watchers_closed += 1
-        self._log.warn(
-            "closed {peer}: {unsent} bytes wait for it, the limit is {limit}{of_all}; the client"
-            " reads too slowly for the keys it watches",
-            peer=client.peer,
-            unsent=client.unsent,
-            limit=limit,
-            of_all=of_all,
+        self.log_closed(
+            client,
+            f"{client.unsent} bytes wait for it, the limit is {limit}{of_all}; the client reads too"
+            " slowly for the keys it watches",
         )
         client.connection.abort("output limit")
+
+    def log_closed(self, client: Session, why: str) -> None:
+        """Log that a session was closed at a limit. Visitors can cause that at will, so of their
+        sessions only one a minute is logged; the metrics count all."""
+        if client.account is not None:
+            if self._seconds() < self._logged_at + TELL_SECONDS:
+                return
+            self._logged_at = self._seconds()
+        self._log.warn("closed {peer}: {why}", peer=client.peer, why=why)

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 from nuntwist.access.policy import ADMIN, NO_RIGHTS, Policy, Principal, policy_of
 from nuntwist.access.visitor_policy import VisitorPolicy
 from nuntwist.database.database import SERVER_PREFIXES
+from nuntwist.sessions.accounts import Account
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IDelayedCall
@@ -24,9 +25,9 @@ if TYPE_CHECKING:
     from nuntwist.calls.requests import Concern
     from nuntwist.calls.results import Notice
     from nuntwist.database.database import Database
-    from nuntwist.database.window import Window
     from nuntwist.dialects.jsonrpc.encoding import Notify
     from nuntwist.errors import Error
+    from nuntwist.sessions.topics import WindowTopic
 
 Input: TypeAlias = "bytes | Call"
 """A line or a message of a client; or a call, from a session inside the process."""
@@ -163,6 +164,8 @@ class Session:
     :ivar write: gives bytes to the transport, which sends or buffers them.
     :ivar send: offers bytes to the socket and returns how many it took; the rest goes to ``write``.
         It may raise OSError, which means none.
+    :ivar address: that of the client, as limits count it; empty for a session inside the process.
+    :ivar account: pays for its processor time; None for a client with a token, and for the admin.
     :ivar database: the selected database.
     :ivar principal: who it is in that database.
     :ivar name: its public name, a hash of the secret one in its login; empty if it has none.
@@ -173,7 +176,10 @@ class Session:
     :ivar watching: the watched keys, by database.
     :ivar windows: its live queries, by the name under which they are watched.
     :ivar watched_as: the principal as which it watches keys, by database.
-    :ivar watched_bytes: the memory that its subscriptions take.
+    :ivar watched_bytes: the memory that its subscriptions take, without the windows.
+    :ivar known: the sequence number up to which it was sent the changes of its watches, or these
+        were collected for it (:mod:`nuntwist.sessions.topics`).
+    :ivar parked: encoded answers that wait until the changes of its windows were sent.
     :ivar tokens: its signed tokens, by database.
     :ivar out: encoded replies and events of the current batch.
     :ivar needed: the index that must be visible before ``out`` is sent.
@@ -182,7 +188,8 @@ class Session:
     :ivar answers: how many commands ``out`` answers.
     :ivar stalled: so much is held that nothing is read until all of it is sent.
     :ivar backlog: input that waits, as (items, next, plain).
-    :ivar waiting: a command waits for a hash, a disk, a slice of a long listing or the primary.
+    :ivar waiting: a command waits for a hash, a disk, a slice of a long listing, the primary or
+        the windows of the session.
     :ivar forwards: commands that were sent to the primary; None if there are none.
     :ivar streaming: a long answer is being sent; nothing else may be written meanwhile.
     :ivar paused: the buffer of the transport is full.
@@ -206,6 +213,8 @@ class Session:
     peer: str
     write: Callable[[bytes], None] = field(init=False)
     send: Callable[[bytes], int] = takes_nothing
+    address: str = ""
+    account: Account | None = None
     database: Database | None = None
     principal: Principal = NOBODY
     name: bytes = b""
@@ -213,11 +222,13 @@ class Session:
     audience: Audience | None = None
     has_left: bool = False
     watching: dict[Database, set[bytes]] = field(default_factory=dict)
-    windows: dict[bytes, Window] = field(default_factory=dict)
+    windows: dict[bytes, WindowTopic] = field(default_factory=dict)
     watched_as: dict[Database, Principal] = field(default_factory=dict)
     tokens: dict[Database, SignedToken] = field(default_factory=dict)
     watch_count: int = 0
     watched_bytes: int = 0
+    known: int = 0
+    parked: list[bytes] = field(default_factory=list)
     out: list[bytes] = field(default_factory=list)
     needed: int = 0
     held: deque[Held] = field(default_factory=deque)

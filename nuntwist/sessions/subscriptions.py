@@ -12,32 +12,31 @@ append to the output of the current batch.
 The memory that the subscriptions of all sessions take together is limited. The number of keys that
 a session may watch is limited, too, but a key can be thousands of bytes long, and keys that do not
 exist can be watched. Without a common limit, a few readers of a public page could fill the memory.
-Above the limit the sessions with the largest subscriptions are closed, one after the other. A
-session with a usual number is never closed; its next subscription is refused if no larger one is
-left.
+Above the limit, sessions are closed (:mod:`nuntwist.sessions.eviction`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any, Final, TypeAlias
 
-from twisted.logger import Logger
-
-from nuntwist.access.login_throttle import address_of
 from nuntwist.access.policy import Action, Principal, policy_of
 from nuntwist.access.visitor_policy import VisitorPolicy
 from nuntwist.counters import Counters
 from nuntwist.database.database import Database, is_secret
 from nuntwist.database.json_values import HIDDEN
+from nuntwist.database.key_order import KeyOrder, Order
 from nuntwist.database.limits import Limits
+from nuntwist.database.member_order import MemberOrder
 from nuntwist.database.queries import Selection
-from nuntwist.database.window import Difference, Window
+from nuntwist.database.window import Window
 from nuntwist.errors import CommandError, ErrorKind
+from nuntwist.sessions.eviction import holder_of, victims
 from nuntwist.sessions.guards import Guard
 from nuntwist.sessions.output import Delivery
 from nuntwist.sessions.session import Audience, Session
+from nuntwist.sessions.topics import ChangeTracker, WindowGroup, WindowTopic
 from nuntwist.values import INDEX, KEY, VALUE, VERSION, Op
 
 AT_ONCE: Final = 1_000
@@ -46,8 +45,6 @@ EACH: Final = 300
 """Bytes of a subscription beside its key (measured, rounded down)."""
 GUARD: Final = 1_000
 """Bytes of the guard of a subscription."""
-USUAL: Final = 256 << 10
-"""A session whose subscriptions take no more bytes is not closed."""
 
 Watchers: TypeAlias = dict[Any, dict[Session, None]]
 """The watchers of a key or pattern, by the encoding of their events or by their audience."""
@@ -78,33 +75,29 @@ def all_watchers(database: Database) -> dict[Session, None]:
     return {client: None for clients in groups for client in clients}
 
 
-def _visitor(
-    client: Session, database: Database, principal: Principal
-) -> tuple[Database, object] | None:
-    """Return whom the limits of visitors count a session for; None if it is no visitor's."""
-    return (database, principal.user or address_of(client.peer)) if principal.rules else None
+def _visitor(database: Database, principal: Principal) -> tuple[Database, bytes] | None:
+    """Return the user for whom the limit of live queries counts a session, if it has one."""
+    return (database, principal.user) if principal.rules and principal.user else None
 
 
 class Subscriptions:
     """The subscriptions of all sessions of a node.
 
-    :ivar noted: changes for :mod:`nuntwist.engine.changes` to send, each with sessions that watch
-        and may read its key; and the windows that writes have touched, with their sessions.
+    :ivar tracker: the changes that :mod:`nuntwist.engine.changes` has yet to send.
     :ivar doubted: the guards of visitors that have to be checked before more is sent.
     :ivar total: bytes of all subscriptions.
     :ivar count: how many subscriptions there are; ``watchers`` is how many sessions have some.
     """
-
-    _log = Logger()
 
     def __init__(self, limits: Limits, counters: Counters, delivery: Delivery) -> None:
         self._limit = limits.watch_total
         self._most = limits.watches
         self._counters = counters
         self._delivery = delivery
-        self._large: dict[Session, None] = {}
-        self.noted: list[tuple[Audience, dict[Session, None], Op | Window]] = []
-        self._windows: dict[tuple[Database, bytes, object], Window] = {}
+        self._holders: dict[Session, None] = {}
+        self.tracker = ChangeTracker()
+        self._windows: dict[tuple[Database, bytes, object], WindowTopic] = {}
+        self._groups: dict[tuple[Order, bytes], WindowGroup] = {}
         self._most_windows, self._most_of_visitor = limits.windows, limits.visitor_windows
         self._visitor_windows: dict[tuple[Database, object], int] = {}
         # The guards of each subscription, and each guard by its session and what it has found.
@@ -125,7 +118,7 @@ class Subscriptions:
             for encoding, clients in watchers.items():
                 if type(encoding) is Audience:
                     if encoding.sees(key, is_named):
-                        self.noted.append((encoding, clients, op))
+                        self.tracker.record(encoding, clients, op)
                     continue
                 # A session may watch a key by several patterns, some of whose keys it may not read.
                 if not is_named:
@@ -207,7 +200,7 @@ class Subscriptions:
         client.audience = replace(client.audience)
         return names
 
-    def open_window(self, client: Session, database: Database, selection: Selection) -> Window:
+    def open_window(self, client: Session, database: Database, selection: Selection) -> None:
         """Let a session of the JSON dialect watch a live query; a second time changes nothing.
 
         :raise CommandError: if it has as many as it may.
@@ -217,35 +210,45 @@ class Subscriptions:
         if name not in client.windows and len(client.windows) >= self._most_windows:
             text = b"too many live queries: the limit is %d" % self._most_windows
             raise CommandError(text, ErrorKind.TOO_LARGE)
-        visitor = _visitor(client, database, client.principal)
+        visitor = _visitor(database, client.principal)
         count = self._visitor_windows.get(visitor, 0) if visitor else 0
         if name not in client.windows and count >= self._most_of_visitor:
             text = b"too many live queries: the limit is %d for a user" % self._most_of_visitor
             raise CommandError(text, ErrorKind.TOO_LARGE)
         self.subscribe(client, database, name)
-        window = self._windows.get((database, name, audience))
-        if window is None:
-            clients = database.watchers[name][audience]
-            window = Window(
-                database, selection, lambda one: self.noted.append((audience, clients, one))
-            )
-            self._windows[database, name, audience] = window
-            self.total += window.growth()
+        topic = self._windows.get((database, name, audience))
+        if topic is None:
+            clients, group = database.watchers[name][audience], self._group_of(selection)
+            topic = WindowTopic(audience, clients, Window(database, selection), group)
+            self._windows[database, name, audience], group.topics[topic] = topic, None
+            self.total += topic.window.growth()
         if name not in client.windows:
-            client.windows[name] = window
-            self._charge_share(client, window.size)
+            client.windows[name] = topic
             if visitor is not None:
                 self._visitor_windows[visitor] = count + 1
-        return window
 
-    def refresh(self, window: Window, clients: Iterable[Session]) -> Difference:
-        """Bring a window up to date, and charge its sessions if it has grown."""
-        difference = window.refresh()
-        if more := window.growth():
-            self.total += more
-            for client in clients:
-                self._charge_share(client, more)
-        return difference
+    def _group_of(self, selection: Selection) -> WindowGroup:
+        order, query = selection.order, selection.query
+        assert isinstance(order, KeyOrder | MemberOrder)
+        prefix = query.group if isinstance(order, MemberOrder) else query.prefix
+        group = self._groups.get((order, prefix))
+        if group is None:
+            group = self._groups[order, prefix] = WindowGroup(self.tracker, order, prefix)
+            order.follow(prefix, group)
+        return group
+
+    def _close_window(self, topic: WindowTopic) -> None:
+        group = topic.group
+        self.total -= topic.window.size
+        del group.topics[topic]
+        if not group.topics:
+            del self._groups[group.order, group.prefix]
+            group.order.unfollow(group.prefix, group)
+
+    def refresh(self, topic: WindowTopic) -> None:
+        """Bring a stale window up to date, and count the memory that it has gained."""
+        topic.refresh()
+        self.total += topic.window.growth()
 
     def unsubscribe(self, client: Session, database: Database, key: bytes) -> None:
         """End a subscription, if there is one."""
@@ -266,13 +269,11 @@ class Subscriptions:
                 client.drop_token(database)
         watchers, group = database.watchers[key], client.audience or client.encoding
         del watchers[group][client]
-        if key in client.windows:
-            self._charge_share(client, -client.windows.pop(key).size)
+        client.windows.pop(key, None)
         if not watchers[group]:
             del watchers[group]
-            if (window := self._windows.pop((database, key, group), None)) is not None:
-                self.total -= window.size
-                window.close()
+            if (topic := self._windows.pop((database, key, group), None)) is not None:
+                self._close_window(topic)
         if not watchers:
             del database.watchers[key]
             if key.endswith(b"*"):
@@ -288,7 +289,7 @@ class Subscriptions:
                 guard.close()
                 self.doubted.pop(guard, None)
                 del self._shared_guards[client, guard.wanted, guard.found]
-        visitor = _visitor(client, database, client.watched_as[database])
+        visitor = _visitor(database, client.watched_as[database])
         if visitor is not None and name in client.windows:
             self._visitor_windows[visitor] -= 1
             if not self._visitor_windows[visitor]:
@@ -309,42 +310,28 @@ class Subscriptions:
     def charge(self, client: Session, size: int) -> None:
         """The subscriptions of a session take so many bytes more, or fewer."""
         self.total += size
-        self._charge_share(client, size)
-
-    def _charge_share(self, client: Session, size: int) -> None:
-        """A window counts once in the total, and in full for each of its sessions. So the sessions
-        that fill the memory with windows are those that are closed."""
         client.watched_bytes += size
-        if client.watched_bytes > USUAL:
-            self._large[client] = None
+        if client.watched_bytes:
+            self._holders[client] = None
         else:
-            self._large.pop(client, None)
+            self._holders.pop(client, None)
 
-    def make_room(self) -> bool:
-        """Close the sessions with the largest subscriptions while the total is above the limit.
-
-        :return: whether there is room now.
-        """
+    def make_room(self) -> None:
+        """Close sessions while the subscriptions of all together take more than their limit."""
         if self.total <= self._limit:
-            return True
-        left = self.total
-        for client in sorted(self._large, key=lambda one: one.watched_bytes, reverse=True):
-            # The keys that were collected for it are released when its connection has ended.
-            left -= client.watched_bytes
-            if not client.revoked:
-                self._close(client)
-            if left <= self._limit:
-                return True
-        return False
+            return
+        sizes = {client: _held_by(client) for client in self._holders}
+        # What a closed session still holds is released within the next turns.
+        closed = [sizes.pop(client) for client in self._holders if client.revoked or client.closed]
+        if (total := self.total - sum(closed)) > self._limit:
+            for client in victims(sizes, total, self._limit, holder_of):
+                self._close(client, sizes[client])
 
-    def _close(self, client: Session) -> None:
-        self._log.warn(
-            "closed {peer}: its {count} watches take {size} bytes, and all together may take"
-            " {limit}; see what it watches, or raise NUN_MAX_CONNECTIONS",
-            peer=client.peer,
-            count=client.watch_count,
-            size=client.watched_bytes,
-            limit=self._limit,
+    def _close(self, client: Session, size: int) -> None:
+        self._delivery.log_closed(
+            client,
+            f"its {client.watch_count} watches take {size} bytes, and all together may take"
+            f" {self._limit}; see what its address watches, or raise NUN_MAX_CONNECTIONS",
         )
         self._counters.watches_closed += 1
         client.revoked = True
@@ -352,3 +339,9 @@ class Subscriptions:
         for database in tuple(client.watching):
             self.unsubscribe_all(client, database)
         client.connection.abort("watches")
+
+
+def _held_by(client: Session) -> int:
+    """Return the bytes of a session's subscriptions, with its part of each shared window."""
+    windows = client.windows.values()
+    return client.watched_bytes + sum([one.window.size // len(one.clients) for one in windows])

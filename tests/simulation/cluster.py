@@ -29,6 +29,12 @@ BUSY: Final = 1_000
 AGAIN_SECONDS: Final = 0.5
 """The delay before a node that could not start is started again."""
 
+LONG_STEPS = (0.0, 0.002, 0.03)
+LONG_STEP = 0.01
+MOST_AHEAD = 0.05
+"""The share of a node's steps that take time, their longest time, and by how many seconds that
+time may be ahead of the clock."""
+
 
 class Cluster:
     """The nodes of one run.
@@ -142,8 +148,24 @@ class Cluster:
             except (StartError, LogFailed) as error:
                 self._failed(node, f"node {node.place} does not start: {error}")
             else:
+                self._let_work_take_time(node)
                 if self.plan.visitors:
                     node.node.rules.scheduler = cast("Scheduler", SlowRecounts(node))
+
+    def _let_work_take_time(self, node: SimulatedNode) -> None:
+        """Give each step of a node a seeded cost. The clock stands still during work, so otherwise
+        no turn would end, no account would be heavy, and no change would be merged."""
+        chance, now = self.chance(f"work {node.place} {self.clock.seconds()}"), 0.0
+        long_steps = chance.choice(LONG_STEPS)
+
+        def seconds() -> float:
+            nonlocal now
+            # The scheduler's time may run ahead of the clock, but only by a few steps.
+            is_long = chance.random() < long_steps and now < self.clock.now + MOST_AHEAD
+            now = max(now, self.clock.now) + (chance.uniform(0.0, LONG_STEP) if is_long else 0.0)
+            return now
+
+        node.node.pipeline.scheduler.seconds = seconds
 
     def primary(self) -> SimulatedNode | None:
         """The node that serves as primary, if there is exactly one."""

@@ -37,9 +37,9 @@ from nuntwist.database.key_order import KeyOrder
 from nuntwist.database.queries import Selection
 from nuntwist.database.window import Window
 from nuntwist.engine.arbitration import Arbitration
-from nuntwist.engine.changes import Changes
 from nuntwist.engine.history import History
 from nuntwist.engine.journal import Journal
+from nuntwist.engine.notifications import Notifications
 from nuntwist.engine.recovery import Recovery
 from nuntwist.engine.retries import Kept
 from nuntwist.engine.state_machine import StateMachine
@@ -377,14 +377,14 @@ def run_writes_in_any_order(patch: Patch) -> None:
 
 def send_a_page_twice(patch: Patch) -> None:
     """A message with changes is sent again after the next one."""
-    usual, last = Changes._write, dict[Any, bytes]()
+    usual, last = Notifications.changes, dict[Any, bytes]()
 
-    def write(self: Changes, clients: Any, text: bytes) -> None:
-        for client in clients:
-            usual(self, (client,), text + last.get(client, b""))
-            last[client] = text
+    def changes(self: Notifications, audience: Audience, *arguments: Any) -> bytes:
+        text, before = usual(self, audience, *arguments), last.get((self, audience), b"")
+        last[self, audience] = text
+        return text + before
 
-    patch.setattr(Changes, "_write", write)
+    patch.setattr(Notifications, "changes", changes)
 
 
 def show_all_keys(patch: Patch) -> None:

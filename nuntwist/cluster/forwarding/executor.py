@@ -34,8 +34,9 @@ from nuntwist.errors import CommandError, Error, ErrorKind
 from nuntwist.sessions.session import GONE, Session
 from nuntwist.values import VALUE, stamp_milliseconds
 
-Answer = Callable[[int, int, tuple[WriteResult, ...]], None]
-"""Called with the session, the index that the results depend on, and the results."""
+Answer = Callable[[int, int, tuple[WriteResult, ...], tuple[int, ...]], None]
+"""Called with the session, the index that the results depend on, the results, and the microseconds
+that each has taken."""
 NOT_KNOWN: Final = Error(
     ErrorKind.INVALID,
     b"the primary does not know this command: give all nodes the same plugins and version",
@@ -82,15 +83,15 @@ class Executor:
             except CommandError as error:
                 # A primary that hands over stays silent: the request is sent to the next one.
                 if journal.not_primary is None:
-                    answer(0, 0, (error.error,))
+                    answer(0, 0, (error.error,), ())
                 return
-            answer(session, journal.index, ())
+            answer(session, journal.index, (), ())
             return
         kept = self._retries.find(admin, session)
         if kept is None:
-            answer(0, journal.index, ())
+            answer(0, journal.index, (), ())
         elif number in kept.answers:
-            answer(session, journal.index, kept.results(number))
+            answer(session, journal.index, kept.results(number), ())
         elif number >= kept.lowest and (session, number) not in self._waiting:
             self._run(sender, message, answer)
 
@@ -98,14 +99,12 @@ class Executor:
         clients: dict[ClientIdentity, Session] = {}
         results: list[WriteResult] = []
         to_keep: list[WriteResult] = []
-        before, room, seconds = (
-            self._journal.index,
-            self._limits.output_high_water,
-            self._scheduler.seconds,
-        )
-        deadline = seconds() + REQUEST_TURNS * self._limits.turn_seconds
+        spent: list[int] = []
+        before, room = self._journal.index, self._limits.output_high_water
+        now = self._scheduler.seconds()
+        deadline = now + (1 if message.is_heavy else REQUEST_TURNS) * self._limits.turn_seconds
         for identity, data in message.items:
-            if results and (room < 0 or seconds() > deadline):
+            if results and (room < 0 or now > deadline):
                 break
             client = clients.get(identity)
             if client is None:
@@ -122,7 +121,10 @@ class Executor:
             else:
                 to_keep.append(outcome)
             room -= _size(outcome)
-        self._answer(message, answer, results, to_keep if self._journal.index > before else ())
+            began, now = now, self._scheduler.seconds()
+            spent.append(round((now - began) * 1e6))
+        has_changed = self._journal.index > before
+        self._answer(message, answer, results, to_keep if has_changed else (), spent)
 
     def _wait(
         self, client: Session, outcome: Deferred[WriteResult], message: Forward, answer: Answer
@@ -146,6 +148,7 @@ class Executor:
         answer: Answer,
         results: Sequence[WriteResult],
         to_keep: Sequence[WriteResult],
+        microseconds: Sequence[int] = (),
     ) -> None:
         """Send results. ``to_keep`` is their form for the table; empty if nothing has changed."""
         if to_keep:
@@ -154,7 +157,7 @@ class Executor:
             kept.add(message.request, message.lowest, encode_results(to_keep))
             self._retries.keep(admin, message.session, kept)
         self._scheduler.open_turn()
-        answer(message.session, self._journal.index, tuple(results))
+        answer(message.session, self._journal.index, tuple(results), tuple(microseconds))
 
     def _client(self, sender: str, identity: ClientIdentity) -> Session:
         database, principal, name, owner = identity

@@ -14,6 +14,10 @@ are numbered in a session of this node on the primary (:mod:`nuntwist.engine.ret
                 ▲                      │
                 └── another primary ───┘   (the same request again, which runs once)
 
+Visitors pay for the time that the primary reports. The commands of heavy ones
+(:mod:`nuntwist.engine.scheduler`) have their own queue and only one open request, so others never
+wait behind many of them.
+
 The clients are answered when their changes are applied *here*, so a client can read its own writes
 on this node.
 
@@ -24,7 +28,7 @@ unknown.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from itertools import islice
 from typing import Any, Final, NamedTuple, TypeAlias
@@ -55,10 +59,13 @@ RESTORE_THERE: Final = (
 )
 OPEN_REQUESTS: Final = 16
 """Requests that may be open at the same time; further commands wait."""
+HEAVY_SESSIONS: Final = 4
+"""Sessions in the request of heavy visitors. The primary has time for few, and returns the rest."""
 OVERHEAD: Final = 200
 """Bytes of memory that a command needs beside its text, about."""
 
-Send = Callable[[int, int, int, tuple[tuple[ClientIdentity, bytes], ...]], None]
+Items: TypeAlias = tuple[tuple[ClientIdentity, bytes], ...]
+Send = Callable[[int, int, int, Items, bool], None]
 """Sends a request to the primary: the fields of a :class:`Forward`."""
 
 
@@ -90,6 +97,7 @@ class _Open:
     """
 
     entries: list[_Entry]
+    is_heavy: bool
     outcome: Outcome | None = None
     timer: IDelayedCall | None = None
 
@@ -226,7 +234,7 @@ class Forwarder(WriteForwarder):
     def _release(self, client: Session) -> None:
         """All forwarded commands of a session are answered: it continues normally."""
         client.forwards = None
-        client.waiting = False
+        client.waiting = bool(client.parked)
         self._pipeline.scheduler.enqueue(client)
 
     # -- the primary -------------------------------------------------------------------------
@@ -268,22 +276,33 @@ class Forwarder(WriteForwarder):
         elif self._session == 0:
             if self._queue and not self._is_opening:
                 self._is_opening = True
-                self._send(0, 0, 0, ())
-        else:
-            while self._queue and len(self._requests) < OPEN_REQUESTS:
-                self._last += 1
-                request = self._requests[self._last] = _Open(self._first())
-                self._send_request(self._last, request)
+                self._send(0, 0, 0, (), False)
+        elif self._queue and len(self._requests) < OPEN_REQUESTS:
+            self._open_requests()
 
-    def _first(self) -> list[_Entry]:
-        """Take the commands of the next request from the queue: those of one session or more."""
-        time_of, first = (
-            self._pipeline.batches.concerns.time_of,
-            next(iter(self._queue.values()))[0],
-        )
+    def _open_requests(self) -> None:
+        is_heavy = self._pipeline.scheduler.is_heavy
+        heavy = {one: None for one in self._queue if is_heavy(one.account)}
+        while len(self._queue) > len(heavy) and len(self._requests) < OPEN_REQUESTS:
+            self._open(self._first(one for one in self._queue if one not in heavy), False)
+        is_open = any(request.is_heavy for request in self._requests.values())
+        if heavy and not is_open and len(self._requests) < OPEN_REQUESTS:
+            self._open(self._first(sorted(heavy, key=_used_time)[:HEAVY_SESSIONS]), True)
+
+    def _open(self, entries: list[_Entry], is_heavy: bool) -> None:
+        self._last += 1
+        request = self._requests[self._last] = _Open(entries, is_heavy)
+        self._send_request(self._last, request)
+
+    def _first(self, waiting: Iterable[Session]) -> list[_Entry]:
+        """Take the commands of the next request from the queue: those of the first of some
+        sessions, and of the following ones that fit."""
+        time_of = self._pipeline.batches.concerns.time_of
         taken: list[_Entry] = []
         clients, size = [], 0
-        for client, entries in self._queue.items():
+        for client in waiting:
+            entries = self._queue[client]
+            first = (taken or entries)[0]
             size += sum(entry.size for entry in entries)
             if taken and (
                 first.blocking
@@ -302,7 +321,7 @@ class Forwarder(WriteForwarder):
     def _send_request(self, number: int, request: _Open) -> None:
         if self._send is not None:
             items = tuple((entry.identity, entry.data) for entry in request.entries)
-            self._send(self._session, number, next(iter(self._requests)), items)
+            self._send(self._session, number, next(iter(self._requests)), items, request.is_heavy)
 
     # -- outcomes ----------------------------------------------------------------------------
 
@@ -320,6 +339,9 @@ class Forwarder(WriteForwarder):
             if request is None or request.outcome is not None:
                 return
             request.outcome = outcome
+            for entry, spent in zip(request.entries, outcome.microseconds, strict=False):
+                if entry.client.account is not None:
+                    self._pipeline.scheduler.charge_forwarded(entry.client.account, spent / 1e6)
             milliseconds = self._pipeline.batches.concerns.time_of(request.entries[0].client)
             request.timer = self._call_later(
                 milliseconds / 1000.0, self._expire, outcome.request, outcome, milliseconds
@@ -411,7 +433,7 @@ class Forwarder(WriteForwarder):
             clients[entry.client] = None
             counters.note_command(entry.call.name)
             if not entry.client.closed:
-                batches.answer(entry.client, entry.call, result)
+                batches.answer(entry.client, entry.call, result, is_write=True)
         batches.commit()
         waiting, self._without_room = self._without_room, {}
         for client in clients:
@@ -464,3 +486,8 @@ class Forwarder(WriteForwarder):
 
 def _wants_majority(client: Session) -> bool:
     return client.concern is not None and client.concern.majority
+
+
+def _used_time(client: Session) -> tuple[float, float]:
+    assert client.account is not None
+    return client.account.address.level, client.account.level

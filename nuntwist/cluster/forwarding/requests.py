@@ -93,6 +93,7 @@ class Forward(Message):
     :ivar lowest: the lowest request that is not answered yet.
     :ivar items: the encoded calls, in order, each with its client.
     :ivar encrypted: whether their texts are; see :class:`RequestCipher`.
+    :ivar is_heavy: whether its clients have used much time (:mod:`nuntwist.engine.scheduler`).
     """
 
     session: int
@@ -100,6 +101,7 @@ class Forward(Message):
     lowest: int
     items: tuple[tuple[ClientIdentity, bytes], ...]
     encrypted: bool = False
+    is_heavy: bool = False
 
 
 class Outcome(Message):
@@ -108,12 +110,14 @@ class Outcome(Message):
     :ivar session: 0 if the primary does not know the session.
     :ivar index: must be visible on the secondary before the clients are answered.
     :ivar results: of its first calls, in order; the others were not run.
+    :ivar microseconds: the primary's time for each of these calls, which their clients pay for.
     """
 
     session: int
     request: int
     index: int
     results: tuple[WriteResult, ...]
+    microseconds: tuple[int, ...] = ()
 
 
 class RequestCipher:

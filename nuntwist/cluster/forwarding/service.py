@@ -8,14 +8,14 @@ means the same on both. A node that becomes primary runs its own open requests i
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 from nuntwist.calls.results import WriteResult
 from nuntwist.cluster.forwarding.executor import Executor
-from nuntwist.cluster.forwarding.forwarder import Forwarder
-from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward, Outcome, RequestCipher
+from nuntwist.cluster.forwarding.forwarder import Forwarder, Items
+from nuntwist.cluster.forwarding.requests import Forward, Outcome, RequestCipher
 from nuntwist.cluster.peers import Link, Peers
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.engine.pipeline import Pipeline
@@ -53,9 +53,6 @@ class ForwardingService:
             pipeline.scheduler,
             pipeline.limits,
         )
-        # Requests that wait for a later turn; each node has at most OPEN_REQUESTS.
-        self._queue: deque[tuple[int, Link | None, Forward]] = deque()
-        self._is_postponed = False
         clock, wait = peers.clock, WAIT_ROUNDS * peers.options.timing.round
         self.forwarder = Forwarder(pipeline, clock.callLater, clock.seconds, wait, self._obstacle)
         peers.handlers[Forward] = self._received
@@ -70,10 +67,8 @@ class ForwardingService:
             return
         number = peers.number
 
-        def send(
-            session: int, request: int, lowest: int, items: tuple[tuple[ClientIdentity, bytes], ...]
-        ) -> None:
-            message = Forward(number, session, request, lowest, items)
+        def send(session: int, request: int, lowest: int, items: Items, is_heavy: bool) -> None:
+            message = Forward(number, session, request, lowest, items, is_heavy=is_heavy)
             self._send(primary, self._cipher.encrypt(message))
 
         self.forwarder.found(peers.address_of(primary), send)
@@ -97,32 +92,26 @@ class ForwardingService:
             peers.send(node, message)
 
     def _received(self, sender: int, message: Forward) -> None:
-        self._queue.append((sender, self._peers.links.get(sender), message))
-        if not self._is_postponed:
-            self._run_queued()
+        """Run a request in its turn, so that heartbeats and clients do not wait. Each node has at
+        most ``OPEN_REQUESTS`` in the queues. The heavy clients of a node share one account here,
+        and so pause together with the primary's own."""
+        peers, scheduler = self._peers, self._scheduler
+        account = (
+            scheduler.accounts.of(peers.address_of(sender), None) if message.is_heavy else None
+        )
+        scheduler.run_soon(account, partial(self._run, sender, peers.links.get(sender), message))
 
-    def _run_queued(self) -> None:
-        """Run requests until the turn is over, so that heartbeats and clients do not wait."""
-        self._is_postponed = False
-        self._scheduler.open_turn()
-        while self._queue:
-            sender, link, message = self._queue.popleft()
-            # The requests of a lost connection are sent again over the next one.
-            if link is self._peers.links.get(sender):
-                self._run(sender, message)
-            if self._scheduler.turn_is_over():
-                self._is_postponed = True
-                self._peers.clock.callLater(0.0, self._run_queued)
-                return
-
-    def _run(self, sender: int, message: Forward) -> None:
-        peers = self._peers
-        number = message.number
-        if self._peers.in_sync_with != peers.me or number != peers.number:
+    def _run(self, sender: int, link: Link | None, message: Forward) -> None:
+        peers, number = self._peers, message.number
+        # The requests of a lost connection are sent again over the next one.
+        is_current = link is peers.links.get(sender) and number == peers.number
+        if peers.in_sync_with != peers.me or not is_current:
             return
 
-        def answer(session: int, index: int, results: tuple[WriteResult, ...]) -> None:
-            self._send(sender, Outcome(number, session, message.request, index, results))
+        def answer(
+            session: int, index: int, results: tuple[WriteResult, ...], spent: tuple[int, ...]
+        ) -> None:
+            self._send(sender, Outcome(number, session, message.request, index, results, spent))
 
         request = self._cipher.decrypt(message)
         if request is None:

@@ -191,6 +191,8 @@ class Monitoring(Resource):
         watched, journal = pipeline.subscriptions, pipeline.journal
         oplog = journal.oplog
         unfinished = self.policy.input_memory.total
+        overloaded = pipeline.scheduler.is_overloaded
+        yield "overloaded", "1 if requests have waited for over a second lately.", overloaded
         yield "watchers", "Connections that watch at least one key.", watched.watchers
         yield "watches", "Watched keys, counted once for each connection.", watched.count
         yield "watches_bytes", "Memory of all watches.", watched.total

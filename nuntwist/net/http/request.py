@@ -113,6 +113,7 @@ class HttpExchange(LocalSession):
 
     def __init__(self, request: Request, pipeline: Pipeline, peer: str) -> None:
         super().__init__(pipeline, peer, _as_event)
+        pipeline.scheduler.meter(self.client)
         channel: Any = request.channel
         self.request = request
         self.policy: ConnectionPolicy = channel.site.policy

@@ -12,8 +12,8 @@ The head of a first request has the timeout of a handshake. A body, and the next
 answer, have that of a command. A request that is too slow is answered with 408, a body over the
 limit with 413, and nothing of it is run.
 
-Input is given to Twisted's parser in pieces, and one request at a time. When the time of a turn is
-over, or the client does not read its answers, the rest waits, and the connection is not read.
+Input is given to Twisted's parser in pieces, and one request at a time. When other work goes
+first, or the client does not read its answers, the rest waits, and the connection is not read.
 """
 
 from __future__ import annotations
@@ -31,6 +31,7 @@ from twisted.web.http import HTTPChannel
 from twisted.web.resource import Resource
 from twisted.web.server import NOT_DONE_YET, Request, Site
 
+from nuntwist.access.login_throttle import address_of
 from nuntwist.addresses import UNIX, peer_name
 from nuntwist.dialects.classic.encoding import MARKED, first_messages
 from nuntwist.dialects.classic.framing import TOO_LONG, parts_of, split_commands
@@ -151,6 +152,7 @@ class CommandRequest:
         request.notifyFinish().addBoth(self._ended)
 
     def run(self, body: bytes) -> None:
+        self._pipeline.scheduler.meter(self._client)
         self._pipeline.connections.connect(self._client)
         self._parts.extend(parts_of(body))
         self._run_parts()
@@ -214,6 +216,8 @@ class CommandRequest:
 
 _FOR_PAGES: Final = re.compile(rb"GET /(?!v1/db/)(?:[^ ?]*/)?v1/ws[ ?]")
 """A WebSocket connection of the JSON dialect, which may come to this port."""
+_PROBE: Final = re.compile(rb"(?:GET|HEAD) /(?:healthz|readyz|metrics) HTTP/1")
+_PROBES: Final = "health checks"
 PIECE: Final = 2048
 """Bytes given to Twisted's parser at once. It needs about 10 µs for each chunk of a body, and a
 chunk may be as short as six bytes."""
@@ -281,7 +285,7 @@ class HttpConnection(HTTPChannel):
     transport: Any
     _networkProducer: Any
     is_closing = False
-    _has_begun = False
+    _has_begun = _is_queued = False
     _input = b""
     """What Twisted's parser has not been given yet."""
     _head = b""
@@ -290,6 +294,8 @@ class HttpConnection(HTTPChannel):
     def connectionMade(self) -> None:
         self._policy = self.site.policy
         self.limiter = RateLimiter(self._policy)
+        address = address_of(peer_name(self.transport))
+        self._account = self.site.pipeline.scheduler.accounts.of(address)
         self._policy.handshakes.start(self)
         super().connectionMade()
 
@@ -309,6 +315,8 @@ class HttpConnection(HTTPChannel):
             return
         self._has_begun = True
         self._input += data
+        if self._is_queued:
+            self._networkProducer.pauseProducing()
         self._parse()
 
     def _hand_over(self, protocol: Any, data: bytes) -> None:
@@ -319,20 +327,47 @@ class HttpConnection(HTTPChannel):
         switch_protocol(transport, protocol, data)
 
     def _parse(self) -> None:
-        pipeline = self.site.pipeline
+        """Parse the input now if the scheduler allows it; otherwise stop reading until it does."""
+        if self._is_queued or not self._input or self.is_closing:
+            return
+        if self._handlingRequest or self._waitingForTransport:
+            self._networkProducer.pauseProducing()
+            return
+        scheduler = self.site.pipeline.scheduler
+        # Health checks have an account of their own, so they do not wait behind a crowd.
+        account = scheduler.accounts.of(_PROBES) if _PROBE.match(self._input) else self._account
+        scheduler.open_turn()
+        if not scheduler.run_now(account, self._feed):
+            self._is_queued = True
+            self._networkProducer.pauseProducing()
+            scheduler.submit(account, self._feed_in_turn)
+
+    def _feed(self) -> None:
+        scheduler = self.site.pipeline.scheduler
         while self._input and not self.is_closing:
-            pipeline.scheduler.open_turn()
-            is_waiting = self._handlingRequest or self._waitingForTransport
-            if is_waiting or pipeline.scheduler.turn_is_over():
+            if self._handlingRequest or self._waitingForTransport:
                 self._networkProducer.pauseProducing()
-                if not is_waiting:
-                    self.callLater(0.0, self._resume)
                 return
             piece, self._input = self._input[:PIECE], self._input[PIECE:]
             super().dataReceived(piece)
+            if self._input and scheduler.turn_is_over():
+                self._networkProducer.pauseProducing()
+                self.callLater(0.0, self._resume)
+                return
+
+    def _feed_in_turn(self) -> None:
+        self._is_queued = False
+        if self._input and not (self._handlingRequest or self._waitingForTransport):
+            self._networkProducer.resumeProducing()
+            try:
+                self._feed()
+            except Exception:
+                self.abort("internal error")
+                raise
 
     def _resume(self) -> None:
-        if self._input and not (self._handlingRequest or self._waitingForTransport):
+        is_waiting = self._handlingRequest or self._waitingForTransport or self._is_queued
+        if self._input and not is_waiting:
             self._networkProducer.resumeProducing()
             self._parse()
 
@@ -411,6 +446,10 @@ class HttpConnection(HTTPChannel):
             self.callLater(0.0, self._resume)
 
     def timed_out(self) -> str | None:
+        if self._is_queued:
+            # The node is late, not the client.
+            self._policy.commands.start(self)
+            return None
         if not self._has_begun:
             # Before the end of a TLS handshake nothing can be sent.
             self.abort("handshake")
@@ -556,7 +595,7 @@ def _client_of(request: Request) -> tuple[str | None, str]:
     # A unix socket has no host.
     host = getattr(request.getClientAddress(), "host", None)
     forwarded = request.requestHeaders.getRawHeaders(b"x-forwarded-for", [])
-    behind = channel.site.policy.trusted.client_behind(host, forwarded)
+    behind = channel.site.policy.client_behind(host, forwarded)
     return behind, behind or host or UNIX
 
 

@@ -81,8 +81,8 @@ def _report(session: Session, number: int, since: float, is_self: bool) -> Sessi
     for name in session.watching.get(session.database, ()) if session.database else ():
         if len(names) == NAMED_WATCHES:
             break
-        window = session.windows.get(name)
-        names.append(shown(name if window is None else window.pattern))
+        topic = session.windows.get(name)
+        names.append(shown(name if topic is None else topic.window.pattern))
     return SessionReport(
         id=number,
         address=session.peer,

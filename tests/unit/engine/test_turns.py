@@ -30,7 +30,8 @@ class Busy:
     def __init__(self, patch: pytest.MonkeyPatch) -> None:
         self.node = MemoryNode()
         self.node.admin("create-db d t").close()
-        self.now = 0.0
+        # The admin was active long ago, so the node is idle and lets no caller pause.
+        self.now = 10.0
         self.count = 0
         self._patch = patch
         self.node.node.pipeline.scheduler.seconds = lambda: self.now

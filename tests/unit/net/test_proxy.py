@@ -458,6 +458,7 @@ def test_failed_logins_count_for_the_client() -> None:
         one = place.connect("http")
         assert one is not None
         one[0].dataReceived(post(b"auth nun wrong", FORWARDED))
+        place.node.settle()
     logins = place.node.node.login_throttle
     assert logins.wait("203.0.113.9") != 0.0
     assert logins.wait("6.6.6.6") == logins.wait(PROXY) == 0.0

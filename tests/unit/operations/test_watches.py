@@ -11,7 +11,7 @@ import pytest
 from twisted.logger import capturedLogs
 
 from nuntwist.database.limits import Limits
-from nuntwist.engine import changes, history
+from nuntwist.engine import catch_up, history
 from nuntwist.errors import CorruptData
 from nuntwist.net.limits import PolicySettings
 from nuntwist.testing import EPOCH_2026, MemoryNode, PageConnection, client_frame
@@ -217,7 +217,7 @@ def test_a_slow_reader_is_told_why_a_key_is_gone(node: MemoryNode) -> None:
 def test_the_keys_that_wait_for_a_stalled_reader_have_limits(
     monkeypatch: pytest.MonkeyPatch, keys: int, total: int
 ) -> None:
-    monkeypatch.setattr(changes, "MOST_KEYS", keys)
+    monkeypatch.setattr(catch_up, "MOST_KEYS", keys)
     node = MemoryNode(limits=Limits(watch_total=total))
     node.admin("create-db board tok")
     page = watching(node, "*")

@@ -10,13 +10,12 @@ from hypothesis import strategies as st
 from twisted.logger import LogEvent, formatEvent, globalLogPublisher
 
 from nuntwist.database.limits import Limits
-from nuntwist.sessions.subscriptions import EACH, USUAL
+from nuntwist.sessions.subscriptions import EACH
 from nuntwist.testing import LineConnection, MemoryNode
 
-LIMIT = 4 * USUAL
+LIMIT = 1 << 20
 LONG = 4_000
 OK = "ok \n"
-REFUSED = f"error too many watches of all connections together: they may take {LIMIT} bytes \n"
 
 
 @pytest.fixture
@@ -25,7 +24,7 @@ def told() -> Iterator[list[str]]:
     lines: list[str] = []
 
     def note(event: LogEvent) -> None:
-        if "NUN_MAX_CONNECTIONS" in (event.get("log_format") or ""):
+        if "NUN_MAX_CONNECTIONS" in formatEvent(event):
             lines.append(formatEvent(event))
 
     globalLogPublisher.addObserver(note)
@@ -81,17 +80,13 @@ def test_who_is_closed_watches_nothing_more(told: list[str]) -> None:
     assert not node.node.catalogue.by_name[b"d"].watchers
 
 
-def test_where_nobody_watches_much_a_new_one_is_refused() -> None:
+def test_many_small_connections_make_room_for_a_new_one() -> None:
     node = node_with()
-    clients = [using(node) for _ in range(8)]
-    answers = [watch(client, f"{n}-", USUAL - EACH - LONG) for n, client in enumerate(clients)]
-    assert not any(client.closed for client in clients)
-    assert answers[0].count(OK) > 50
-    assert answers[-1].count(REFUSED) > 50
-    # What one has is kept, and what one lets go is room for others.
-    assert clients[0].ask("unwatch-all") == OK
-    assert clients[-1].ask("watch a") == OK
-    assert node.node.counters.watches_closed == 0
+    clients = [using(node) for _ in range(64)]
+    for number, client in enumerate(clients):
+        watch(client, f"{number}-", LIMIT // 50)
+    assert 0 < node.node.counters.watches_closed == sum(one.closed for one in clients) < 32
+    assert using(node).ask("watch a") == OK
 
 
 STEPS = st.lists(

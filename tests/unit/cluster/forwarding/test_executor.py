@@ -79,7 +79,7 @@ class Primary:
         self.executor.run(
             "x",
             Forward(0, self.session, request, lowest, items),
-            lambda session, index, replies: answered.append((session, replies)),
+            lambda session, index, replies, _: answered.append((session, replies)),
         )
         self.node.settle()
         if not answered:

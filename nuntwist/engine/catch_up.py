@@ -1,0 +1,363 @@
+"""Brings sessions of the JSON dialect up to date that are *behind*.
+
+A session is behind after it has begun to watch, while it reads slowly, and when its message would
+be too costly to make in a pass (:mod:`nuntwist.engine.changes`). Then only the names of its changed
+keys are collected. Their current values follow in chunks of ``CHUNK`` bytes, each when the client
+has read the one before, so it never gets an older value after a newer one. The changes of its
+windows follow the values. Only the last chunk has a position, so a transaction is seen whole.
+
+Each step is a task in the session's own queue (:mod:`nuntwist.engine.scheduler`), so the session
+pays for that work and delays nobody else.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import chain, islice
+from typing import Final
+
+from twisted.internet.defer import Deferred
+from twisted.logger import Logger
+
+from nuntwist.counters import Counters
+from nuntwist.database.database import Database
+from nuntwist.database.json_values import encode_entry
+from nuntwist.database.window import UNKNOWN
+from nuntwist.engine.history import STEP_KEYS, Keys
+from nuntwist.engine.notifications import Notifications
+from nuntwist.engine.scheduler import Scheduler
+from nuntwist.sessions.output import Delivery
+from nuntwist.sessions.session import Audience, Session
+from nuntwist.sessions.subscriptions import Subscriptions
+from nuntwist.sessions.topics import KeyTopic
+from nuntwist.values import EXPIRED, KEY, REMOVE, VERSION
+
+CHUNK: Final = 32 << 10
+"""Bytes of changes that a session which is behind is sent at once, unless one value is longer."""
+LAST_KEYS: Final = 2_500
+LAST_BYTES: Final = 4 << 20
+"""Keys, and bytes of their values, that are sent in one go if chunks do not keep up with writes."""
+MOST_KEYS: Final = 25_000
+"""Keys that are collected for a session. With more it is closed; it can go on from its position."""
+LONGEST_STEP: Final = 4
+"""Turns for which one step may refresh windows, if shorter steps did not keep up with writes."""
+STARVED_SECONDS: Final = 10.0
+"""The time after which a session is closed whose windows change faster than they are refreshed."""
+_EACH: Final = 100
+"""Bytes of a collected key, beside its name."""
+
+_log = Logger()
+
+
+@dataclass(slots=True)
+class _Behind:
+    """What a session is still to be sent.
+
+    :ivar audience: with whose rights the keys were chosen.
+    :ivar since: the sequence number up to which the session knew its windows when it fell behind.
+    :ivar collected: the same for each window that was collected since, by name.
+    :ivar keys: each with whether its last change was an expiry.
+    :ivar windows: the changes of windows as JSON, which follow the keys.
+    :ivar source: further keys, of a watch that is not answered yet.
+    :ivar ready: fires when the source may be read.
+    :ivar done: answers that watch.
+    :ivar size: bytes that count as memory of its subscriptions.
+    :ivar left: how many keys and windows there were before the last chunk.
+    :ivar has_sent: whether a message without a position was sent, which a position must follow.
+    :ivar setbacks: the steps in which a collected window had changed again, and the time ran out.
+    :ivar starved_at: the time of the first of these steps.
+    """
+
+    database: Database
+    audience: Audience
+    since: int
+    collected: dict[bytes, int] = field(default_factory=dict)
+    keys: dict[bytes, bool] = field(default_factory=dict)
+    windows: deque[bytes] = field(default_factory=deque)
+    source: Keys | None = None
+    ready: Deferred[None] | None = None
+    done: Deferred[bool] | None = None
+    size: int = 0
+    left: int = MOST_KEYS
+    has_sent: bool = False
+    setbacks: int = 0
+    starved_at: float = 0.0
+
+    def is_for(self, client: Session) -> bool:
+        """Whether a session still has that database and those rights."""
+        is_same = client.database is self.database and client.audience is self.audience
+        return is_same and not client.revoked
+
+    def entry(self, key: bytes) -> bytes:
+        version = EXPIRED if self.keys[key] else -1
+        return encode_entry(self.database.find(key) or (None, version, 0, 0, REMOVE, 0, key))
+
+
+@dataclass(eq=False)
+class CatchUp:
+    """The sessions of a node that are behind.
+
+    :ivar sessions: what each of them is still to be sent.
+    """
+
+    _notifications: Notifications
+    _scheduler: Scheduler
+    _delivery: Delivery
+    _subscriptions: Subscriptions
+    _counters: Counters
+    sessions: dict[Session, _Behind] = field(default_factory=dict)
+
+    def send(
+        self,
+        client: Session,
+        keys: Keys | None,
+        ready: Deferred[None] | None,
+        are_few: bool,
+        window: bytes | None = None,
+    ) -> Deferred[bool]:
+        """Send a session the first state of a new watch, as it reads.
+
+        :param keys: of its database; removed ones among them are sent as removed.
+        :param ready: fires when they may be asked for; None for now. Changes are collected at once.
+        :param are_few: whether they are likely to be; then the first chunk is sent at once.
+        :param window: the name of a window to send whole.
+        :return: fires with True when the session knows everything up to the current position; with
+            False if it has lost its database or its rights.
+        """
+        one, is_new = self._state_of(client)
+        done: Deferred[bool] = Deferred()
+        one.source, one.ready, one.done = keys, ready, done
+        if window is not None:
+            one.collected[window] = UNKNOWN
+        if is_new and not (are_few and not ready and client.direct and self._step(client, one)):
+            self._later(client, one)
+        return done
+
+    def fall_behind(self, client: Session, topic: KeyTopic | None = None) -> None:
+        """Let a session be brought up to date in its own queue.
+
+        :param topic: one whose changes are collected now, because the topic is about to drop them.
+        """
+        if client.database is None or client.revoked:
+            return
+        one, is_new = self._state_of(client)
+        if is_new:
+            self._later(client, one)
+        if topic is not None:
+            self._collect_keys(client, one, [topic])
+
+    def collect(self, client: Session) -> None:
+        """Let a session be behind, and collect all keys that have changed for it up to now."""
+        self.fall_behind(client)
+        if (one := self.sessions.get(client)) is not None and one.is_for(client):
+            self._collect_all_keys(client, one)
+
+    def before_answer(self, client: Session, written: Iterable[bytes], may_work: bool) -> bool:
+        """Send a session that is behind what its own write has changed, as far as that is cheap.
+
+        :param written: the keys of the write.
+        :param may_work: whether this is the session's own turn, so that a whole step may run.
+        :return: whether the answer has to wait, because the windows of the session are not current.
+        """
+        one = self.sessions.get(client)
+        if one is None or not one.is_for(client):
+            return False
+        if client.windows:
+            return not (may_work and client.direct and self._step(client, one))
+        if own := [key for key in written if key in one.keys]:
+            one.has_sent = True
+            text = self._notifications.changes(one.audience, map(one.entry, own), (), False)
+            self._notifications.write((client,), text)
+        return False
+
+    def release_answers(self, client: Session) -> None:
+        """Send the answers that have waited for the windows of a session, and let it go on."""
+        if client.parked and not client.closed:
+            self._delivery.add_answers(client, client.parked)
+            client.parked.clear()
+            if client.forwards is None:
+                client.waiting = False
+            self._scheduler.enqueue(client)
+
+    def _state_of(self, client: Session) -> tuple[_Behind, bool]:
+        one = self.sessions.get(client)
+        if one is not None and one.is_for(client):
+            return one, False
+        assert client.database is not None
+        assert client.audience is not None
+        one = self.sessions[client] = _Behind(client.database, client.audience, client.known)
+        return one, True
+
+    # -- collecting ----------------------------------------------------------------------------
+
+    def _collect_all_keys(self, client: Session, one: _Behind) -> None:
+        tracker = self._subscriptions.tracker
+        if client.known < tracker.sequence:
+            self._collect_keys(client, one, tracker.changed_for(client))
+            client.known = tracker.sequence
+
+    def _collect_keys(self, client: Session, one: _Behind, topics: list[KeyTopic]) -> None:
+        for topic in topics:
+            ops = reversed(list(topic.since(client.known)))
+            self._add(client, one, {op[KEY]: op[VERSION] == EXPIRED for op in ops})
+        if len(one.keys) > MOST_KEYS:
+            self._close(client, f"over {MOST_KEYS} changed keys wait for it; the client reads too"
+                        " slowly for the keys it watches")  # fmt: skip
+
+    def _add(self, client: Session, one: _Behind, keys: dict[bytes, bool]) -> None:
+        size = sum(_EACH + len(key) for key in keys if key not in one.keys)
+        one.keys.update(keys)
+        one.size += size
+        self._subscriptions.charge(client, size)
+
+    def _collect_windows(self, client: Session, one: _Behind) -> bool:
+        """Refresh the windows of a session and collect their changes, one by one, while there is
+        time and room. Return whether all of them are current."""
+        scheduler, sequence = self._scheduler, self._subscriptions.tracker.sequence
+        now, size = scheduler.seconds(), 0
+        deadline = now + scheduler.turn_seconds * min(1 + one.setbacks, LONGEST_STEP)
+        # A slow reader must not pile up one change of a window after the other.
+        has_room, is_setback = not one.windows, False
+        for name, topic in client.windows.items():
+            known = one.collected.get(name, one.since)
+            is_stale = topic.match()
+            if not is_stale and topic.last <= known:
+                continue
+            if not has_room:
+                self._note_setback(client, one, is_setback, now)
+                return False
+            if is_stale:
+                self._notifications.refresh(topic)
+            is_setback |= one.collected.get(name, UNKNOWN) != UNKNOWN
+            one.collected[name] = sequence
+            text, keys = topic.window.difference(known)
+            self._add(client, one, dict.fromkeys(keys, False))
+            if text:
+                one.windows.append(text)
+                size += len(text)
+            is_full = len(one.keys) > LAST_KEYS or size > LAST_BYTES
+            has_room = not is_full and scheduler.seconds() <= deadline
+        return True
+
+    def _note_setback(self, client: Session, one: _Behind, is_setback: bool, now: float) -> None:
+        if not is_setback:
+            return
+        if not one.setbacks:
+            one.starved_at = now
+        one.setbacks += 1
+        # The count protects a session that had few steps because the node was busy.
+        if one.setbacks > 2 * LONGEST_STEP and now > one.starved_at + STARVED_SECONDS:
+            self._close(client, f"its {len(client.windows)} live queries have changed faster than"
+                        f" they were refreshed for {STARVED_SECONDS:g} s; let the page watch fewer"
+                        " or smaller ones")  # fmt: skip
+
+    def _close(self, client: Session, why: str) -> None:
+        if not client.revoked:
+            self._counters.watchers_closed += 1
+            self._delivery.log_closed(client, why)
+            client.revoked = True
+            client.connection.abort("output limit")
+
+    # -- sending -------------------------------------------------------------------------------
+
+    def _later(self, client: Session, one: _Behind) -> None:
+        self._scheduler.submit(client.account, partial(self._run, client, one))
+
+    def _run(self, client: Session, one: _Behind) -> None:
+        """Take the next step, or wait until the session can take more."""
+        wait: Deferred[None] | None = None
+        try:
+            if self.sessions.get(client) is not one or not one.is_for(client):
+                self._end(client, one, False)
+                return
+            if one.ready is not None:
+                wait, one.ready = one.ready, None
+            elif client.paused or client.held or client.ready:
+                wait = self._delivery.drained(client)
+                # The time of a slow client is no sign of starvation.
+                one.setbacks = 0 if client.paused else one.setbacks
+            elif self._step(client, one):
+                return
+        except Exception:
+            _log.failure("unexpected error in a watch")
+            client.connection.abort("internal error")
+            self._end(client, one, False)
+            return
+        if wait is None:
+            self._later(client, one)
+        else:
+            wait.addCallback(lambda _: self._later(client, one))
+
+    def _step(self, client: Session, one: _Behind) -> bool:
+        """Send a chunk; or all of them if the last one has gained nothing, because the session
+        would never reach a position. Return whether the session is no longer behind."""
+        self._notifications.review()
+        if one.is_for(client):
+            self._collect_all_keys(client, one)
+        is_current = one.is_for(client) and not one.source and self._collect_windows(client, one)
+        if not one.is_for(client):
+            self._end(client, one, False)
+            return True
+        sends_all = False
+        if one.source is None:
+            before, one.left = one.left, len(one.keys) + len(one.windows)
+            sizes = (len(one.database.value(key) or b"") + len(key) for key in one.keys)
+            sends_all = before <= one.left <= LAST_KEYS and sum(sizes) <= LAST_BYTES
+        elif len(one.keys) < STEP_KEYS:
+            # Two steps, so that the end of a source with one step is found at once.
+            steps = list(islice(one.source, 2))
+            one.keys = dict.fromkeys(chain(*steps), False) | one.keys
+            if len(steps) < 2:
+                one.source, is_current = None, self._collect_windows(client, one)
+        while not (is_last := self._send_chunk(client, one, is_current)):
+            if not (sends_all and is_current):
+                break
+        if is_last:
+            self._end(client, one, True)
+        return is_last
+
+    def _send_chunk(self, client: Session, one: _Behind, is_current: bool) -> bool:
+        """Send the next chunk; return whether it was the last one.
+
+        :param is_current: whether all that the session lacks has been collected.
+        """
+        entries: list[bytes] = []
+        windows: list[bytes] = []
+        size = freed = 0
+        for key in one.keys:
+            entry = one.entry(key)
+            size += len(entry) + 1
+            if entries and size > CHUNK:
+                break
+            entries.append(entry)
+        for key in list(islice(one.keys, len(entries))):
+            del one.keys[key]
+            freed += _EACH + len(key)
+        self._release(client, one, min(one.size, freed))
+        while one.windows and not one.keys and (size <= CHUNK or not windows):
+            windows.append(one.windows.popleft())
+            size += len(windows[-1])
+        is_last = is_current and not one.keys and not one.windows
+        # The position of a watch is in its answer, which also says whether it is a reset.
+        has_position = is_last and one.done is None and (one.has_sent or bool(entries or windows))
+        if entries or windows or has_position:
+            one.has_sent = True
+            text = self._notifications.changes(one.audience, entries, windows, has_position)
+            self._notifications.write((client,), text)
+        return is_last
+
+    def _release(self, client: Session, one: _Behind, size: int) -> None:
+        one.size -= size
+        self._subscriptions.charge(client, -size)
+
+    def _end(self, client: Session, one: _Behind, is_complete: bool) -> None:
+        if self.sessions.get(client) is one:
+            del self.sessions[client]
+            self.release_answers(client)
+        self._release(client, one, one.size)
+        done, one.done = one.done, None
+        if done is not None:
+            done.callback(is_complete)

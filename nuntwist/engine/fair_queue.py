@@ -1,0 +1,88 @@
+"""A queue that serves whoever has used the least time: first by address, then by user.
+
+The tasks of one account keep their order. A level only rises, so a heap is corrected lazily: an
+entry at the top whose level has risen is moved down before it is used.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from heapq import heappop, heappush, heapreplace
+from itertools import count
+from typing import TypeVar
+
+from nuntwist.sessions.accounts import Account, Task, Usage
+
+U = TypeVar("U", bound=Usage)
+
+
+def _least(heap: list[tuple[float, int, U]]) -> U:
+    while True:
+        level, number, usage = heap[0]
+        if level == usage.level:
+            return usage
+        heapreplace(heap, (usage.level, number, usage))
+
+
+class FairQueue:
+    """The waiting tasks of some accounts.
+
+    :ivar addresses: a heap of the addresses with a task that may run; empty if there is none.
+    :ivar size: how many tasks wait, including those of paused accounts.
+    :ivar paused: the accounts that wait for :meth:`unpause`.
+    """
+
+    def __init__(self) -> None:
+        self.addresses: list[tuple[float, int, Usage]] = []
+        self._accounts: dict[Usage, list[tuple[float, int, Account]]] = {}
+        self._numbers = count()
+        self.size = 0
+        self.paused: list[Account] = []
+
+    def add(self, account: Account, task: Task, now: float) -> None:
+        """Queue a task behind the others of its account."""
+        self.size += 1
+        if account.tasks is None:
+            account.tasks = deque()
+            self._list(account)
+        account.tasks.append((task, now))
+
+    def take(self, must_pause: Callable[[Account], bool]) -> tuple[Account, Task, float] | None:
+        """Remove the next task.
+
+        :param must_pause: says whether an account is set aside until :meth:`unpause`.
+        :return: its account, the task and the time when it was queued; None if none may run.
+        """
+        while self.addresses:
+            address = _least(self.addresses)
+            accounts = self._accounts[address]
+            account = _least(accounts)
+            tasks, is_paused = account.tasks, must_pause(account)
+            assert tasks
+            if is_paused or len(tasks) == 1:
+                heappop(accounts)
+                if not accounts:
+                    heappop(self.addresses)
+                    del self._accounts[address]
+            if is_paused:
+                self.paused.append(account)
+                continue
+            self.size -= 1
+            if len(tasks) == 1:
+                account.tasks = None
+            return account, *tasks.popleft()
+        return None
+
+    def unpause(self) -> None:
+        """Let the tasks of all paused accounts run again."""
+        paused, self.paused = self.paused, []
+        for account in paused:
+            self._list(account)
+
+    def _list(self, account: Account) -> None:
+        address, number = account.address, next(self._numbers)
+        if address not in self._accounts:
+            self._accounts[address] = []
+            heappush(self.addresses, (address.level, number, address))
+        heappush(self._accounts[address], (account.level, number, account))

@@ -1,0 +1,238 @@
+"""Records what has changed for the watchers of the JSON dialect, at a cost that does not depend on
+their number. :mod:`nuntwist.engine.changes` sends it later.
+
+A *topic* is a key, a pattern or a live query, together with the sessions that watch it with the
+same rights. Each recorded change has a *sequence number*, and each session knows all changes up to
+one (``Session.known``). So a topic can tell any session what it lacks, with many changes merged::
+
+    write ──▶ KeyTopic ─────────────────────────────────▶ sessions
+        └───▶ WindowGroup ──▶ WindowTopic (refresh) ────▶ sessions
+
+Each of these three is a *source*. A source with news asks for a *pass* over those that follow it.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator
+
+from nuntwist.database.key_order import KeyOrder
+from nuntwist.database.member_order import MemberOrder
+from nuntwist.database.window import Window
+from nuntwist.sessions.session import Audience, Session
+from nuntwist.values import KEY, Op
+
+
+class ChangeTracker:
+    """Numbers the changes of a node, and lists the sources that have news.
+
+    :ivar sequence: the number of the last change.
+    :ivar due: the sources whose next pass may begin.
+    :ivar scheduled: how many sources are due, in a pass, or resting after one.
+    :ivar key_topics: those that are scheduled, by the ``id`` of their ``clients``. The others do
+        not exist, so a watched key that does not change takes no further memory.
+    """
+
+    def __init__(self) -> None:
+        self.sequence = self.scheduled = 0
+        self.due: deque[Source] = deque()
+        self.key_topics: dict[int, KeyTopic] = {}
+
+    def announce(self, source: Source) -> None:
+        """Ask for a further pass of a source."""
+        source.has_news = True
+        if not source.is_scheduled:
+            source.is_scheduled = True
+            self.scheduled += 1
+            self.due.append(source)
+
+    def rested(self, source: Source) -> None:
+        """A pass and the rest after it are over: begin the next pass, or wait for news."""
+        if source.has_news:
+            self.due.append(source)
+            return
+        source.is_scheduled = False
+        self.scheduled -= 1
+        if isinstance(source, KeyTopic):
+            del self.key_topics[id(source.clients)]
+
+    def record(self, audience: Audience, clients: dict[Session, None], op: Op) -> None:
+        """Record the change of a key for the sessions that watch it by one name."""
+        topic = self.key_topics.get(id(clients))
+        if topic is None:
+            topic = self.key_topics[id(clients)] = KeyTopic(audience, clients)
+        self.sequence = sequence = self.sequence + 1
+        topic.changes.pop(op[KEY], None)
+        topic.changes[op[KEY]] = sequence, op
+        topic.mark(sequence)
+        if not topic.has_news:
+            self.announce(topic)
+
+    def changed_for(self, client: Session) -> list[KeyTopic]:
+        """Return the watched keys and patterns of a session with changes that it does not know."""
+        topics, known = self.key_topics, client.known
+        if len(topics) <= client.watch_count:
+            return [one for one in topics.values() if one.last > known and client in one.clients]
+        return [
+            topic
+            for database, names in client.watching.items()
+            # The order of a set differs between processes, and that of the changes should not.
+            for name in sorted(names)
+            if (topic := topics.get(id(database.watchers[name][client.audience])))
+            and topic.last > known
+        ]
+
+
+class Source:
+    """Something whose changes are handed on in passes.
+
+    :ivar has_news: whether it has changed since its last pass began.
+    """
+
+    __slots__ = ("has_news", "is_scheduled")
+
+    def __init__(self) -> None:
+        self.has_news = self.is_scheduled = False
+
+    def passed(self, sequence: int) -> None:
+        """A pass has ended, so all followers have the changes up to a sequence number."""
+        raise NotImplementedError
+
+
+class Topic(Source):
+    """A watched name with its sessions.
+
+    :ivar clients: the very dictionary that the database keeps of these sessions.
+    :ivar last: the sequence number of its last change.
+    :ivar floor: a session that is not behind and knows less lacks the same changes as one that
+        knows this much. So sessions that began to watch at different times share a message.
+    """
+
+    __slots__ = ("_is_settled", "audience", "clients", "floor", "last")
+
+    def __init__(self, audience: Audience, clients: dict[Session, None]) -> None:
+        super().__init__()
+        self.audience, self.clients = audience, clients
+        self.last = self.floor = 0
+        self._is_settled = True
+
+    def mark(self, sequence: int) -> None:
+        """Note the sequence number of a change."""
+        self.last = sequence
+        if self._is_settled:
+            self._is_settled, self.floor = False, sequence - 1
+
+    def passed(self, sequence: int) -> None:
+        self._is_settled, self.floor = self.last <= sequence, max(self.floor, sequence)
+
+
+class KeyTopic(Topic):
+    """A key or a pattern.
+
+    :ivar changes: the last change of each key with its sequence number, in that order.
+    """
+
+    __slots__ = ("changes",)
+
+    def __init__(self, audience: Audience, clients: dict[Session, None]) -> None:
+        super().__init__(audience, clients)
+        self.changes: dict[bytes, tuple[int, Op]] = {}
+
+    def since(self, known: int) -> Iterator[Op]:
+        """Yield the changes after a sequence number, the latest first."""
+        for sequence, op in reversed(self.changes.values()):
+            if sequence <= known:
+                return
+            yield op
+
+    def passed(self, sequence: int) -> None:
+        super().passed(sequence)
+        if self.last <= sequence:
+            self.changes.clear()
+        else:
+            self.changes = {key: one for key, one in self.changes.items() if one[0] > sequence}
+
+
+class WindowTopic(Topic):
+    """A live query.
+
+    :ivar matched: the sequence number up to which the writes of its group were compared with it.
+    """
+
+    __slots__ = ("group", "matched", "window")
+
+    def __init__(
+        self, audience: Audience, clients: dict[Session, None], window: Window, group: WindowGroup
+    ) -> None:
+        super().__init__(audience, clients)
+        self.window, self.group, self.matched = window, group, group.last
+
+    def match(self) -> bool:
+        """Compare the new writes of its group with the window; return whether it is stale."""
+        group, window = self.group, self.window
+        if self.matched < group.last:
+            was_stale = window.is_stale
+            window.note(group.items_since(self.matched))
+            self.matched = group.last
+            # A stale window was announced already, and each of its sessions will refresh it.
+            if window.is_stale and not was_stale:
+                group.tracker.announce(self)
+        return window.is_stale
+
+    def refresh(self) -> None:
+        """Bring a stale window up to date, right after :meth:`match`."""
+        sequence = self.group.tracker.sequence
+        if self.window.refresh(sequence):
+            self.mark(sequence)
+
+
+class WindowGroup(Source):
+    """The windows on one prefix of one order. A write is recorded once for all of them.
+
+    :ivar last: the sequence number of its last write.
+    """
+
+    __slots__ = ("_items", "_sorted", "last", "order", "prefix", "topics", "tracker")
+
+    def __init__(
+        self, tracker: ChangeTracker, order: KeyOrder | MemberOrder, prefix: bytes
+    ) -> None:
+        super().__init__()
+        self.tracker, self.order, self.prefix = tracker, order, prefix
+        self.topics: dict[WindowTopic, None] = {}
+        self.last = 0
+        # Each written item with its sequence number, in that order.
+        self._items: dict[bytes, int] = {}
+        self._sorted: dict[int, list[bytes]] = {}
+
+    def note(self, key: bytes, old: Op | None, new: Op | None) -> None:
+        """A key has changed in the order of keys."""
+        self.note_items(None, key if old or new else None)
+
+    def note_items(self, old: bytes | None, new: bytes | None) -> None:
+        """The key of an item was written; ``old`` or ``new`` is None if it came or went."""
+        tracker, items = self.tracker, self._items
+        self.last = tracker.sequence = tracker.sequence + 1
+        for item in (old, new):
+            if item is not None:
+                items.pop(item, None)
+                items[item] = self.last
+        self._sorted.clear()
+        if not self.has_news:
+            tracker.announce(self)
+
+    def items_since(self, matched: int) -> list[bytes]:
+        """Return the items that were written after a sequence number, sorted."""
+        found = self._sorted.get(matched)
+        if found is None:
+            found = self._sorted[matched] = []
+            for item, sequence in reversed(self._items.items()):
+                if sequence <= matched:
+                    break
+                found.append(item)
+            found.sort()
+        return found
+
+    def passed(self, sequence: int) -> None:
+        self._items = {item: number for item, number in self._items.items() if number > sequence}
+        self._sorted.clear()

@@ -1,0 +1,71 @@
+"""Who is closed when the memory that all clients share is used up."""
+
+from __future__ import annotations
+
+from nuntwist.database.limits import Limits
+from nuntwist.net.limits import PolicySettings
+from nuntwist.sessions.eviction import ADMIN, TOKEN, VISITOR, Holder, victims
+from nuntwist.testing import MemoryNode, client_frame
+from tests.support.busy_node import call, visitor_at
+from tests.support.rules import Site
+
+RULES = '[keys."cards/{id}"]\nlist = "anyone"'
+
+
+def test_the_order_is_by_rank_then_address_then_user_then_size() -> None:
+    connections = {
+        "admin": (Holder(ADMIN, "a"), 9_000),
+        "token": (Holder(TOKEN, "a"), 8_000),
+        "large": (Holder(VISITOR, "b", "x"), 540),
+        "other user": (Holder(VISITOR, "c", "y"), 350),
+        "small": (Holder(VISITOR, "c", "z"), 200),
+        "less small": (Holder(VISITOR, "c", "z"), 250),
+    }
+    sizes = {name: size for name, (_, size) in connections.items()}
+    total = sum(sizes.values())
+
+    def closed(limit: int) -> list[str]:
+        return list(victims(sizes, total, limit, lambda name: connections[name][0]))
+
+    assert closed(0) == ["less small", "other user", "large", "small", "token", "admin"]
+    assert closed(total - 1) == ["less small", "other user"]
+
+
+def test_many_small_connections_of_one_address_keep_nobody_from_watching() -> None:
+    site = Site(RULES, MemoryNode(limits=Limits(watch_total=200_000)))
+    crowd = [visitor_at(site.node, "10.0.0.1", f"user{n}") for n in range(60)]
+    for page in crowd:
+        call(page, "watch", query={"pattern": "cards/*", "limit": 20})
+    attackers = [visitor_at(site.node, "10.0.1.1", f"eve{n % 6}") for n in range(80)]
+    for n, page in enumerate(attackers):
+        page.call("watch", query={"pattern": "cards/*", "count": True, "from": f"{n:x<2000}"})
+    assert any(page.closed for page in attackers)
+    for page in (site.admin, site.back_end, visitor_at(site.node, "10.0.2.1", "ann")):
+        assert "window" in call(page, "watch", query={"pattern": "cards/*", "from": "x" * 3_000})
+    assert not any(page.closed for page in crowd)
+
+
+def test_windows_that_grow_after_they_were_opened_count() -> None:
+    site = Site(RULES, MemoryNode(limits=Limits(watch_total=100_000)))
+    page = visitor_at(site.node, "10.0.1.1", "eve")
+    for n in range(10):
+        assert "window" in call(page, "watch", query={"pattern": "cards/*", "from": f"a{n}"})
+    site.set({f"cards/{n}": n for n in range(100)})
+    assert page.closed
+    assert site.node.node.pipeline.subscriptions.total == 0
+
+
+def test_long_requests_that_wait_for_their_turn_count_as_input() -> None:
+    site = Site(RULES, MemoryNode(policy=PolicySettings(input_total=250_000)))
+    memory, request = site.node.policy.input_memory, client_frame(b" " * 100_000 + b"{}")
+    pages = [visitor_at(site.node, "10.0.1.1", "eve") for _ in range(4)]
+    for page in pages:
+        page.protocol.client.waiting = True
+        page.deliver(request[:-1])
+        page.deliver(request[-1:])
+    assert sum(page.closed for page in pages) == 2
+    for page in pages:
+        page.protocol.client.waiting = False
+        site.node.node.pipeline.scheduler.enqueue(page.protocol.client)
+    site.node.settle()
+    assert memory.total == 0
