@@ -10,8 +10,10 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 
 from benchmarks import (
+    attacks,
     client,
     compare,
+    crowd,
     durability,
     engines,
     failover,
@@ -49,6 +51,7 @@ GROUPS = (
     *("set", "get", "ws", "fanout", "idle", "memory", "pause", "keys", "restart"),
     *("durability", "snapshot", "position", "replication", "lag", "failover", "sync"),
     "hostile",
+    "crowd",
     "reconnect",
     "processor",
     "workers",
@@ -93,6 +96,7 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--quick", action="store_true", help="short and small: rough figures")
     parser.add_argument("--rounds", type=int, help="turns of each server")
     parser.add_argument("--seconds", type=float, help="length of a turn")
+    parser.add_argument("--pages", type=int, help="size of the crowd")
     parser.add_argument("--no-redis", action="store_true", help="leave Redis out")
     parser.add_argument("--out", type=Path, metavar="FILE", help="write the table there too")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the figures there")
@@ -120,7 +124,7 @@ def say(text: str) -> None:
 
 def settings_of(options: argparse.Namespace) -> Settings:
     base = QUICK if options.quick else Settings()
-    changes = {"rounds": options.rounds, "seconds": options.seconds}
+    changes = {"rounds": options.rounds, "seconds": options.seconds, "pages": options.pages}
     known = {name: value for name, value in changes.items() if value is not None}
     return Settings(**{**base.facts(), **known})
 
@@ -143,6 +147,9 @@ def stages(bench: Bench, groups: set[str]) -> Iterator[Iterator[Row]]:
         yield oplog_position.run(bench)
     if "hostile" in groups:
         yield hostile.run(bench)
+        yield from attacks.parts(bench)
+    if "crowd" in groups:
+        yield crowd.run(bench)
     if "reconnect" in groups:
         yield reconnect.run(bench)
     if "processor" in groups:
@@ -204,12 +211,13 @@ def _main(options: argparse.Namespace, directory: Path) -> int:
         say("one core only: servers and generator share it, so figures are low")
     else:
         pin(0, {cores[1]})
-    if allow_files(OPEN_FILES) < OPEN_FILES:
-        say("the limit of open files is low (ulimit -n): 5,000 watchers may not fit")
+    settings = settings_of(options)
+    files = max(OPEN_FILES, settings.pages + 1000)
+    if allow_files(files) < files:
+        say(f"the limit of open files is below {files:,} (ulimit -n): some groups may not fit")
     with_redis = RedisServer.installed() and not options.no_redis
     if not with_redis and not options.no_redis and options.action == "run":
         say("redis-server is not installed (Debian: apt install redis-server): no ratios")
-    settings = settings_of(options)
     known = report.facts(TREE)
     engine = Engine(compile_loops(directory))
     bench = Bench(directory, TREE, engine, settings, cores, with_redis, say)

@@ -33,6 +33,7 @@ class Settings:
     :ivar deliveries: deliveries in a turn of the fan-out, about.
     :ivar idle: idle connections.
     :ivar hostile: hostile connections.
+    :ivar pages: of the crowd.
     :ivar keys: how many make "a million keys"; a multiple of 100,000.
     """
 
@@ -46,6 +47,7 @@ class Settings:
     idle: int = 5000
     keys: int = 1_000_000
     hostile: int = 10_000
+    pages: int = 15_000
 
     def facts(self) -> dict[str, object]:
         """Give them for the JSON file."""
@@ -60,6 +62,7 @@ QUICK = Settings(
     idle=1000,
     keys=200_000,
     hostile=2000,
+    pages=400,
 )
 """For a look in between; figures of it are rough."""
 

@@ -8,7 +8,7 @@ import tarfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from benchmarks import growth, processor, run_k6, throughput
+from benchmarks import crowd, growth, processor, run_k6, throughput
 from benchmarks.bench import Bench
 from benchmarks.figures import Row
 
@@ -38,7 +38,7 @@ def _git(tree: Path, *words: str) -> bytes:
 
 
 def run(bench: Bench, earlier: Path, name: str, groups: set[str]) -> Iterator[Row]:
-    """Give throughput, the figures of k6 and processor time, for this tree and an earlier one.
+    """Give the rows of the groups that can be compared, for this tree and an earlier one.
 
     :param earlier: where that revision was unpacked.
     :param name: what to call it.
@@ -50,5 +50,7 @@ def run(bench: Bench, earlier: Path, name: str, groups: set[str]) -> Iterator[Ro
         yield from run_k6.rows(bench, earlier)
     if "processor" in groups:
         yield from processor.beside(bench, earlier)
+    if "crowd" in groups:
+        yield from crowd.run(bench, earlier)
     if "growth" in groups:
         yield from growth.run(bench, earlier)

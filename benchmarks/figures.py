@@ -121,6 +121,19 @@ TARGETS = {
     "links-first-receiver-wait": Target(Reach.AT_MOST, 30.0),
     "links-first-memory": Target(Reach.AT_MOST, 100.0),
     "hostile-p99": Target(Reach.AT_MOST, 50.0),
+    "hostile-costly-one": Target(Reach.AT_MOST, 10.0),
+    "hostile-costly-many": Target(Reach.AT_MOST, 10.0),
+    "hostile-costly-own": Target(Reach.AT_MOST, 10.0),
+    "hostile-costly-secondary": Target(Reach.AT_MOST, 10.0),
+    "hostile-costly-primary": Target(Reach.AT_MOST, 10.0),
+    "hostile-windows-share": Target(Reach.AT_MOST, 5.0),
+    "hostile-windows-elections": Target(Reach.AT_MOST, 0.0),
+    "hostile-bounds-refused": Target(Reach.AT_MOST, 0.0),
+    "crowd-arrival-missing": Target(Reach.AT_MOST, 0.0),
+    "crowd-votes-undone": Target(Reach.AT_MOST, 0.0),
+    "crowd-delivery": Target(Reach.AT_MOST, 2000.0),
+    "crowd-restart-missing": Target(Reach.AT_MOST, 0.0),
+    "crowd-closed": Target(Reach.AT_MOST, 0.0),
 }
 """The figures to reach, by the name of the row; a row without one is for information."""
 

@@ -73,6 +73,10 @@ class Process(Launcher):
         """Say whether it serves commands; raise OSError where it does not listen yet."""
         raise NotImplementedError
 
+    def launch(self) -> None:
+        """Start it and return at once."""
+        self.spawn(self.command(), clean_environment(**self.environment()), self.cores)
+
     def start(self, ready: Callable[[], bool] | None = None) -> float:
         """Start it and wait until it answers a command; give the seconds that took.
 
@@ -87,7 +91,7 @@ class Process(Launcher):
                 return False
 
         begin = time.monotonic()
-        self.spawn(self.command(), clean_environment(**self.environment()), self.cores)
+        self.launch()
         self.wait_for_start(is_ready, PATIENCE)
         return time.monotonic() - begin
 
@@ -235,6 +239,11 @@ class Node(Process):
     def web_url(self) -> str:
         """Where its WebSocket listens."""
         return f"ws://{HOST}:{self._web}/"
+
+    @property
+    def http_address(self) -> tuple[str, int]:
+        """Where it listens for HTTP, for a socket."""
+        return HOST, self._http
 
     @property
     def http_url(self) -> str:
