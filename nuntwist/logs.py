@@ -25,6 +25,7 @@ import select
 import stat
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable
 from datetime import UTC, datetime
 from functools import partial
@@ -52,6 +53,9 @@ AUDIT_AGAIN_SECONDS = 60.0
 """The time between two errors that report that the audit file cannot be written."""
 QUEUED_LINES = 5_000
 """Lines that may wait: a few seconds of a busy log, and a few megabytes."""
+ALIKE_LINES = 100
+ALIKE_SECONDS = 60.0
+"""So many lines of one kind are logged in this time, unless the level is ``debug``."""
 FLUSH_SECONDS = 2.0
 """How long the end of the process waits for a blocked output."""
 
@@ -169,13 +173,14 @@ class LineWriter:
 
 
 def _gap(count: int) -> LogEvent:
-    return {
-        "log_time": time.time(),
-        "log_level": LogLevel.warn,
-        "log_namespace": __name__,
-        "log_format": "{count} lines dropped here; the output was blocked or full",
-        "count": count,
-    }
+    text = "{count} lines dropped here; the output was blocked or full"
+    return _warning(time.time(), text, count=count)
+
+
+def _warning(now: float, text: str, **fields: object) -> LogEvent:
+    """Make an event about the log itself, which does not pass the publisher."""
+    about = {"log_time": now, "log_level": LogLevel.warn, "log_namespace": __name__}
+    return {**about, "log_format": text, **fields}
 
 
 @implementer(ILogObserver)
@@ -253,7 +258,41 @@ def make_observer(config: NodeConfig, put: Put) -> ILogObserver:
     predicate.setLogLevelForNamespace("stderr", min(level, LogLevel.error))
     for namespace, lowest in _CHATTY.items() if level > LogLevel.debug else ():
         predicate.setLogLevelForNamespace(namespace, max(level, lowest))
-    return FilteringLogObserver(write, [predicate])
+    return FilteringLogObserver(
+        _FloodLimit(write) if level > LogLevel.debug else write, [predicate]
+    )
+
+
+@implementer(ILogObserver)
+class _FloodLimit:
+    """Leaves out the lines of a kind that has had ``ALIKE_LINES`` in the current period.
+
+    Clients can cause many lines, such as that of a failed login, and each address may have its own
+    allowance for that. Lines are of one kind if they have the same format.
+    """
+
+    def __init__(self, write: Callable[[LogEvent], None]) -> None:
+        self._write = write
+        self._counts: Counter[str] = Counter()
+        self._began = -math.inf
+
+    def __call__(self, event: LogEvent) -> None:
+        """Pass an event on, or count it."""
+        now, kind = event.get("log_time", 0.0), str(event.get("log_format"))
+        # The wall clock may be set back.
+        if not self._began <= now < self._began + ALIKE_SECONDS:
+            counts, self._counts, self._began = self._counts, Counter(), now
+            for one, count in counts.items():
+                if count > ALIKE_LINES:
+                    text = 'left out {count} lines like "{kind}"'
+                    self._write(_warning(now, text, count=count - ALIKE_LINES, kind=one))
+        # Each line of a traceback on standard error is an event, and no client causes those.
+        self._counts[kind] += event.get("log_namespace") != "stderr"
+        if self._counts[kind] <= ALIKE_LINES:
+            self._write(event)
+        elif self._counts[kind] == ALIKE_LINES + 1:
+            text = 'further lines like "{kind}" are left out for now; NUN_LOG_LEVEL=debug shows all'
+            self._write(_warning(now, text, kind=kind))
 
 
 # -- rendering ---------------------------------------------------------------------------------

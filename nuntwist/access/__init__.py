@@ -12,7 +12,8 @@ not know::
 - ``rules_file``      parses the rules of a database, which are TOML
 - ``rules``, ``templates``  those rules, and the shapes of keys that they are about
 - ``visitor_policy``  the policy of a visitor: it evaluates the conditions of the rules
-- ``shapes``          schemas, and the members of values that the node writes
+- ``schemas``         compiles JSON Schemas, and bounds the time that they take
+- ``shapes``          measures and checks values, and adds the members that the node writes
 - ``allowances``      the rates of the rules
 - ``user_ids``        the ids of visitors, and the tokens of anonymous ones
 - ``secrets``         hashes and checks tokens

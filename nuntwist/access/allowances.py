@@ -30,10 +30,13 @@ class Allowances:
         self._seconds = seconds
         self._full_at = Recent[Hashable, float](REMEMBERED)
 
-    def spend(self, costs: Mapping[Hashable, tuple[Rate, int]]) -> tuple[Hashable, int] | None:
+    def spend(
+        self, costs: Mapping[Hashable, tuple[Rate, int]], only_asks: bool = False
+    ) -> tuple[Hashable, int] | None:
         """Take amounts from some allowances: from all of them, or from none.
 
         :param costs: by the name of the allowance, its rate and the amount.
+        :param only_asks: whether to take nothing, even if all have their amounts.
         :return: None if they were taken; else the name of one that lacks its amount, and the
             milliseconds to wait.
         """
@@ -44,9 +47,19 @@ class Allowances:
             # The margin makes up for rounding, which would refuse the last one of a burst.
             if (wait := full_at - rate.seconds - now) > 1e-6:
                 return name, math.ceil(min(wait, rate.seconds) * 1000)
-        for name_and_rate, full_at in after.items():
+        for name_and_rate, full_at in () if only_asks else after.items():
             self._full_at[name_and_rate] = full_at
         return None
+
+    def spend_refused(self, database: int, rules: Rules, visitor: Principal, size: int) -> None:
+        """Count the bytes of a visitor's refused request against what is left of ``upload``.
+
+        :param database: its id.
+        """
+        rate, now = rules.upload, self._seconds()
+        name = (database, visitor.user), rate
+        full_at = max(now, self._full_at.get(name, now)) + size * rate.seconds / rate.amount
+        self._full_at[name] = min(full_at, now + rate.seconds)
 
     def spend_writes(
         self,
@@ -55,11 +68,13 @@ class Allowances:
         visitor: Principal,
         writes: Iterable[tuple[bytes, int]],
         action: str = "write",
+        only_asks: bool = False,
     ) -> None:
         """Count the writes or the message of a visitor against ``rate`` and ``upload``.
 
         :param database: its id.
         :param writes: each as its key and the bytes of its value.
+        :param only_asks: whether to count nothing, even if they are allowed.
         :raise CommandError: if one of them is used up; then nothing is counted.
         """
         counts: dict[KeyRule, int] = {}
@@ -75,7 +90,7 @@ class Allowances:
         costs: dict[Hashable, tuple[Rate, int]]
         costs = {name: (rule.rate, counts[rule]) for name, rule in limited.items()}
         costs[database, visitor.user] = rules.upload, size
-        if (lack := self.spend(costs)) is not None:
+        if (lack := self.spend(costs, only_asks)) is not None:
             name, wait = lack
             rule = next((one for its, one in names.items() if its == name), None)
             what = "a user may write" if rule is None else f'the rate for "{rule.template.text}" is'

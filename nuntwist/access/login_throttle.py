@@ -23,6 +23,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
+from msgspec import msgpack
+
 from nuntwist.access.secrets import Recent
 from nuntwist.addresses import ip_address
 
@@ -138,7 +140,7 @@ class LoginThrottle:
         return record
 
     def _digest(self, peer: str, login: Login) -> bytes:
-        text = repr((address_of(peer), *login)).encode()
+        text = msgpack.encode((address_of(peer), *login))
         return hashlib.blake2b(text, key=self._key, digest_size=16).digest()
 
 

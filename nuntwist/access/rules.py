@@ -7,10 +7,11 @@ docs/guide/rules.md explains them. :mod:`nuntwist.access.rules_file` makes them 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, Literal, NamedTuple, TypeAlias
+from typing import Any, Final, Literal, NamedTuple
 
+from nuntwist.access.schemas import Schema
 from nuntwist.access.templates import KeyForm, Template
 from nuntwist.database.ranges import Ranges, range_of, union
 
@@ -18,8 +19,6 @@ ACTIONS: Final = ("read", "list", "create", "update", "delete", "publish")
 ANONYMOUS: Final = b"anon:"
 SIGNED_USER: Final = b"signed:"
 """What the ids of anonymous users begin with, and those from the database's signing keys."""
-Schema: TypeAlias = Callable[[Any], tuple[str, str] | None]
-"""Takes a value. It returns None if that is valid, and else a JSON Pointer and the reason."""
 
 
 class Rate(NamedTuple):

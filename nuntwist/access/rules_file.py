@@ -14,7 +14,6 @@ from itertools import combinations
 from typing import Any, Final, NoReturn, TypeVar
 from urllib.parse import urlsplit
 
-import jsonschema_rs
 from twisted.logger import Logger
 
 from nuntwist.access.rules import (
@@ -28,9 +27,9 @@ from nuntwist.access.rules import (
     Rate,
     Role,
     Rules,
-    Schema,
     Term,
 )
+from nuntwist.access.schemas import Schema, compile_schema
 from nuntwist.access.templates import ME, KeyForm, Template
 from nuntwist.database.database import RULES_KEY, Database
 from nuntwist.errors import CommandError
@@ -55,7 +54,7 @@ def rules_of(database: Database) -> Rules | None:
         rules: Rules | None = stored
         return rules
     try:
-        rules = parse(json.loads(stored))
+        rules = parse(json.loads(stored), is_stored=True)
     except (CommandError, ValueError, AttributeError) as error:
         # A later version may have stored them.
         rules = Rules(b"unreadable")
@@ -65,6 +64,15 @@ def rules_of(database: Database) -> Rules | None:
             name=database.name.decode(),
             error=str(error),
         )
+    for rule in rules.keys:
+        if rule.schema is not None and rule.schema.unbounded:
+            _log.error(
+                'visitors cannot write to "{template}" in the database {name}: its schema could'
+                " take too long to check, because {why}; simplify it, and set the rules again",
+                template=rule.template.text,
+                name=database.name.decode(),
+                why=rule.schema.unbounded,
+            )
     database.rules = rules
     return rules
 
@@ -80,9 +88,11 @@ def stored_form(text: str) -> bytes:
     return json.dumps(text).encode()
 
 
-def parse(text: str) -> Rules:
+def parse(text: str, is_stored: bool = False) -> Rules:
     """Parse the text of rules.
 
+    :param is_stored: whether a database has them already. They may then have an unbounded schema,
+        which release 1.0.0 has accepted.
     :raise CommandError: if it is wrong.
     """
     if len(text.encode()) > LONGEST_FILE:
@@ -98,7 +108,7 @@ def parse(text: str) -> Rules:
     auth.finish()
     if len({one.issuer for one in providers}) < len(providers):
         auth.fail("providers", "two providers have the same issuer")
-    rules = [_key_rule(*one) for one in keys.items()]
+    rules = [_key_rule(*one, is_stored) for one in keys.items()]
     for one, other in combinations([rule.template for rule in rules], 2):
         if one.overlaps(other):
             keys[other.text].fail("", f'a key could match both this and "{one.text}"')
@@ -236,7 +246,7 @@ def _claim_value(value: object) -> str | int | bool:
 # -- keys ------------------------------------------------------------------------------------------
 
 
-def _key_rule(text: str, table: _Table) -> KeyRule:
+def _key_rule(text: str, table: _Table, is_stored: bool) -> KeyRule:
     try:
         template = Template(text)
     except ValueError as error:
@@ -251,7 +261,7 @@ def _key_rule(text: str, table: _Table) -> KeyRule:
     rule = KeyRule(
         template,
         conditions,
-        schema=table.get("schema", _schema),
+        schema=table.get("schema", partial(_schema, is_stored)),
         owner=owner,
         created=table.get("created", _text),
         counts=table.get("counts", partial(_counts, template)) or {},
@@ -326,37 +336,8 @@ def _members(value: object) -> frozenset[tuple[str, ...]]:
     return paths
 
 
-def _schema(value: object) -> Schema:
-    def refuse(uri: str) -> NoReturn:
-        raise ValueError("a schema cannot refer to another document")
-
-    schema = _typed(dict, "a table with a JSON Schema", value)
-    try:
-        json.dumps(schema, allow_nan=False)
-        # This engine of regular expressions takes linear time, and refuses what would not.
-        linear = jsonschema_rs.RegexOptions()
-        options: dict[str, Any] = {"pattern_options": linear, "retriever": refuse}
-        validator = jsonschema_rs.validator_for(schema, validate_formats=True, mask="it", **options)
-    except TypeError:
-        raise ValueError("JSON has no dates or times: put them in quotes") from None
-    except jsonschema_rs.ValidationError as error:
-        why = f"at {_pointer(error) or '/'}, {error.message}"
-        if error.instance_path[-1:] == ["pattern"]:
-            why += " without look-around and back-references"
-        raise ValueError(f"this is no valid JSON Schema: {why}") from None
-
-    def check(instance: Any) -> tuple[str, str] | None:
-        try:
-            validator.validate(instance)
-        except jsonschema_rs.ValidationError as error:
-            return _pointer(error), error.message
-        return None
-
-    return check
-
-
-def _pointer(error: jsonschema_rs.ValidationError) -> str:
-    """Return the place of an error in a value, as a JSON Pointer (RFC 6901)."""
-    return "".join(
-        "/" + str(one).replace("~", "~0").replace("/", "~1") for one in error.instance_path
-    )
+def _schema(is_stored: bool, value: object) -> Schema:
+    schema = compile_schema(_typed(dict, "a table with a JSON Schema", value))
+    if schema.unbounded and not is_stored:
+        raise ValueError(f"a value could take too long to check, because {schema.unbounded}")
+    return schema

@@ -11,14 +11,25 @@ from typing import Any, Final
 
 from msgspec import Raw, json
 
-from nuntwist.access.rules import KeyRule
+from nuntwist.access.rules import DEFAULT_MAX_BYTES, KeyRule
 from nuntwist.access.visitor_policy import rule_error
 from nuntwist.database.database import Database
-from nuntwist.database.json_values import parsed, plain_member
+from nuntwist.database.json_values import parsed, plain_member, without_strings
 from nuntwist.database.ranges import matched_by
 from nuntwist.errors import CommandError, Error, ErrorKind, shorten
 from nuntwist.values import STAMP, VALUE, Op, stamp_milliseconds
 
+STEPS_PER_BYTE: Final = 4
+"""Steps that the values of a visitor's request may take, for each byte of ``max_bytes`` or of its
+default, whichever is more. :mod:`nuntwist.access.schemas` says what a step is."""
+_DECODING_STEPS: Final = 2
+"""Steps to decode one item or field."""
+_MERGING_STEPS: Final = 64
+"""Steps to merge one object of a patch."""
+_MEMBER_BYTES: Final = 512
+"""Bytes that one of the node's members takes at most."""
+_SMALL: Final = 256
+"""Bytes that are decoded in no time, whatever they hold."""
 _LONGEST_REASON: Final = 200
 _AS_ZEROS: Final = bytes.maketrans(b"123456789", b"0" * 9)
 _members = json.Decoder(dict[str, Raw]).decode
@@ -27,8 +38,7 @@ _members = json.Decoder(dict[str, Raw]).decode
 def _checked_form(text: bytes) -> Any:
     """Decode a stored text for a schema, with whole numbers beyond 2^53 as doubles.
 
-    For ``uniqueItems`` the library compares each pair of such numbers exactly, which takes seconds
-    for one value.
+    Clients read them as doubles, and the library would take long to compare them exactly.
 
     :raise ValueError: if an object has a member twice. Both would be stored, and only one checked.
     """
@@ -67,7 +77,7 @@ def failure_of(rule: KeyRule, text: bytes, action: str) -> Error | None:
         else:
             failure = "", 'it is not of type "object"'
     if failure is None and rule.schema is not None:
-        failure = rule.schema(value)
+        failure = rule.schema.failure(value)
     if failure is None:
         return None
     path, reason = (shorten(one.encode(), _LONGEST_REASON).decode() for one in failure)
@@ -82,18 +92,60 @@ def check(rule: KeyRule, text: bytes, action: str, is_limited: bool) -> None:
     :raise CommandError: if it is too long or invalid.
     """
     if is_limited and len(text) > rule.max_bytes and _own_size(rule, text) > rule.max_bytes:
-        why = f'the rules for "{rule.template.text}" allow {rule.max_bytes} bytes'
-        raise CommandError(rule_error(rule, action, why, ErrorKind.TOO_LARGE))
+        raise _too_long(rule, action)
     if rule.members or rule.schema is not None:
         error = failure_of(rule, text, action)
         if error is not None:
             raise CommandError(error)
 
 
+def _too_long(rule: KeyRule, action: str) -> CommandError:
+    why = f'the rules for "{rule.template.text}" allow {rule.max_bytes} bytes'
+    return CommandError(rule_error(rule, action, why, ErrorKind.TOO_LARGE))
+
+
+class Meter:
+    """Measures the values of one request of a visitor by their text, before any is decoded."""
+
+    def __init__(self) -> None:
+        self._steps = 0
+
+    def add(self, rule: KeyRule, sent: bytes, action: str, held: bytes | None = None) -> None:
+        """Measure a value, a message or a patch. :func:`check` decides the exact size later.
+
+        :param sent: its JSON text.
+        :param held: for a patch, the stored text that it is merged into.
+        :raise CommandError: if it cannot fit ``max_bytes``, or the request would take too long.
+        """
+        # A patch may also name each old field, in order to remove it.
+        room = rule.max_bytes + _MEMBER_BYTES * len(rule.members) + 2 * len(held or b"") + _SMALL
+        if len(sent) > room and _least_stored(sent) > room:
+            raise _too_long(rule, action)
+        for text in (sent, held):
+            if text and text[0] in b"[{":
+                structure = without_strings(text)
+                objects = structure.count(b"{")
+                parts = objects + structure.count(b"[") + structure.count(b",")
+                self._steps += _DECODING_STEPS * parts
+                self._steps += _MERGING_STEPS * objects if held is not None and text is sent else 0
+                self._steps += rule.schema.steps(parts, structure) if rule.schema else 0
+        if self._steps > STEPS_PER_BYTE * max(rule.max_bytes, DEFAULT_MAX_BYTES):
+            why = f'it would take too long to check this for "{rule.template.text}": send less'
+            raise CommandError(rule_error(rule, action, why, ErrorKind.TOO_LARGE))
+
+
+def _least_stored(sent: bytes) -> int:
+    """Return a lower bound for the bytes that are stored for a JSON text."""
+    if sent[:1] == b'"':
+        # An escape takes up to six bytes for one.
+        return max(len(sent) - 5 * sent.count(b"\\"), len(sent) // 6) - 2
+    return len(sent.translate(None, b" \t\r\n"))
+
+
 def _own_size(rule: KeyRule, text: bytes) -> int:
     """Return the bytes of a value without the node's members, which an update sends back."""
     # These members are short, so a much longer value need not be parsed.
-    if not rule.members or len(text) > rule.max_bytes + 512 * len(rule.members):
+    if not rule.members or len(text) > rule.max_bytes + _MEMBER_BYTES * len(rule.members):
         return len(text)
     if not isinstance(parsed(text), dict):
         return len(text)

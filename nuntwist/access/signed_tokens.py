@@ -26,7 +26,7 @@ The claims of a token:
 - ``aud``, optional: must contain ``nuntwist``.
 
 In a database with rules, a token without ``permissions`` is that of a visitor. Its ``sub`` may then
-be any text, and its ``roles`` count.
+be any text, and its ``roles`` count. After the rules are removed, such a token is refused.
 
 Other claims are ignored. Signatures are checked by PyJWT.
 

@@ -17,6 +17,7 @@ from nuntwist.database.json_values import plain_member
 from nuntwist.database.queries import Query
 from nuntwist.database.ranges import Ranges, intersection, matched_by
 from nuntwist.errors import SORTING, CommandError, Error, ErrorKind
+from nuntwist.values import INDEX
 
 NO_RULES: Final = Rules(b"none")
 
@@ -58,14 +59,25 @@ def rule_error(
     return Error(kind, message.encode(), details={"template": template, "action": action, **more})
 
 
+def refuse_unbounded(rule: KeyRule, action: str) -> None:
+    """Keep a visitor from writing to a template whose schema could stall the node.
+
+    :raise CommandError: if the rule has such a schema.
+    """
+    if rule.schema is not None and rule.schema.unbounded:
+        why = f'the schema for "{rule.template.text}" is too costly: see the log of the node'
+        raise CommandError(rule_error(rule, action, why))
+
+
 class VisitorPolicy(Policy):
     """What one visitor may do. It allows nothing if the rules have changed since its login, because
     its roles may be others then.
 
     :ivar looked_up: if this is a set, it gets each key and pattern that a term looks for.
+    :ivar since: if this is a log index, a term holds only if it is known to have held since then.
     """
 
-    __slots__ = ("database", "looked_up", "principal", "rules", "text")
+    __slots__ = ("database", "looked_up", "principal", "rules", "since", "text")
     admin = False
 
     def __init__(self, database: Database, principal: Principal) -> None:
@@ -74,6 +86,7 @@ class VisitorPolicy(Policy):
         self.database, self.principal = database, principal
         self.text = b"rules " + self.rules.digest
         self.looked_up: set[bytes] | None = None
+        self.since: int | None = None
 
     # -- conditions ----------------------------------------------------------------------------
 
@@ -100,6 +113,9 @@ class VisitorPolicy(Policy):
             return False
         if kind == "variable":
             return bool(argument < len(segments) and segments[argument] == user)
+        if self.since is not None:
+            # Nothing records when a user has signed in or got a role, or when a key was removed.
+            return kind == "exists" and self._has_existed(argument.fill(segments, user), self.since)
         if kind == "signed-in":
             return not user.startswith(ANONYMOUS)
         if kind == "role":
@@ -126,12 +142,34 @@ class VisitorPolicy(Policy):
             raise CommandError(SORTING)
         return bool(self.database.order.scan(matched_by(wanted), 1))
 
+    def _has_existed(self, wanted: bytes | None, since: int) -> bool:
+        """Whether a key, or the first key of a pattern, exists and was last written by an index."""
+        if wanted is None or not self.exists(wanted):
+            return False
+        is_pattern = wanted.endswith(b"*")
+        key = self.database.order.scan(matched_by(wanted), 1)[0] if is_pattern else wanted
+        entry = self.database.find(key)
+        return entry is not None and entry[INDEX] <= since
+
+    def has_allowed(self, patterns: Sequence[bytes], since: int) -> bool:
+        """Whether the conditions are known to have allowed some patterns ever since a log index."""
+        self.since = since
+        try:
+            for pattern in patterns:
+                self.check(Action.LIST, pattern)
+        except CommandError:
+            return False
+        finally:
+            self.since = None
+        return True
+
     # -- reads ---------------------------------------------------------------------------------
 
     def allows(self, action: Action, key: bytes) -> bool:
-        rule, segments = self.rules.of_key(key), key.split(b"/")
+        rule = self.rules.of_key(key)
         if rule is None or (action is not Action.READ and self.principal.user is None):
             return False
+        segments = key.split(b"/")
         if action in (Action.READ, Action.INCREMENT) and not self.allowing(rule, "read", segments):
             return False
         # This may not depend on whether the key exists; `check_write` decides the write itself.
@@ -218,12 +256,21 @@ class VisitorPolicy(Policy):
                 raise CommandError(rule_error(rule, "write", why))
         return error is None
 
-    def _writable(self, key: bytes, action: str) -> KeyRule:
+    def check_template(self, key: bytes, action: str) -> KeyRule:
+        """Return the rule of a key.
+
+        :raise CommandError: if the key matches no template.
+        """
         rule = self.rules.of_key(key)
         if rule is None:
             raise CommandError(rule_error(None, action))
+        return rule
+
+    def _writable(self, key: bytes, action: str) -> KeyRule:
+        rule = self.check_template(key, action)
         if self.principal.user is None:
             raise CommandError(rule_error(rule, action, "only a user can write: sign in"))
+        refuse_unbounded(rule, action)
         return rule
 
     def _write_refusal(

@@ -37,6 +37,7 @@ from nuntwist.database.catalogue import ADMIN_NAME, STAGED, STRATEGIES, Catalogu
 from nuntwist.database.database import (
     CONFLICT_PREFIX,
     CONNECTIONS_KEY,
+    HAD_RULES_KEY,
     LIFETIME_PREFIX,
     RESOLVED,
     SERVER_PREFIXES,
@@ -351,6 +352,9 @@ class Restore:
                 self._check_free(name)
         for name, database in self._staged.items():
             there = catalogue.by_name.get(name)
+            if there is not None and there.has_had_visitors and not database.has_had_visitors:
+                # The backup is older than the rules, so this restore removes them.
+                self._state.change(database, SET, HAD_RULES_KEY, b"true")
             old = b"" if there is None else b"%d" % there.number
             self._state.decide(NAME_DATABASE, database.number, name, old)
         if self._admin is not None:

@@ -8,6 +8,8 @@ from msgspec import Raw, Struct
 
 from nuntwist.database.versions import ANY_VERSION
 
+MOST_WRITES: Final = 1_000
+"""Writes of one transaction."""
 TIMEOUT_MS: Final = 5000
 """The default timeout of a write concern."""
 

@@ -51,6 +51,9 @@ MEMBERS_KEY = b"$$members"
 """The key of ``$admin`` with the members of the set."""
 RULES_KEY = b"$$rules"
 """The rules of a database, as a JSON string; see :mod:`nuntwist.access.rules_file`."""
+HAD_RULES_KEY = b"$$had_rules"
+"""This key is set when the rules are removed. The signed tokens of former visitors are refused
+while it exists, because they would get the rights of the classic user that has their name."""
 RECOUNT_KEY = b"$$recount"
 """This key exists while the counts of the rules are brought up to date."""
 SERVER_PREFIXES = (SESSION_PREFIX, MEMBERS_KEY, LIFETIME_PREFIX, RECOUNT_KEY, LINK_PREFIX)
@@ -230,6 +233,11 @@ class Database:
     def key_count(self) -> int:
         """How many entries there are, tombstones included."""
         return sum(map(len, self.shards))
+
+    @property
+    def has_had_visitors(self) -> bool:
+        """Whether it has rules, or has had some; see ``HAD_RULES_KEY``."""
+        return self.rules is not None or self.value(HAD_RULES_KEY) is not None
 
     def user_token(self, user: bytes | None) -> bytes | None:
         """The stored hash of a user's token; with None, that of the database's own token."""

@@ -86,11 +86,16 @@ def _member_decoder(name: str) -> json.Decoder[Any]:
     return json.Decoder(defstruct("Member", fields, rename={"member": name}))
 
 
+def without_strings(text: bytes) -> bytes:
+    """Return the brackets, separators, numbers and literals of a JSON text."""
+    unescaped = text.replace(b"\\\\", b"").replace(b'\\"', b"")
+    return b"".join(unescaped.split(b'"')[::2])
+
+
 def _is_moderate(text: bytes) -> bool:
     """Check the depth and the whole numbers of a value by its text, as a walk over a large value
     would hold up the node."""
-    unescaped = text.replace(b"\\\\", b"").replace(b'\\"', b"")
-    bare = b"".join(unescaped.split(b'"')[::2])
+    bare = without_strings(text)
     steps = bare.translate(_AS_STEPS, _NO_BRACKETS)
     if len(steps) > 2 * DEEPEST and max(accumulate(array("b", steps))) > DEEPEST:
         return False

@@ -1,8 +1,9 @@
 """Positions, and the keys that a client lacks: all of its patterns, or those changed since.
 
-A position reads ``EPOCH-INDEX-CHECK``. The check covers the random origin of the epoch, the
-database and the rights of the session. So a position is not recognised under other rights, nor in
-another log, such as that of a data directory which was put back from a copy.
+A position reads ``EPOCH-INDEX-CHECK``. The check is a hash of the random origin of the epoch, the
+index, the database and the rights of the session. So a position is not recognised under other
+rights, nor in another log, such as that of a data directory which was put back from a copy. Clients
+are not told the origin, so they cannot make up an earlier position.
 
 Changed keys are found in the log, so a write pays nothing for them. The log is read once for all
 clients, in blocks. A block keeps the sorted names of its keys; a pattern is a binary search in it.
@@ -14,8 +15,8 @@ import re
 from bisect import bisect_left
 from collections.abc import Collection, Generator, Iterator, Sequence
 from dataclasses import dataclass, field
+from hashlib import blake2s
 from typing import Final, Protocol, TypeAlias
-from zlib import crc32
 
 from twisted.logger import Logger
 
@@ -59,8 +60,8 @@ Keys: TypeAlias = Iterator[Sequence[bytes]]
 def position_of(journal: Journal, audience: Audience, index: int) -> bytes:
     """The position of an applied entry, as a session is told it."""
     epoch = journal.oplog.epoch_at(index) or journal.epoch
-    check = crc32(b"%d %b" % (epoch.origin, audience.scope))
-    return b"%d-%d-%x" % (epoch.number, index, check)
+    check = blake2s(b"%d %d %b" % (epoch.origin, index, audience.scope), digest_size=4)
+    return b"%d-%d-%b" % (epoch.number, index, check.hexdigest().encode())
 
 
 def index_of(position: str) -> int:

@@ -37,6 +37,7 @@ from nuntwist.counters import Counters
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import (
     ALL_USERS,
+    HAD_RULES_KEY,
     PERMISSION_PREFIX,
     RULES_KEY,
     SIGNED,
@@ -56,6 +57,7 @@ from nuntwist.sessions.subscriptions import Subscriptions, all_watchers
 from nuntwist.values import KEY, VALUE, Op
 
 CHECK_SECONDS: Final = 60.0
+_OF_RULES: Final = (RULES_KEY, HAD_RULES_KEY)
 OTHER_USER: Final = Error(ErrorKind.UNAUTHORIZED, b"a session belongs to its user: connect again")
 
 
@@ -81,7 +83,7 @@ class Access:
     _log = Logger()
 
     def __post_init__(self) -> None:
-        for prefix in (PERMISSION_PREFIX, USER_PREFIX, SIGNED_OUT_PREFIX, RULES_KEY):
+        for prefix in (PERMISSION_PREFIX, USER_PREFIX, SIGNED_OUT_PREFIX, *_OF_RULES):
             self._feed.of_keys.append((prefix, self._apply_change))
 
     def select(self, client: Session, database: Database, principal: Principal) -> None:
@@ -156,7 +158,7 @@ class Access:
             name = key[len(PERMISSION_PREFIX) :]
             self._end_watches(database, None if name == ALL_USERS else name)
             self._arbitration.rights_changed(database)
-        elif key == RULES_KEY:
+        elif key in _OF_RULES:
             self._rules_changed(database)
         elif key.startswith(USER_PREFIX) and op[VALUE] is None:
             self._sign_out(database, key[len(USER_PREFIX) :])
@@ -173,7 +175,9 @@ class Access:
             is_signed = principal.expires is not None and principal.rights is None
             if principal.rules and (rules is None or rules.digest != principal.rules):
                 self._batches.tell(client, RightsChanged(self._subscriptions.end_all(client)))
-            elif rules is not None and is_signed and not (principal.rules or principal.admin):
+            elif (
+                database.has_had_visitors and is_signed and not (principal.rules or principal.admin)
+            ):
                 self._connections.revoke(client)
 
     def recheck_all(self) -> None:

@@ -6,7 +6,7 @@ import hmac
 import math
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NoReturn
 
 from twisted.internet.defer import Deferred, maybeDeferred, succeed
 from twisted.logger import Logger
@@ -35,7 +35,7 @@ from nuntwist.engine.scheduler import Scheduler
 from nuntwist.errors import NOT_CAUGHT_UP, RULES_CHANGED, CommandError, Error, ErrorKind
 from nuntwist.operations.common import named, refuse_if_dropped, selected
 from nuntwist.operations.presence import Presence
-from nuntwist.operations.visitors import Visitors
+from nuntwist.operations.visitors import NO_MORE_VISITORS, Visitors
 from nuntwist.sessions.session import Session
 
 INVALID_TOKEN = Error(ErrorKind.UNAUTHORIZED, b"Invalid token")
@@ -85,8 +85,8 @@ class Logins:
                 client.ending, client.close_reason = True, NOT_CAUGHT_UP.message
                 self.scheduler.enqueue(client)
             raise CommandError(NOT_CAUGHT_UP)
-        if second == SIGNED and third and name != self.catalogue.admin.name:
-            # A signature cannot be guessed, so this login is not throttled.
+        if second == SIGNED and third.partition(b" ")[0] and name != self.catalogue.admin.name:
+            # A signature cannot be guessed, so this login is throttled only if it is wrong.
             return self._use(client, name, second, third)
         return self._throttled(client, self._use, (b"use-db", name, second, third))
 
@@ -225,9 +225,9 @@ class Logins:
     def _use_signed(self, client: Session, database: Database, token: bytes) -> Deferred[None]:
         kept = database.value(SIGNING_KEYS)
         if kept is None:
-            raise self._wrong_token(client)
+            return self._refuse_forged(client, token)
 
-        def select(keys: Keys | None) -> None:
+        def select(keys: Keys | None) -> Deferred[None] | None:
             refuse_if_dropped(self.catalogue, database)
             if keys is None or database.value(SIGNING_KEYS) != kept:
                 # They cannot be unsealed here, or were changed meanwhile: no failure of the client.
@@ -238,15 +238,18 @@ class Logins:
             except CommandError as error:
                 raise CommandError(error.message, ErrorKind.UNAUTHORIZED) from None
             if claims is None:
-                raise self._wrong_token(client)
+                return self._refuse_forged(client, token)
             if rules is not None and claims.permissions is None:
                 user = user_ids.user_id(SIGNED_USER, claims.subject.decode())
                 # A role that no condition names would only lift the rates.
                 roles = [role for role in claims.roles if role.encode() in rules.roles]
                 self.visitors.admit_signed_in(client, database, rules, user, roles, claims.expires)
-                return
+                return None
+            if claims.permissions is None and database.has_had_visitors:
+                raise CommandError(NO_MORE_VISITORS)
             principal = Principal(claims.subject, False, claims.permissions, claims.expires)
             self.access.select(client, database, principal)
+            return None
 
         return self.signing_keys.keys(kept, database.name).addCallback(select)
 
@@ -262,7 +265,7 @@ class Logins:
         if rules is None or (token := providers.token_of(text, rules.providers)) is None:
             return None
 
-        def select(keys: list[Key]) -> None:
+        def select(keys: list[Key]) -> Deferred[None] | None:
             refuse_if_dropped(self.catalogue, database)
             current = rules_of(database)
             if current is None or current.digest != rules.digest:
@@ -272,12 +275,21 @@ class Logins:
             except CommandError as error:
                 raise CommandError(error.message, ErrorKind.UNAUTHORIZED) from None
             if found is None:
-                raise self._wrong_token(client)
+                return self._refuse_forged(client, text)
             user = user_ids.user_id(token.provider.name.encode() + b":", found.subject)
             roles = [role for role in found.roles if role.encode() in rules.roles]
             self.visitors.admit_signed_in(client, database, rules, user, roles, found.expires)
+            return None
 
         return self.provider_keys.keys_for(token).addCallback(select)
+
+    def _refuse_forged(self, client: Session, token: bytes) -> Deferred[None]:
+        """Refuse a signed token whose signature is wrong, as late as any other wrong token."""
+
+        def refuse(*_: object) -> NoReturn:
+            raise self._wrong_token(client)
+
+        return self._throttled(client, refuse, (SIGNED, token))
 
     def _wrong_token(self, client: Session) -> CommandError:
         self._count_failure(client)

@@ -9,13 +9,16 @@ from typing import Final
 from twisted.internet.defer import Deferred
 
 from nuntwist.access.policy import Action
+from nuntwist.access.visitor_policy import VisitorPolicy
 from nuntwist.calls.call import Needs, operation
 from nuntwist.calls.results import Counted, Entries, KeyLifetime
-from nuntwist.database.database import is_secret
+from nuntwist.database.database import ALL_USERS, PERMISSION_PREFIX, RULES_KEY, is_secret
 from nuntwist.database.json_values import HIDDEN
 from nuntwist.database.limits import Limits
 from nuntwist.database.listing import Listing
+from nuntwist.database.member_order import LONGEST_STRING, sort_key
 from nuntwist.database.queries import MOST_IN_WINDOW, Query
+from nuntwist.database.ranges import NEXT
 from nuntwist.engine.history import position_of
 from nuntwist.engine.journal import Journal
 from nuntwist.engine.order_cache import OrderCache
@@ -28,6 +31,7 @@ MOST_LISTED: Final = 10_000
 """Entries in the answer to a query."""
 LONGEST_ANSWER: Final = 256 << 10
 """Bytes after which such an answer ends."""
+_LONGEST_SORT_KEY: Final = len(sort_key("\0" * LONGEST_STRING))
 _EACH: Final = 50
 """Bytes of an entry in it, beside its key and its value."""
 
@@ -95,7 +99,7 @@ class Reads:
     ) -> Entries | Counted | Deferred[Entries | Counted]:
         """Read or count the entries that match a query."""
         database, now = selected(client), self.wall()
-        check_pattern(self.limits, client, query.pattern)
+        check_query(self.limits, client, query)
         selection = self.orders.select(client, database, query)
         if isinstance(selection, Deferred):
             return selection.addCallback(lambda _: self.query(client, query))
@@ -142,3 +146,38 @@ def check_pattern(limits: Limits, client: Session, pattern: bytes) -> None:
     """
     check_length(limits, pattern)
     client.policy.check(Action.LIST, pattern)
+
+
+def check_query(limits: Limits, client: Session, query: Query) -> None:
+    """Check the pattern of a query, and refuse a bound that is longer than a key may be.
+
+    :raise CommandError: if the query is refused.
+    """
+    check_pattern(limits, client, query.pattern)
+    if query.member is not None:
+        # The dialect has checked the other bounds. A cursor is a sort key, followed by a key.
+        longest = len(query.after) - _LONGEST_SORT_KEY
+    else:
+        # An import may have brought a longer key, and a client must be able to page past it.
+        after = b"" if selected(client).value(query.after) is not None else query.after
+        longest = max(len(query.low), len(query.high.removesuffix(NEXT)), len(after))
+    if longest > limits.key:
+        text = b"a bound of a query may be as long as a key: the limit is %d bytes" % limits.key
+        raise CommandError(text, ErrorKind.TOO_LARGE)
+
+
+def has_had_rights(client: Session, patterns: list[bytes], since: int) -> bool:
+    """Whether a session is known to have had the right to some patterns ever since a log index.
+
+    Otherwise it must not resume from there: it would learn the names of keys that were removed
+    while it could not see them.
+    """
+    principal, policy = client.principal, client.policy
+    if principal.admin or principal.rights is not None:
+        # The rights in a signed token have no history, but a position is valid only with them.
+        return True
+    source = RULES_KEY if principal.rules else PERMISSION_PREFIX + (principal.user or ALL_USERS)
+    entry = selected(client).find(source)
+    if entry is not None and entry[INDEX] > since:
+        return False
+    return not isinstance(policy, VisitorPolicy) or policy.has_allowed(patterns, since)

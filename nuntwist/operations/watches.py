@@ -32,7 +32,13 @@ from nuntwist.errors import (
     shorten,
 )
 from nuntwist.operations.common import selected
-from nuntwist.operations.reads import audience_of, check_length, check_pattern
+from nuntwist.operations.reads import (
+    audience_of,
+    check_length,
+    check_pattern,
+    check_query,
+    has_had_rights,
+)
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import AT_ONCE, Subscriptions
 
@@ -95,8 +101,11 @@ class Watches:
     ) -> Deferred[Watching]:
         if self.journal.currency is not Currency.CURRENT:
             raise CommandError(NOT_CAUGHT_UP)
-        for pattern in [wanted.pattern] if isinstance(wanted, Query) else wanted:
-            check_pattern(self.limits, client, pattern)
+        if isinstance(wanted, Query):
+            check_query(self.limits, client, wanted)
+        else:
+            for pattern in wanted:
+                check_pattern(self.limits, client, pattern)
         self.batches.commit()
         # A new watch must not bring changes from before its beginning.
         self.changes.update(client)
@@ -121,6 +130,8 @@ class Watches:
         database, audience, journal = selected(client), audience_of(client), self.journal
         patterns, until = Patterns(wanted, audience), journal.index
         since = self.history.find(audience, position)
+        if since is not None and not has_had_rights(client, wanted, since):
+            since = None
         are_few = since is not None or not patterns.prefixes
         if not are_few:
             if (unsorted := self.orders.when_sorted(database)) is not None:

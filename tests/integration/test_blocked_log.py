@@ -91,7 +91,8 @@ def logging_to(pipe: FullPipe, cwd: Path, *options: str) -> Iterator[Started]:
     child = subprocess.Popen(
         [*twistd(PATIENT), "-n", "--pidfile=", "nundb", *options],
         cwd=cwd,
-        env=clean_environment(NUN_USER=USER, NUN_PWD=PASSWORD, **addresses),
+        # At any other level, most of the lines about failed logins would be left out.
+        env=clean_environment(NUN_USER=USER, NUN_PWD=PASSWORD, NUN_LOG_LEVEL="debug", **addresses),
         stdin=subprocess.DEVNULL,
         stdout=pipe.writing,
         stderr=pipe.writing,

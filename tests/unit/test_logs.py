@@ -20,6 +20,8 @@ from twisted.python.log import LogPublisher as LegacyPublisher
 
 from nuntwist.config import NodeConfig
 from nuntwist.logs import (
+    ALIKE_LINES,
+    ALIKE_SECONDS,
     QUEUED_LINES,
     LineWriter,
     clean,
@@ -194,6 +196,19 @@ def test_events_of_the_older_log_module() -> None:
     assert " critical log_legacy: it broke" in second
     assert [line for line in rest if "Traceback" in line] == [rest[0]]
     assert rest[-1].endswith("ValueError: a")
+
+
+def test_a_flood_of_one_kind_of_line_is_counted_and_left_out() -> None:
+    lines: list[str] = []
+    observer: Any = make_observer(NodeConfig(), lines.append)
+    for number in range(10_000):
+        observer(event("wrong credentials from {peer}", peer=number))
+    observer(event("another line"))
+    observer(event("wrong credentials from {peer}", peer="late", log_time=AT + ALIKE_SECONDS))
+    warning, other, count, late = lines[ALIKE_LINES:]
+    assert 'further lines like "wrong credentials from {peer}" are left out' in warning
+    assert f'left out {10_000 - ALIKE_LINES} lines like "wrong credentials' in count
+    assert ("another line" in other, "from late" in late) == (True, True)
 
 
 def shown(level: str, **event_fields: Any) -> str:

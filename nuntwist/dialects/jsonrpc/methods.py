@@ -14,6 +14,7 @@ from msgspec import Meta, Raw, Struct, json, structs
 
 from nuntwist.calls.call import Call
 from nuntwist.calls.requests import (
+    MOST_WRITES,
     Credentials,
     Numbering,
     Question,
@@ -43,7 +44,7 @@ class Numbered(Struct):
     again: bool = False
 
 
-class Change(Struct, forbid_unknown_fields=True):
+class Change(Struct, forbid_unknown_fields=True, gc=False):
     """One change of a key; :class:`Write` explains the fields."""
 
     key: str
@@ -157,7 +158,7 @@ class QuestionParams(Struct, forbid_unknown_fields=True):
     action: Literal["read", "list", "create", "update", "delete", "publish"]
     key: str
     user: str | None = None
-    roles: list[str] = []
+    roles: Annotated[list[str], Meta(max_length=1_000)] = []
     value: Raw = MISSING
 
 
@@ -297,7 +298,7 @@ def get(params: GetParams) -> Call:
 
 def _watched(params: WatchParams) -> list[bytes] | Query:
     if params.patterns is not None and params.query is None:
-        return [pattern_of(text) for text in params.patterns]
+        return [pattern_of(text) for text in dict.fromkeys(params.patterns)]
     if params.patterns is not None or params.query is None:
         raise wrong_parameters("give either `patterns` or `query`")
     query = query_of(params.query)
@@ -381,6 +382,8 @@ def transaction_method(kinds: Container[str]) -> Method:
     """
 
     def call(params: TransactionParams) -> Call:
+        # One operation too many is enough for the writer to refuse the transaction.
+        del params.operations[MOST_WRITES + 1 :]
         for one in params.operations:
             if one.op not in kinds:
                 raise wrong_parameters(f"there is no such `op`: {one.op:.50}")

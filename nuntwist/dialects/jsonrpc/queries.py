@@ -12,9 +12,11 @@ from nuntwist.database.json_values import is_json, pattern_of
 from nuntwist.database.member_order import LONGEST_STRING, sort_key
 from nuntwist.database.queries import MOST_IN_WINDOW, Query
 from nuntwist.database.ranges import END, NEXT
-from nuntwist.errors import wrong_parameters
+from nuntwist.errors import CommandError, ErrorKind, wrong_parameters
 
 MISSING: Final = Raw()
+_LONGEST_BOUND: Final = 32 << 10
+"""Bytes of the JSON text of a bound: enough for the longest key with each character escaped."""
 _Text = Annotated[str, Meta(max_length=20_000)]
 
 
@@ -91,7 +93,11 @@ def _member(order_by: str | None) -> tuple[str, ...] | None:
 
 
 def _bound(name: str, given: Raw, member: tuple[str, ...] | None) -> bytes:
-    value = json.decode(given) if is_json(bytes(given)) else []
+    if len(given) > _LONGEST_BOUND:
+        raise CommandError(b"`%b` is longer than a key may be" % name.encode(), ErrorKind.TOO_LARGE)
+    # No list or object is a bound, and a large one would take long to decode.
+    text = bytes(given)
+    value = json.decode(text) if text[:1] not in b"[{" and is_json(text) else []
     if member is None:
         if not isinstance(value, str):
             raise wrong_parameters(f"without `order_by`, `{name}` takes a key")

@@ -13,12 +13,12 @@ from nuntwist.access import rules_file, shapes
 from nuntwist.access.policy import Action, Principal
 from nuntwist.access.rules import Condition, KeyRule, Rules, ranges_of
 from nuntwist.access.rules_file import rules_of
-from nuntwist.access.visitor_policy import Attempt, VisitorPolicy, rule_error
+from nuntwist.access.visitor_policy import Attempt, VisitorPolicy, refuse_unbounded, rule_error
 from nuntwist.calls.call import Needs, operation
 from nuntwist.calls.requests import Question
 from nuntwist.calls.results import InvalidValues, RulesText, Verdict
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.database.database import RECOUNT_KEY, RULES_KEY, Database
+from nuntwist.database.database import HAD_RULES_KEY, RECOUNT_KEY, RULES_KEY, Database
 from nuntwist.database.json_values import to_text
 from nuntwist.engine.journal import Journal
 from nuntwist.engine.order_cache import OrderCache
@@ -68,7 +68,10 @@ class RuleOperations:
     @operation(Needs.ADMIN | Needs.DATABASE, writes=True, waits=True)
     def remove_rules(self, client: Session) -> None:
         """Remove the rules of the selected database, which then has no visitors."""
-        self.writer.decide(selected(client), RULES_KEY, None)
+        database = selected(client)
+        if database.rules is not None:
+            self.writer.decide(database, HAD_RULES_KEY, b"true")
+            self.writer.decide(database, RULES_KEY, None)
 
     @operation(Needs.ADMIN | Needs.DATABASE)
     def get_rules(self, client: Session) -> RulesText:
@@ -233,9 +236,11 @@ def _try(policy: VisitorPolicy, action: str, key: bytes, value: bytes | None) ->
         raise CommandError(rule_error(rule, action))
     if policy.principal.user is None:
         raise CommandError(rule_error(rule, action, "only a user can write: sign in"))
+    refuse_unbounded(rule, action)
     if action == "create":
         attempt = Attempt(key, False, False, True, rule.ephemeral, False, rule.ephemeral)
         if not policy.check_write(attempt):
             raise CommandError(rule_error(rule, action))
     if value is not None and action != "delete":
+        shapes.Meter().add(rule, value, action)
         shapes.check(rule, to_text(value), action, is_limited=True)

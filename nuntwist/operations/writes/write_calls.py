@@ -12,10 +12,11 @@ from twisted.internet.defer import Deferred
 from nuntwist.access import shapes
 from nuntwist.access.permissions import check_list
 from nuntwist.access.policy import UNRESTRICTED, Action
+from nuntwist.access.rules import Rules
 from nuntwist.access.rules_file import rules_of
 from nuntwist.access.visitor_policy import VisitorPolicy
 from nuntwist.calls.call import Needs, operation
-from nuntwist.calls.requests import Published, Transaction, Write
+from nuntwist.calls.requests import MOST_WRITES, Published, Transaction, Write
 from nuntwist.calls.results import Written
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import (
@@ -35,7 +36,7 @@ from nuntwist.errors import DENIED, SORTING, CommandError, Error, ErrorKind, sho
 from nuntwist.operations.common import Hashing, named, selected
 from nuntwist.operations.writes.conventions import CONVENTIONS
 from nuntwist.operations.writes.write_kinds import given_text
-from nuntwist.operations.writes.writer import MOST_WRITES, Author, Writer
+from nuntwist.operations.writes.writer import Author, Writer, sent_size
 from nuntwist.sessions.session import Session
 from nuntwist.values import PUBLISH, STAMP
 
@@ -143,20 +144,49 @@ class Writes:
         :param value: JSON text.
         """
         database, as_set = selected(client), Write("json", "set", key, value)
-        author, rules, user = Author.of(client), rules_of(database), ""
-        if isinstance(author.policy, VisitorPolicy):
-            author.policy.check_publish(key)
-            author, user = structs.replace(author, policy=UNRESTRICTED), client.principal.name or ""
-        self.writer.authorise(author, database, as_set)
-        text = given_text(as_set)
-        self.writer.check_size(text)
-        if rules is not None and (rule := rules.of_key(key)) is not None:
-            shapes.check(rule, text, "publish", is_limited=bool(user))
-            if user:
-                spend, spent = self.writer.allowances.spend_writes, [(key, len(text))]
-                spend(database.number, rules, client.principal, spent, "publish")
+        author, rules = Author.of(client), rules_of(database)
+        try:
+            text = self._checked_message(author, database, rules, as_set)
+        except CommandError as error:
+            if rules is not None and author.principal.rules:
+                size = len(key) + len(value)
+                self.writer.count_refusal(author, database, rules, error.error, size)
+            raise
+        user = client.principal.name or "" if client.principal.rules else ""
         message = Published(client.name.decode(), Raw(to_json(text)), user)
         self.state.decide(PUBLISH, database.number, key, json.encode(message))
+
+    def _checked_message(
+        self, author: Author, database: Database, rules: Rules | None, as_set: Write
+    ) -> bytes:
+        """Check a message, count it against the rates of a visitor, and return its stored text.
+
+        :raise CommandError: if it is refused.
+        """
+        key, sent, is_visitor = as_set.key, as_set.value or b"", bool(author.principal.rules)
+        if isinstance(author.policy, VisitorPolicy):
+            author.policy.check_publish(key)
+            author = structs.replace(author, policy=UNRESTRICTED)
+        self.writer.authorise(author, database, as_set)
+        rule = None if rules is None else rules.of_key(key)
+
+        def spend(only_asks: bool) -> None:
+            if rules is not None and is_visitor:
+                spent, allowances = [(key, sent_size(sent))], self.writer.allowances
+                visitor = author.principal
+                allowances.spend_writes(
+                    database.number, rules, visitor, spent, "publish", only_asks
+                )
+
+        if rule is not None and is_visitor:
+            shapes.Meter().add(rule, sent, "publish")
+        spend(only_asks=True)
+        text = given_text(as_set)
+        self.writer.check_size(text)
+        if rule is not None:
+            shapes.check(rule, text, "publish", is_limited=is_visitor)
+        spend(only_asks=False)
+        return text
 
     @operation(Needs.ADMIN, writes=True)
     def replay(

@@ -6,6 +6,7 @@ the changes that it would make::
     authorise ──▶ condition ──▶ compute ──▶ validate
 
 The rights of all come first, and the rules of the database check a value before the validators do.
+A visitor's values are measured, and its rates are consulted, before any value is decoded.
 Then the quota and the rates are checked for all of them together, and only then are they applied,
 in one batch with the counts that they change.
 Nothing can fail after the first change, because nothing in memory is ever undone.
@@ -28,8 +29,8 @@ from nuntwist.access.allowances import Allowances
 from nuntwist.access.policy import ADMIN, Action, Policy, Principal
 from nuntwist.access.rules import Rules
 from nuntwist.access.rules_file import rules_of
-from nuntwist.access.visitor_policy import Attempt, VisitorPolicy, rule_error
-from nuntwist.calls.requests import Write
+from nuntwist.access.visitor_policy import Attempt, VisitorPolicy, refuse_unbounded, rule_error
+from nuntwist.calls.requests import MOST_WRITES, Write
 from nuntwist.calls.results import Written
 from nuntwist.counters import Counters
 from nuntwist.database import json_values
@@ -55,8 +56,8 @@ from nuntwist.operations.writes.write_kinds import KINDS
 from nuntwist.sessions.session import Session
 from nuntwist.values import IN_RESOLUTION, INDEX, REMOVE, SET, VALUE, Op, StampClock
 
-MOST_WRITES: Final = 1_000
-"""Writes of one transaction."""
+FEW_WRITES: Final = 100
+"""Writes of a visitor's transaction above which even their rights are checked after the rates."""
 LONGEST_TTL: Final = 100 * 366 * 86_400_000
 """A hundred years, in milliseconds."""
 _NO_ARBITER: Final = b"An conflitct happend and there is no arbiter client not connected"
@@ -107,13 +108,17 @@ class _Plan(Struct, gc=False):
     """What is known of the writes of one call, before any is applied.
 
     :ivar allowed: by key, what :meth:`Writer.authorise` has returned.
+    :ivar sizes: by key, the bytes that count against the ``upload`` of a visitor.
+    :ivar is_counted: whether the writes were counted against the rates of a visitor.
     :ivar read: the bytes of the old values from which new ones were computed.
     """
 
     rules: Rules | None
     allowed: dict[bytes, bool]
     changes: dict[bytes, _Change]
+    sizes: dict[bytes, int]
     read: int = 0
+    is_counted: bool = False
 
 
 @dataclass(eq=False)
@@ -149,12 +154,46 @@ class Writer:
         rules = None if database.rules is None else rules_of(database)
         if rules is not None and not database.order.is_complete:
             _refuse_unsorted(author, rules, writes)
-        plan, index = _Plan(rules, {}, {}), 0
+        plan = _Plan(rules, {}, {}, {})
+        result = self._write(author, database, writes, plan)
+        if (
+            rules is not None
+            and author.principal.rules
+            and isinstance(result, Error)
+            and not plan.is_counted
+        ):
+            sizes = (
+                len(one.key) + plan.sizes.get(one.key, len(one.value or b"")) for one in writes
+            )
+            self.count_refusal(author, database, rules, result, sum(sizes))
+        return result
+
+    def count_refusal(
+        self, author: Author, database: Database, rules: Rules, error: Error, size: int
+    ) -> None:
+        """Count the bytes of a visitor's refused request against ``upload``, unless the error asks
+        the visitor to send it again."""
+        if error.kind is not ErrorKind.RATE_LIMITED and not error.retry:
+            self.allowances.spend_refused(database.number, rules, author.principal, size)
+
+    def _write(
+        self, author: Author, database: Database, writes: Sequence[Write], plan: _Plan
+    ) -> Written | Error:
+        rules, index = plan.rules, None
+        limiting = rules if author.principal.rules else None
         try:
+            if limiting is not None and len(writes) > FEW_WRITES:
+                self._spend(author, database, limiting, writes, {}, only_asks=True)
             for index, write in enumerate(writes):  # noqa: B007 (the handler uses the index)
                 if write.key in plan.allowed:
                     raise CommandError(b"a transaction may have one operation a key")
                 plan.allowed[write.key] = self.authorise(author, database, write)
+            if limiting is not None:
+                meter = shapes.Meter()
+                for index, write in enumerate(writes):  # noqa: B007
+                    _measure(author, database, limiting, write, meter, plan)
+                index = None
+                self._spend(author, database, limiting, writes, plan.sizes, only_asks=True)
             for index, write in enumerate(writes):  # noqa: B007
                 if (conflict := self._plan(author, database, write, plan)) is not None:
                     return conflict
@@ -240,6 +279,9 @@ class Writer:
         if write.source == "node":
             return True
         key, kind, conventions = write.key, KINDS[write.kind], CONVENTIONS[write.source]
+        if len(key) > self.limits.key and isinstance(author.policy, VisitorPolicy):
+            # To check a huge key takes long, and it matches no template anyway.
+            author.policy.check_template(key, "read" if kind.right is _READ else "write")
         if conventions.check_key is not None:
             conventions.check_key(key, kind.compute is not None)
         policy, is_allowed = author.policy, True
@@ -362,6 +404,8 @@ class Writer:
             return value
         # A trusted command of a plugin writes for a visitor, but with the policy of a back end.
         is_own = isinstance(author.policy, VisitorPolicy)
+        if author.principal.rules:
+            refuse_unbounded(rule, "write")
         shapes.check(rule, value, "write", is_limited=is_own)
         if not rule.members:
             return value
@@ -373,18 +417,34 @@ class Writer:
     ) -> Error | None:
         """Count the writes of a visitor against its rates. Then refuse those that were refused for
         a reason that it may not learn."""
-        keys = [write.key for write in writes if KINDS[write.kind].right is not _READ]
-        sizes = {key: len(change.value or b"") for key, change in plan.changes.items()}
+        for key, change in plan.changes.items():
+            plan.sizes[key] = max(plan.sizes.get(key, 0), len(change.value or b""))
         try:
-            spent = [(key, sizes.get(key, 0)) for key in keys]
-            self.allowances.spend_writes(database.number, rules, author.principal, spent)
+            self._spend(author, database, rules, writes, plan.sizes)
         except CommandError as error:
             return error.error
+        plan.is_counted = True
         if all(plan.allowed.values()):
             return None
         # The error names the first key that cannot be read, whichever one was refused.
+        keys = (write.key for write in writes if KINDS[write.kind].right is not _READ)
         hidden = next(key for key in keys if not author.policy.allows(_READ, key))
         return rule_error(rules.of_key(hidden), "write")
+
+    def _spend(
+        self,
+        author: Author,
+        database: Database,
+        rules: Rules,
+        writes: Sequence[Write],
+        sizes: dict[bytes, int],
+        only_asks: bool = False,
+    ) -> None:
+        """Count writes against the rates of a visitor, as :meth:`Allowances.spend_writes` does."""
+        keys = (write.key for write in writes if KINDS[write.kind].right is not _READ)
+        spent = [(key, sizes.get(key, 0)) for key in keys]
+        spend = self.allowances.spend_writes
+        spend(database.number, rules, author.principal, spent, only_asks=only_asks)
 
     def _update_counts(self, database: Database, rules: Rules, changes: Iterable[_Change]) -> None:
         came_or_went = (one.key for one in changes if (one.old is None) != (one.value is None))
@@ -498,6 +558,34 @@ def _attempt(write: Write, has_lifetime: bool) -> Attempt:
         keeps_lifetime=not kind.replaces or write.keep_ttl or write.renew,
         is_ephemeral=write.ephemeral,
     )
+
+
+def _measure(
+    author: Author,
+    database: Database,
+    rules: Rules,
+    write: Write,
+    meter: shapes.Meter,
+    plan: _Plan,
+) -> None:
+    """Note the size of a visitor's authorised write in a plan, without decoding its value.
+
+    :raise CommandError: if it is too large.
+    """
+    kind, sent = KINDS[write.kind], write.value or b""
+    if kind.compute is None or (rule := rules.of_key(write.key)) is None:
+        return
+    # Whoever may compute from the old value may also read it, so its size is no secret.
+    held = None if kind.replaces else database.value(write.key) or b""
+    plan.sizes[write.key] = max(sent_size(sent), len(held or b""))
+    # The values of a trusted command come from its plugin, and `max_bytes` does not apply.
+    if isinstance(author.policy, VisitorPolicy):
+        meter.add(rule, sent, "write", held)
+
+
+def sent_size(sent: bytes) -> int:
+    """Return the bytes of a JSON text that count against ``upload``: a string has no quotes."""
+    return len(sent) - 2 * (sent[:1] == b'"')
 
 
 def _refuse_unsorted(author: Author, rules: Rules, writes: Sequence[Write]) -> None:

@@ -21,6 +21,7 @@ from nuntwist.access.login_throttle import (
 from nuntwist.database.limits import Limits
 from nuntwist.operations.logins import TOO_MANY_FAILURES
 from nuntwist.testing import PASSWORD, USER, LineConnection, MemoryNode
+from tests.support.signed_tokens import SECRET, signed
 
 
 @pytest.mark.parametrize(
@@ -284,8 +285,10 @@ def test_a_known_login_that_is_not_right_any_more(
 
 def test_a_signed_token_does_not_wait(node: MemoryNode) -> None:
     """It cannot be guessed, and each page load may bring a new one."""
+    node.admin(f"use-db d {PASSWORD}", f"set-signing-keys keep {SECRET}")
     attack(node)
-    assert node.tcp().ask("use-db d jwt x.y.z") == "error Invalid token \n"
+    assert node.tcp().ask(f"use-db d jwt {signed()}") == "ok \n"
+    waiting(node, "use-db d jwt x.y.z")
     waiting(node, "use-db $admin jwt x.y.z")
 
 

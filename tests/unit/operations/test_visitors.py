@@ -7,10 +7,10 @@ import json
 import pytest
 
 from nuntwist.database.limits import Limits
-from nuntwist.testing import MemoryNode, PageConnection, client_frame
+from nuntwist.testing import PASSWORD, USER, MemoryNode, PageConnection, client_frame
 from tests.support.json_node import kind
 from tests.support.rules import BOARDS, QA, Site, refused, token_of
-from tests.support.signed_tokens import signed
+from tests.support.signed_tokens import node_with, signed
 
 BOARD, MEMBER = "cards/signed:ann/b/", "members/signed:ann/b/signed:bob/code"
 
@@ -161,11 +161,11 @@ def test_new_rules_make_visitors_log_in_again() -> None:
 
 
 def test_the_first_rules_close_sessions_that_would_be_visitors_now() -> None:
-    site = Site(QA)
-    site.admin.call("set_rules", text=None)
-    site.admin.call("command", text="set-permissions ann rw *")
-    page = site.node.page("d", token_of("ann"))
-    site.admin.call("set_rules", text=QA)
+    node = node_with()
+    node.admin("use-db d t", "set-permissions ann rw *")
+    page = node.page("d", token_of("ann"))
+    assert page.call("get", key="b")["value"] == "y"
+    node.page("d", PASSWORD, user=USER).call("set_rules", text=QA)
     assert page.protocol.state != page.protocol.STATE_OPEN
 
 

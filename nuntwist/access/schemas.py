@@ -1,0 +1,275 @@
+"""Compiles a JSON Schema so that the time to check a value is bounded, and known in advance.
+
+The library does the checking, but it gets a copy of the schema in which all references are
+expanded. That copy is a small tree, so each subschema is applied at most once to each part of a
+value. The copy also tells how many *steps* a value takes at most; a step is about 0.3 microseconds.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple, NoReturn
+from urllib.parse import unquote, urldefrag, urljoin
+
+import jsonschema_rs
+from msgspec.json import Encoder
+
+MOST_SUBSCHEMAS: Final = 200
+"""Subschemas of one schema, after its references are expanded."""
+LONGEST_REGEX: Final = 4_096
+"""Characters of a string with the format ``regex``, whose check takes quadratic time."""
+
+_IN_PLACE: Final = ("allOf", "anyOf", "oneOf", "not", "if", "then", "else")
+_DEPENDENT: Final = ("dependentSchemas", "dependencies")
+_REPEATED: Final = (
+    *("items", "additionalItems", "contains"),
+    *("additionalProperties", "patternProperties", "propertyNames"),
+)
+_DEFINITIONS: Final = ("$defs", "definitions")
+_BY_NAME: Final = ("properties", "patternProperties", *_DEPENDENT, *_DEFINITIONS)
+_APPLICATORS: Final = (*_IN_PLACE, *_DEPENDENT, *_REPEATED, "properties", "prefixItems")
+_LEFT_OUT: Final = ("$ref", "$id", "id", "$anchor", "$dynamicAnchor", *_DEFINITIONS)
+_UNBOUNDED: Final = ("unevaluatedProperties", "unevaluatedItems", "$dynamicRef", "$recursiveRef")
+_BOUNDS: Final = ("minimum", "maximum", "exclusiveMinimum", "exclusiveMaximum", "multipleOf")
+_UNIONS: Final = {"anyOf": "any", "oneOf": "exactly one"}
+_OLD_DRAFTS: Final = (
+    *(jsonschema_rs.Draft4Validator, jsonschema_rs.Draft6Validator),
+    jsonschema_rs.Draft7Validator,
+)
+_ROOT: Final = "https://schema.invalid/"
+_AS_ZEROS: Final = bytes.maketrans(b"123456789E", b"000000000e")
+
+
+class _Width(NamedTuple):
+    """The most work that a schema does on one part of a value, in a list or a map of any length."""
+
+    subschemas: int = 0
+    comparisons: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Schema:
+    """A compiled schema.
+
+    :ivar unbounded: why the time of a check has no bound; empty if it has one.
+    """
+
+    _validator: Any
+    _width: _Width
+    unbounded: str = ""
+
+    def failure(self, value: Any) -> tuple[str, str] | None:
+        """Check a value; return None if it is valid, and else a JSON Pointer and the reason."""
+        if self.unbounded:
+            # To explain the error could use up the memory.
+            return None if self._validator.is_valid(value) else ("", "it fails the schema")
+        try:
+            self._validator.validate(value)
+        except jsonschema_rs.ValidationError as error:
+            for keyword, many in _UNIONS.items():
+                if error.message.startswith(f'{{"not":{{"{keyword}":'):
+                    why = f"it is not valid under {many} of the schemas listed in '{keyword}'"
+                    return _pointer(error), why
+            return _pointer(error), error.message
+        return None
+
+    def steps(self, parts: int, structure: bytes) -> int:
+        """Return the steps that the check of a value takes at most.
+
+        :param parts: how many items and fields the value has, at all levels.
+        :param structure: its JSON text without the strings.
+        """
+        subschemas, comparisons = self._width
+        if not comparisons:
+            return parts * subschemas
+        # The library compares numbers as exact fractions, which for 1e-308 have 300 digits.
+        count = structure.translate(_AS_ZEROS).count
+        numbers = count(b"0") // 2 + 8 * count(b".") + 150 * count(b"0e")
+        return parts * subschemas + numbers * comparisons
+
+
+def compile_schema(schema: dict[str, Any]) -> Schema:
+    """Compile a schema. The caller decides what to do if the result is ``unbounded``.
+
+    :raise ValueError: if it is no valid JSON Schema.
+    """
+    try:
+        json.dumps(schema, allow_nan=False)
+        as_written = _validator(schema)
+        try:
+            expanded, width = _Expansion(schema).expand(schema, False, ())
+        except _Unbounded as error:
+            return Schema(as_written, _Width(), str(error))
+        return Schema(_validator(expanded), width)
+    except TypeError:
+        raise ValueError("JSON has no dates or times: put them in quotes") from None
+    except jsonschema_rs.ValidationError as error:
+        why = f"at {_pointer(error) or '/'}, {error.message}"
+        if error.instance_path[-1:] == ["pattern"]:
+            why += " without look-around and back-references"
+        raise ValueError(f"this is no valid JSON Schema: {why}") from None
+
+
+def _pointer(error: jsonschema_rs.ValidationError) -> str:
+    """Return the place of an error in a value, as a JSON Pointer (RFC 6901)."""
+    return "".join(
+        "/" + str(one).replace("~", "~0").replace("/", "~1") for one in error.instance_path
+    )
+
+
+# -- the library -----------------------------------------------------------------------------------
+
+
+def _validator(schema: dict[str, Any]) -> Any:
+    def refuse(uri: str) -> NoReturn:
+        raise ValueError("a schema cannot refer to another document")
+
+    is_regex = jsonschema_rs.validator_for({"format": "regex"}, validate_formats=True).is_valid
+    options: dict[str, Any] = {
+        # This engine of regular expressions takes linear time, and refuses what would not.
+        "pattern_options": jsonschema_rs.RegexOptions(),
+        "retriever": refuse,
+        "keywords": {"uniqueItems": _UniqueItems},
+        "formats": {"regex": lambda text: len(text) <= LONGEST_REGEX and is_regex(text)},
+    }
+    return jsonschema_rs.validator_for(schema, validate_formats=True, mask="it", **options)
+
+
+class _UniqueItems:
+    """The keyword ``uniqueItems``. The library's own takes quadratic time for items whose hashes
+    collide, as those of nested empty lists do."""
+
+    def __init__(self, schema: object, is_wanted: object, path: object) -> None:
+        self._is_wanted = is_wanted is True
+
+    def validate(self, value: object) -> None:
+        if self._is_wanted and isinstance(value, list):
+            # The texts are compared, in which 1.0 must be written as 1.
+            items = json.loads(json.dumps(value), parse_float=_whole_if_possible)
+            if len(set(map(_canonical, items))) < len(items):
+                raise ValueError("it has non-unique elements")
+
+
+_canonical: Final = Encoder(order="sorted").encode
+
+
+def _whole_if_possible(text: str) -> int | float:
+    number = float(text)
+    return int(number) if number.is_integer() and abs(number) <= 2**53 else number
+
+
+# -- references ------------------------------------------------------------------------------------
+
+
+class _Unbounded(Exception):
+    """The time to check a value by a schema has no bound; the message says why."""
+
+
+class _Expansion:
+    """Copies one valid schema, with each reference replaced by its target."""
+
+    def __init__(self, root: dict[str, Any]) -> None:
+        draft = jsonschema_rs.validator_cls_for(root)
+        self._is_old = draft in _OLD_DRAFTS
+        self._id = "id" if draft is jsonschema_rs.Draft4Validator else "$id"
+        self._named: dict[tuple[str, str], Any] = {(_ROOT, ""): root}
+        self._bases: dict[int, str] = {}
+        self._count = 0
+        self._index(root, _ROOT)
+
+    def _index(self, schema: dict[str, Any], base: str) -> None:
+        """Record the base URI of each subschema, and the subschemas that have a name."""
+        if isinstance(name := schema.get(self._id), str):
+            base, anchor = _resolved(base, name)
+            self._named[base, anchor] = schema
+        for keyword in ("$anchor", "$dynamicAnchor"):
+            if isinstance(name := schema.get(keyword), str):
+                self._named[base, name] = schema
+        self._bases[id(schema)] = base
+        for keyword in (*_APPLICATORS, *_DEFINITIONS):
+            for _, one in _subschemas(keyword, schema.get(keyword)):
+                self._index(one, base)
+
+    def _target(self, schema: dict[str, Any]) -> Any:
+        base, fragment = _resolved(self._bases[id(schema)], schema["$ref"])
+        anchor, *path = unquote(fragment).split("/")
+        try:
+            found = self._named[base, anchor]
+            for name in (one.replace("~1", "/").replace("~0", "~") for one in path):
+                found = found[int(name) if isinstance(found, list) else name]
+        except (LookupError, ValueError, TypeError):
+            raise _Unbounded("it refers to another document") from None
+        if isinstance(found, dict) and id(found) not in self._bases:
+            self._index(found, base)
+        return found
+
+    def expand(
+        self, schema: dict[str, Any], is_repeated: bool, above: tuple[int, ...]
+    ) -> tuple[dict[str, Any], _Width]:
+        """Return the copy of a subschema, and its width.
+
+        :param is_repeated: whether it can be applied to any number of parts of a value.
+        :param above: the identities of the subschemas that have led to it.
+        :raise _Unbounded: if the time to check a value has no bound.
+        """
+        if id(schema) in above:
+            raise _Unbounded("its references form a cycle")
+        above, self._count = (*above, id(schema)), self._count + 1
+        if self._count > MOST_SUBSCHEMAS:
+            raise _Unbounded(f"it has over {MOST_SUBSCHEMAS} subschemas with references expanded")
+        for keyword in _UNBOUNDED:
+            if keyword in schema:
+                raise _Unbounded(f"it uses {keyword}")
+        copy = {name: one for name, one in schema.items() if name not in _LEFT_OUT}
+        if "$ref" in schema:
+            # Up to draft 7, the keywords beside a reference are ignored.
+            copy = {k: v for k, v in copy.items() if k == "$schema" or not self._is_old}
+            copy["allOf"] = [*copy.get("allOf", ()), self._target(schema)]
+        # Widths add up, but only one of the named fields or items applies to a part.
+        added, named = [_Width(1, _comparisons(copy)) if is_repeated else _Width()], [_Width()]
+        for keyword in (one for one in _APPLICATORS if one in copy):
+            given = copy[keyword]
+            is_named = keyword in ("properties", "prefixItems")
+            repeats = is_repeated or keyword in _REPEATED
+            if isinstance(given, list) or keyword in _BY_NAME:
+                copy[keyword] = given.copy()
+            for place, one in _subschemas(keyword, given):
+                expanded, width = self.expand(one, repeats, above)
+                holder = copy if place is None else copy[keyword]
+                holder[keyword if place is None else place] = expanded
+                (named if is_named else added).append(width)
+        # The error of a union holds the errors of all its branches, and that of `not` holds none.
+        for keyword in (one for one in _UNIONS if one in copy):
+            union = {"not": {"not": {keyword: copy.pop(keyword)}}}
+            copy["allOf"] = [*copy.get("allOf", ()), union]
+        added.append(_Width(*map(max, zip(*named, strict=True))))
+        return copy, _Width(*map(sum, zip(*added, strict=True)))
+
+
+def _resolved(base: str, reference: str) -> tuple[str, str]:
+    """Return the absolute URI of a reference, and its fragment."""
+    uri, fragment = urldefrag(reference)
+    return urljoin(base, uri), fragment
+
+
+def _subschemas(keyword: str, given: Any) -> Iterator[tuple[str | int | None, dict[str, Any]]]:
+    """Give the subschemas of a keyword other than true and false, each with its name or index."""
+    found: Any = [(None, given)]
+    if isinstance(given, list):
+        found = enumerate(given)
+    elif isinstance(given, dict) and keyword in _BY_NAME:
+        found = given.items()
+    return ((place, one) for place, one in found if isinstance(one, dict))
+
+
+def _comparisons(schema: dict[str, Any]) -> int:
+    """Count the numbers with which a subschema itself compares a value."""
+    return _numbers([schema.get(one) for one in (*_BOUNDS, "const", "enum")])
+
+
+def _numbers(value: object) -> int:
+    if isinstance(value, list | dict):
+        return sum(map(_numbers, value.values() if isinstance(value, dict) else value))
+    return type(value) in (int, float)

@@ -1,0 +1,103 @@
+"""A watch resumes only from a position since which its session has had the right to it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from tests.support.deployments import Deployment
+from tests.support.deployments import deployment as deployment
+from tests.support.rules import token_of
+from tests.support.signed_tokens import signed
+
+SECRET_KEY = "cards/signed:ann/layoffs"
+PATTERN = "cards/signed:ann/*"
+
+
+def rules(condition: str) -> str:
+    return (
+        f'[keys."news/{{id}}"]\nlist = "anyone"\n[keys."cards/{{by}}/{{id}}"]\nlist = "{condition}"'
+    )
+
+
+def change(deployment: Deployment, method: str, key: str) -> None:
+    value = {"value": 1} if method == "set" else {}
+    assert "version" in deployment.call(deployment.admin, method, key=key, **value)
+
+
+def position_before_a_removal(deployment: Deployment, token: str) -> str:
+    answer = deployment.call(deployment.page(token), "watch", patterns=["news/*"])
+    change(deployment, "set", SECRET_KEY)
+    change(deployment, "remove", SECRET_KEY)
+    return str(answer["position"])
+
+
+def resume(deployment: Deployment, token: str, since: str, pattern: str = PATTERN) -> Any:
+    """Return whether the watch is a reset, and the keys that it is told of."""
+    page = deployment.page(token)
+    answer = deployment.call(page, "watch", patterns=[pattern], since=since)
+    return answer["reset"], [one["key"] for one in page.changes()]
+
+
+@pytest.mark.parametrize(
+    ("condition", "invitation"),
+    [
+        ("exists members/{me}", ("set", "members/signed:bob")),
+        ("exists members/{me}/*", ("set", "members/signed:bob/1")),
+        ("not exists bans/{me}", ("remove", "bans/signed:bob")),
+        ("role member", None),
+        ("signed-in", None),
+    ],
+)
+def test_a_new_member_learns_no_removed_key(
+    deployment: Deployment, condition: str, invitation: tuple[str, str] | None
+) -> None:
+    deployment.set_rules(rules(condition))
+    change(deployment, "set", "bans/signed:bob")
+    since = position_before_a_removal(deployment, "")
+    if invitation is not None:
+        change(deployment, *invitation)
+    token = token_of("bob", "member")
+    assert resume(deployment, token, since) == (True, [])
+    assert resume(deployment, token, since, SECRET_KEY) == (True, [])
+    events = deployment.http("GET", f"events?watch={PATTERN}&since={since}", token)
+    assert b'"reset":true' in events
+    assert b"layoffs" not in events
+
+
+@pytest.mark.parametrize("condition", ["anyone", "{by}", "exists m/{me}/a", "exists m/{me}/*"])
+def test_a_watch_that_was_allowed_all_the_time_resumes(
+    deployment: Deployment, condition: str
+) -> None:
+    deployment.set_rules(rules(condition))
+    change(deployment, "set", "m/signed:ann/a")
+    since = position_before_a_removal(deployment, token_of("ann"))
+    assert resume(deployment, token_of("ann"), since) == (False, [SECRET_KEY])
+
+
+def test_a_position_from_before_the_present_rules_is_a_reset(deployment: Deployment) -> None:
+    deployment.set_rules(rules("anyone"))
+    since = deployment.call(deployment.page(""), "watch", patterns=["news/*"])["position"]
+    deployment.set_rules(rules("{by}"))
+    position_before_a_removal(deployment, "")
+    deployment.set_rules(rules("anyone"))
+    assert resume(deployment, "", since) == (True, [])
+
+
+def test_a_position_from_before_the_present_permissions_is_a_reset(deployment: Deployment) -> None:
+    deployment.call(deployment.admin, "command", text="set-permissions ann r *")
+    since = position_before_a_removal(deployment, token_of("ann"))
+    assert resume(deployment, token_of("ann"), since) == (False, [SECRET_KEY])
+    for listed in ("r news/*", "r *"):
+        deployment.call(deployment.admin, "command", text=f"set-permissions ann {listed}")
+    assert resume(deployment, token_of("ann"), since) == (True, [])
+
+
+def test_an_earlier_position_cannot_be_made_up(deployment: Deployment) -> None:
+    index = position_before_a_removal(deployment, "t").split("-")[1]
+    token = signed(permissions="r cards/*")
+    now = deployment.call(deployment.page(token), "watch", patterns=[PATTERN])["position"]
+    epoch, _, check = now.split("-")
+    assert resume(deployment, token, now) == (False, [])
+    assert resume(deployment, token, f"{epoch}-{index}-{check}") == (True, [])
