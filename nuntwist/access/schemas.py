@@ -102,7 +102,11 @@ def compile_schema(schema: dict[str, Any]) -> Schema:
             expanded, width = _Expansion(schema).expand(schema, False, ())
         except _Unbounded as error:
             return Schema(as_written, _Width(), str(error))
-        return Schema(_validator(expanded), width)
+        try:
+            return Schema(_validator(expanded), width)
+        except ValueError:
+            # The library takes about 250 levels, and the copy has more than the schema.
+            return Schema(as_written, _Width(), "it is nested too deeply")
     except TypeError:
         raise ValueError("JSON has no dates or times: put them in quotes") from None
     except jsonschema_rs.ValidationError as error:
@@ -237,7 +241,7 @@ class _Expansion:
                 copy[keyword] = given.copy()
             for place, one in _subschemas(keyword, given):
                 expanded, width = self.expand(one, repeats, above)
-                holder = copy if place is None else copy[keyword]
+                holder: Any = copy if place is None else copy[keyword]
                 holder[keyword if place is None else place] = expanded
                 (named if is_named else added).append(width)
         # The error of a union holds the errors of all its branches, and that of `not` holds none.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from functools import reduce
 from typing import Any
 
 import jsonschema_rs
@@ -48,6 +49,7 @@ DOUBLING = {f"d{n}": {"allOf": [{"$ref": f"#/$defs/d{n + 1}"}] * 2} for n in ran
         ({"$dynamicAnchor": "a", "items": {"$dynamicRef": "#a"}}, "$dynamicRef"),
         ({"$ref": "https://json-schema.org/draft/2020-12/schema"}, "another document"),
         ({"items": {"unevaluatedProperties": False}}, "unevaluatedProperties"),
+        (reduce(lambda inner, _: {"anyOf": [inner]}, range(100), dict[str, Any]()), "too deeply"),
         ({"unevaluatedItems": False}, "unevaluatedItems"),
         ({"$ref": "#/$defs/d0", "$defs": DOUBLING}, "over 200"),
         ({"properties": {str(n): {} for n in range(200)}}, "over 200"),
