@@ -154,6 +154,23 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: 'nuntwist_overloaded{job="nuntwist", instance="a"}'
+        values: 0 1 1 1 1
+      - series: 'nuntwist_overloaded{job="nuntwist", instance="b"}'
+        values: 0 1 0 1 1
+    alert_rule_test:
+      - alertname: NuntwistOverloaded
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: {job: nuntwist, instance: a, severity: warning}
+            exp_annotations:
+              summary: "Requests wait for over a second on a."
+              description: >-
+                The node has more work than one core can do. Add workers or readers; a restart does
+                not help.
+
+  - interval: 1m
+    input_series:
       - series: 'nuntwist_connections_closed_total{job="nuntwist", instance="a", reason="slow_reader"}'
         values: 0+2x20
       - series: 'nuntwist_connections_closed_total{job="nuntwist", instance="b", reason="slow_reader"}'

@@ -94,6 +94,17 @@ groups:
             Check the connection between the sites. The messages of the node say why a link is
             down.
 
+      - alert: NuntwistOverloaded
+        expr: max by (job, instance) (nuntwist_overloaded) == 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Requests wait for over a second on {{ $labels.instance }}."
+          description: >-
+            The node has more work than one core can do. Add workers or readers; a restart does not
+            help.
+
       - alert: NuntwistSlowClients
         expr: >-
           sum by (job, instance)

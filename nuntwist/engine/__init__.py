@@ -28,7 +28,10 @@ Beside that way:
 - ``blocking``, ``concerns``   calls that wait for a hash, a disk, a majority or the primary
 - ``long_answers``             the classic listing of a large database, in slices
 - ``retries``                  numbered writes run once, and in order
-- ``changes``, ``history``     what watchers of the JSON dialect are sent, and what they have missed
+- ``scheduler``, ``fair_queue`` whose work runs next, when more waits than fits into a turn
+- ``changes``, ``catch_up``  send watchers of the JSON dialect what has changed: live ones, and
+  those that are behind; ``notifications`` makes the messages of both
+- ``history``                  what a returning watcher has missed
 - ``order_cache``              builds, shares and drops the orders that queries need
 - ``revocation``               ends sessions and watches that are no longer allowed
 - ``arbitration``              sends conflicts to arbiters

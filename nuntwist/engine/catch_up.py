@@ -204,8 +204,8 @@ class CatchUp:
             ops = reversed(list(topic.since(client.known)))
             self._add(client, one, {op[KEY]: op[VERSION] == EXPIRED for op in ops})
         if len(one.keys) > MOST_KEYS:
-            self._close(client, f"over {MOST_KEYS} changed keys wait for it; the client reads too"
-                        " slowly for the keys it watches")  # fmt: skip
+            why = "changed keys wait for it; the client reads too slowly for the keys it watches"
+            self._close(client, f"over {MOST_KEYS} {why}")
 
     def _add(self, client: Session, one: _Behind, keys: dict[bytes, bool]) -> None:
         size = sum(_EACH + len(key) for key in keys if key not in one.keys)
@@ -250,14 +250,13 @@ class CatchUp:
         one.setbacks += 1
         # The count protects a session that had few steps because the node was busy.
         if one.setbacks > 2 * LONGEST_STEP and now > one.starved_at + STARVED_SECONDS:
-            self._close(client, f"its {len(client.windows)} live queries have changed faster than"
-                        f" they were refreshed for {STARVED_SECONDS:g} s; let the page watch fewer"
-                        " or smaller ones")  # fmt: skip
+            why = "have changed faster than they were refreshed; watch fewer or smaller ones"
+            self._close(client, f"for {STARVED_SECONDS:g} s its live queries {why}")
 
     def _close(self, client: Session, why: str) -> None:
         if not client.revoked:
             self._counters.watchers_closed += 1
-            self._delivery.log_closed(client, why)
+            _log.warn("closed {peer}: {why}", peer=client.peer, why=why)
             client.revoked = True
             client.connection.abort("output limit")
 

@@ -73,7 +73,7 @@ class Pipeline:
             lambda: self.batches.commit(),
             self._resume,
         )
-        delivery = self.delivery = Delivery(limits, counters, scheduler.enqueue, seconds)
+        delivery = self.delivery = Delivery(limits, counters, scheduler.enqueue)
         watches = self.subscriptions = Subscriptions(limits, counters, delivery)
         changes = self.changes = Changes(journal, scheduler, delivery, watches, limits, counters)
         batches = self.batches = Batches(journal, scheduler, delivery, watches, changes, counters)

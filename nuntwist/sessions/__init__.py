@@ -12,6 +12,9 @@ The life of a session::
 - ``session``              the state of a session; it does nothing by itself
 - ``lifecycle``            connects, ends and disconnects sessions, and selects their databases
 - ``subscriptions``        watches keys, turns an operation into events, and limits their memory
+- ``topics``               records changes for watchers of the JSON dialect, to be sent later
+- ``accounts``             the processor time that addresses and visitors have used recently
+- ``eviction``             chooses the connections to close when shared memory is used up
 - ``output``               sends replies and events when their operations are visible
 - ``audit``                logs logins, and the commands of admins
 

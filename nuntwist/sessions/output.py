@@ -10,7 +10,6 @@ ready or in a full transport) never exceed ``Limits.output_limit``.
 
 from __future__ import annotations
 
-import math
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
 
@@ -18,7 +17,7 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from nuntwist.counters import Counters
-from nuntwist.database.limits import TELL_SECONDS, Limits
+from nuntwist.database.limits import Limits
 from nuntwist.sessions.eviction import holder_of, victims
 from nuntwist.sessions.session import Event, Session
 
@@ -27,20 +26,14 @@ class Delivery:
     """Sends the output of all sessions of a node.
 
     :param resume: called with a session that may be read again.
-    :param seconds: monotonic time, in seconds.
     :ivar dirty: the sessions that the current batch sends something to.
     """
 
     _log = Logger()
 
     def __init__(
-        self,
-        limits: Limits,
-        counters: Counters,
-        resume: Callable[[Session], None],
-        seconds: Callable[[], float],
+        self, limits: Limits, counters: Counters, resume: Callable[[Session], None]
     ) -> None:
-        self._seconds, self._logged_at = seconds, -math.inf
         self._limits = limits
         self._resume = resume
         self._counters = counters
@@ -304,18 +297,12 @@ class Delivery:
 
     def _cut_off(self, client: Session, limit: int, of_all: str = "") -> None:
         self._counters.watchers_closed += 1
-        self.log_closed(
-            client,
-            f"{client.unsent} bytes wait for it, the limit is {limit}{of_all}; the client reads too"
-            " slowly for the keys it watches",
+        self._log.warn(
+            "closed {peer}: {unsent} bytes wait for it, the limit is {limit}{of_all}; the client"
+            " reads too slowly for the keys it watches",
+            peer=client.peer,
+            unsent=client.unsent,
+            limit=limit,
+            of_all=of_all,
         )
         client.connection.abort("output limit")
-
-    def log_closed(self, client: Session, why: str) -> None:
-        """Log that a session was closed at a limit. Visitors can cause that at will, so of their
-        sessions only one a minute is logged; the metrics count all."""
-        if client.account is not None:
-            if self._seconds() < self._logged_at + TELL_SECONDS:
-                return
-            self._logged_at = self._seconds()
-        self._log.warn("closed {peer}: {why}", peer=client.peer, why=why)

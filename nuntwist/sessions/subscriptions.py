@@ -21,6 +21,8 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any, Final, TypeAlias
 
+from twisted.logger import Logger
+
 from nuntwist.access.policy import Action, Principal, policy_of
 from nuntwist.access.visitor_policy import VisitorPolicy
 from nuntwist.counters import Counters
@@ -45,6 +47,7 @@ EACH: Final = 300
 """Bytes of a subscription beside its key (measured, rounded down)."""
 GUARD: Final = 1_000
 """Bytes of the guard of a subscription."""
+_log = Logger()
 
 Watchers: TypeAlias = dict[Any, dict[Session, None]]
 """The watchers of a key or pattern, by the encoding of their events or by their audience."""
@@ -328,10 +331,13 @@ class Subscriptions:
                 self._close(client, sizes[client])
 
     def _close(self, client: Session, size: int) -> None:
-        self._delivery.log_closed(
-            client,
-            f"its {client.watch_count} watches take {size} bytes, and all together may take"
-            f" {self._limit}; see what its address watches, or raise NUN_MAX_CONNECTIONS",
+        _log.warn(
+            "closed {peer}: its {count} watches take {size} bytes, and all together may take"
+            " {limit}; see what its address watches, or raise NUN_MAX_CONNECTIONS",
+            peer=client.peer,
+            count=client.watch_count,
+            size=size,
+            limit=self._limit,
         )
         self._counters.watches_closed += 1
         client.revoked = True

@@ -101,7 +101,7 @@ def test_fixed_limits_are_those_of_the_code() -> None:
 def test_the_limits_of_queries_are_those_of_the_code() -> None:
     guide, limits = (ROOT / "docs/guide/queries.md").read_text(), Limits()
     both = (
-        f"| {limits.windows}, each of {MOST_IN_WINDOW:,} keys |",
+        f"| {limits.windows:,}, each of {MOST_IN_WINDOW:,} keys |",
         f"| {limits.orders:,} of {limits.order_total >> 20} MiB together, and {OF_KEY} that have",
         f"| {WORK:,} keys in {IDLE_SECONDS / 60:g} minutes for an address or a user",
     )

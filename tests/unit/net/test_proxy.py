@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from twisted.internet.address import IPv4Address, IPv6Address, UNIXAddress
 from twisted.internet.error import ConnectionDone
 from twisted.internet.protocol import Protocol
+from twisted.logger import capturedLogs
 from twisted.python.failure import Failure
 
 from nuntwist.config import make_config
@@ -540,3 +541,14 @@ def test_a_protocol_that_is_not_made_is_an_end() -> None:
     assert connected is not None
     connected[1].protocol.dataReceived(LINE)
     assert connected[1].aborted
+
+
+@pytest.mark.parametrize(("host", "warnings"), [(PROXY, 0), ("10.9.8.7", 1)])
+def test_a_proxy_that_is_not_trusted_is_warned_of_once(host: str, warnings: int) -> None:
+    place = Place()
+    with capturedLogs() as events:
+        for _ in range(3):
+            one = place.connect("http", host)
+            assert one is not None
+            one[0].dataReceived(post(b"ping", FORWARDED))
+    assert sum("NUN_TRUSTED_PROXIES" in event["log_format"] for event in events) == warnings

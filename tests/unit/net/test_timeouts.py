@@ -351,3 +351,19 @@ def test_by_default_silence_is_right() -> None:
     node.clock.advance(1_000_000.0)
     assert not line.closed
     assert frames.received_frames() == []
+
+
+@pytest.mark.parametrize("is_open", [True, False], ids=["pong", "handshake"])
+def test_a_client_is_not_silent_while_its_bytes_wait_for_the_node(is_open: bool) -> None:
+    node = MemoryNode(policy=PolicySettings(ping=25.0))
+    client = node.page() if is_open else Connection(node, node.frames)
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        ours.setblocking(False)
+        vars(client.transport).update(getHandle=lambda: ours, connected=True)
+        theirs.send(b"x")
+        node.clock.advance(100.0)
+        assert not client.closed
+        assert ours.recv(1) == b"x"
+        node.clock.advance(100.0)
+        assert client.closed

@@ -1,0 +1,49 @@
+"""Visitors of a secondary pay for the time of the primary, and do not delay others there."""
+
+from __future__ import annotations
+
+from statistics import median
+from typing import Any
+
+import pytest
+
+from nuntwist.operations.writes.writer import Writer
+from tests.support import memory_set
+from tests.support.busy_node import MS, BusyClock, Caller, run, visitor_at
+from tests.support.deployments import Deployment
+
+RULES = '[keys."open"]\nread = "anyone"\nwrite = "anyone"\nrate = "100000/minute"'
+DEAR = 10 * MS
+
+
+def test_heavy_visitors_of_a_secondary_get_half_of_the_primary_at_most(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def cost(writer: Any, author: Any, database: Any, writes: Any) -> float:
+        return DEAR if writes[0].key == b"refused" else 0.0
+
+    monkeypatch.setattr(memory_set, "HeapClock", BusyClock)
+    nodes = Deployment(is_set=True)
+    nodes.set_rules(RULES)
+    clock = nodes.node.clock
+    assert isinstance(clock, BusyClock)
+    clock.charge(monkeypatch, Writer, "write", cost)
+    attackers = [
+        Caller(visitor_at(nodes.node, f"10.0.1.{n}", "eve"), 0.0, "set", key="refused", value=1)
+        for n in range(16)
+    ]
+    writer = Caller(visitor_at(nodes.node, "10.0.0.1", "ann"), 7 * MS, "set", key="open", value=1)
+    reader = Caller(visitor_at(nodes.primary, "10.0.0.2", "ben"), 3 * MS, "get", key="open")
+    callers = [*attackers, writer, reader]
+    run(clock, 2.0, callers)
+    for one in callers:
+        one.waits.clear()
+    run(clock, 2.0, callers)
+
+    assert 0.2 < sum(len(one.waits) for one in attackers) * DEAR / 2.0 <= 0.5
+    assert all(one.waits for one in attackers)
+    assert median(reader.waits) < DEAR / 2
+    assert max(writer.waits) < 4 * DEAR
+    is_heavy = nodes.node.node.pipeline.scheduler.is_heavy
+    assert all(is_heavy(one.page.protocol.client.account) for one in attackers)
+    assert not is_heavy(writer.page.protocol.client.account)

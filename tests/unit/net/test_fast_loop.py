@@ -1,0 +1,49 @@
+"""A burst of thousands of events is read over several iterations, behind peers and new events."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from nuntwist.net import fast
+from nuntwist.net.fast import FastLoop, FastTransport
+
+PEER, LATECOMER = 5_000, 5_001
+
+
+def test_a_burst_delays_neither_peers_nor_timers_nor_later_clients(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    read: list[int] = []
+    ready = dict.fromkeys([*range(1_000), PEER], 1)
+
+    def transport(descriptor: int) -> FastTransport:
+        def read_ready() -> None:
+            read.append(descriptor)
+            del ready[descriptor]
+
+        one: Any = FastTransport.__new__(FastTransport)
+        one.read_ready, one.is_peer = read_ready, descriptor == PEER
+        return one
+
+    # Each read takes a millisecond.
+    monkeypatch.setattr(fast, "monotonic", lambda: len(read) / 1000)
+    reactor = SimpleNamespace(
+        _selectables={one: transport(one) for one in [*ready, LATECOMER]},
+        _poller=SimpleNamespace(poll=lambda *_: list(ready.items())),
+        threadCallQueue=[],
+        running=True,
+    )
+    FastLoop(reactor, lambda *_: None).install()
+    reactor.doIteration(0.0)
+    assert PEER in read
+    assert len(read) < 30
+    ready[LATECOMER] = 1
+    reactor.doIteration(0.0)
+    assert LATECOMER in read
+    assert len(read) < 60
+    while ready:
+        reactor.doIteration(0.0)
+    assert [one for one in read if one < PEER] == list(range(1_000))
