@@ -21,6 +21,7 @@ import math
 from collections import deque
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from itertools import chain
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from nuntwist.calls.requests import Transaction, Write
@@ -227,17 +228,22 @@ class Changes:
         scheduler, watching, behind = self._scheduler, topic.clients, self.catch_up.sessions
         is_large, visited = len(watching) > LARGE_AUDIENCE, len(clients)
         messages: _Messages = {}
-        # If nothing else has changed, the sequence number of a session decides its message.
-        is_alone, by_known = self._tracker.scheduled == 1, dict[int, _Message]()
+        # Sessions with equal watches that know the same get the same message, without a look at
+        # their topics. If nothing else has changed, their other watches make no difference.
+        is_alone, alike = self._tracker.scheduled == 1, dict[object, _Message]()
         floor = topic.floor
         for client in clients:
             known = client.known
             if known >= sequence or client not in watching:
                 continue
             message = None
+            state: object = None
             if not (client.paused or client.unsent > BEHIND or client in behind):
-                message = by_known.get(known if known > floor else floor)
-                if message is not None:
+                if is_alone:
+                    state = known if known > floor else floor
+                elif client.watch_count <= FEW_WINDOWS:
+                    state = known, *chain(*client.watching.values())
+                if (message := alike.get(state)) is not None:
                     message.clients.append(client)
                     continue
                 is_shared = is_large and len(messages) < SHARED_MESSAGES
@@ -246,9 +252,10 @@ class Changes:
                 self.catch_up.fall_behind(client, topic if isinstance(topic, KeyTopic) else None)
             else:
                 message.clients.append(client)
-                if is_alone:
-                    floor = topic.floor
-                    by_known[max(known, floor)] = message
+                if state is not None:
+                    alike[state] = message
+                # The first session may have refreshed the window.
+                floor = topic.floor
             if scheduler.seconds() > began + scheduler.turn_seconds:
                 visited = clients.index(client) + 1
                 break
