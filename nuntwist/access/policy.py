@@ -12,7 +12,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import Enum
 from functools import lru_cache
-from typing import Final, NamedTuple
+from typing import Final
+
+from msgspec import Struct
 
 from nuntwist.access.permissions import Permissions
 from nuntwist.database.database import ALL_USERS
@@ -38,7 +40,7 @@ class Action(bytes, Enum):
 _READ, _LIST = Action.READ, Action.LIST
 
 
-class Principal(NamedTuple):
+class Principal(Struct, frozen=True, array_like=True, gc=False):
     """Who is asking, within one database. A new login replaces it; it never changes.
 
     :ivar user: None with the token of the database.
@@ -172,9 +174,9 @@ def policy_of(principal: Principal, lists: Mapping[bytes, bytes]) -> Policy:
 
     :param lists: the permission lists of its database, by the name of the user.
     """
-    user, admin, text, _, is_visitor, _ = principal
-    if admin or is_visitor:
-        return NO_RIGHTS if is_visitor else ADMIN
+    user, admin, text = principal.user, principal.admin, principal.rights
+    if admin or principal.rules:
+        return NO_RIGHTS if principal.rules else ADMIN
     if text is None:
         text = lists.get(user or ALL_USERS)
     if text is None:

@@ -28,6 +28,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final
 
+from msgspec import structs
 from twisted.logger import Logger
 
 from nuntwist.access.policy import Action, Principal, policy_of
@@ -106,7 +107,7 @@ class Access:
         if client.closed:
             return
         was_signed = database in client.tokens
-        self._connections.select(client, database, principal._replace(admin=client.admin))
+        self._connections.select(client, database, structs.replace(principal, admin=client.admin))
         client.drop_token(database)
         if principal.expires is not None:
             self._set_token(client, database, principal.expires)
@@ -122,10 +123,10 @@ class Access:
 
     def make_admin(self, client: Session) -> None:
         """Give a session the rights of an admin, because it knows the credentials of the node."""
-        client.principal = client.principal._replace(admin=True)
+        client.principal = structs.replace(client.principal, admin=True)
         self._connections.assign_account(client)
         for database, principal in client.watched_as.items():
-            client.watched_as[database] = principal._replace(admin=True)
+            client.watched_as[database] = structs.replace(principal, admin=True)
         if client.database is not None:
             self._arbitration.review(client, client.database)
             self._review_page(client)
@@ -225,7 +226,8 @@ class Access:
         for key in refused:
             for client in [c for group in database.watchers[key].values() for c in group]:
                 # The rights of an admin, and those in a signed token, are not the user's.
-                is_affected = client.watched_as[database][:3] == (user, False, None)
+                watcher = client.watched_as[database]
+                is_affected = watcher.user == user and not watcher.admin and watcher.rights is None
                 if is_affected and client.audience is None:
                     self._end_watch(database, client, key)
 

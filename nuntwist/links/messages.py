@@ -11,6 +11,9 @@ method ``link``, and gets each as an ``event``.
 ``ack``     a piece was taken; for the last one, its page is merged and in the log
 ``refused`` why the sender ends the exchange, as text
 =========== =======================================================================================
+
+A receiver ignores fields that it does not know, so a release may append a field with a default. Any
+other change needs a new :data:`VERSION`.
 """
 
 from __future__ import annotations
@@ -24,6 +27,8 @@ from msgspec import Meta, MsgspecError, Struct, msgpack
 from nuntwist.archives.entries import WrongEntry, check, printable
 from nuntwist.links.entries import Count, Entry, Kind, Origin, ids_of
 
+VERSION: Final = 2
+"""Of all messages. ``tests/unit/test_message_shapes.py`` pins their shapes."""
 MOST_ROWS: Final = 1_000
 """Keys of a page."""
 MOST_ENTRIES: Final = 100_000
@@ -67,6 +72,13 @@ class Hello(Struct):
     family: Origin
     is_open: bool
     limit: Count
+    version: Count = VERSION
+
+
+class _AnyHello(Struct):
+    """What the hellos of all versions have in common. Release 1.0.0 names no version."""
+
+    version: Count = 1
 
 
 class Position(Struct, frozen=True, array_like=True):
@@ -137,9 +149,11 @@ def parse_frame(text: str) -> tuple[str, bytes]:
 def decode(payload: bytes | bytearray, kind: type[_Message]) -> _Message:
     """Decode a message, and check all that can be checked without the state of the database.
 
-    :raise LinkEnded: if it is malformed.
+    :raise LinkEnded: if it is malformed, or the hello of another version.
     """
     try:
+        if kind is Hello:
+            _check_version(msgpack.decode(payload, type=_AnyHello).version)
         message = msgpack.decode(payload, type=kind)
         if isinstance(message, Page):
             _check_page(message)
@@ -148,6 +162,14 @@ def decode(payload: bytes | bytearray, kind: type[_Message]) -> _Message:
     except (MsgspecError, ValueError, RecursionError, WrongEntry) as error:
         raise malformed(error) from None
     return message
+
+
+def _check_version(theirs: int) -> None:
+    if theirs != VERSION:
+        # Both sites log this text, so it must not say "here".
+        older, newer = sorted((theirs, VERSION))
+        why = f"the sites speak versions {older} and {newer} of the link protocol"
+        raise LinkEnded(f"{why}; upgrade the site with the older nuntwist", is_refusal=True)
 
 
 def _check_ids(*ids: str) -> None:

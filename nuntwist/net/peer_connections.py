@@ -76,7 +76,7 @@ REMEDIES: Final = {
     "DNS lookup failed": "check the name",
     NOT_THE_SAME_SECRET: SAME_SECRET,
     TOO_MANY_FAILURES: SAME_SECRET,
-    "is spoken here": "run compatible versions of nuntwist",
+    "is spoken here": "stop all nodes, and start them with compatible versions of nuntwist",
     "no line of the handshake": "check that it is the TCP port of a node in a replica set",
     **dict.fromkeys(
         ("links need a certificate", "unknown ca", "unsupported certificate"),

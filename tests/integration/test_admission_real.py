@@ -379,13 +379,13 @@ def test_a_set_that_wants_certificates(start: Start, tmp_path: Path) -> None:
             context.load_cert_chain(files[1], files[0])
         plain = socket.create_connection(node.address("TCP"), LIMIT)
         client = Lines(context.wrap_socket(plain, server_hostname="127.0.0.1"))
-        client.send(b"peer 4 %016x %016x %032x\n" % (7, 7, 7))
+        client.send(b"peer 5 %016x %016x %032x\n" % (7, 7, 7))
         line = client.line()
         client.close()
         return line
 
     assert knock(None).startswith(b"refused links need a certificate that NUN_PEER_CA")
-    assert knock((key, cert)).startswith(b"peer 4 ")
+    assert knock((key, cert)).startswith(b"peer 5 ")
     assert counters(node)["nodes_refused"] == 1
     wait_until(lambda: ": no certificate" in node.log, "a line in the log")
     # The authority is read anew as well.

@@ -365,7 +365,7 @@ def test_a_partition_is_noticed_and_its_end_too(
         (b"GET / HTTP/1.1\r\n\r\n", b"error this port takes commands, not HTTP"),
         (b"peer rubbish\n", b"refused that is no line of the handshake\n"),
         (b"peer " + b"x" * 1_000, b""),
-        (b"peer 2 0\n", b"refused version 4 is spoken here, not 2\n"),
+        (b"peer 2 0\n", b"refused version 5 is spoken here, not 2\n"),
     ],
 )
 @pytest_twisted.inlineCallbacks

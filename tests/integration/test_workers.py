@@ -53,7 +53,7 @@ def test_a_node_alone_with_a_worker_acts_as_one_node(start: Start, tmp_path: Pat
         direct.ask(f"auth {USER} {PASSWORD}")
         assert direct.ask("restore-write 1 !") == [b"error restore-write takes base64 \n"]
     with node.tcp() as peer:
-        assert peer.ask(f"peer 4 {1:016x} {1:016x} {1:032x}")[0].startswith(b"error")
+        assert peer.ask(f"peer 5 {1:016x} {1:016x} {1:032x}")[0].startswith(b"error")
 
     archive = str(tmp_path / "archive")
     for words in (("backup", "-d", "d", archive), ("restore", "--force", archive)):

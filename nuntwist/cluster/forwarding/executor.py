@@ -160,7 +160,8 @@ class Executor:
         answer(message.session, self._journal.index, tuple(results), tuple(microseconds))
 
     def _client(self, sender: str, identity: ClientIdentity) -> Session:
-        database, principal, name, owner = identity
+        database, principal = identity.database, identity.principal
+        name, owner = identity.name, identity.owner
         client = Session(GONE, LINES, sender, principal=principal, name=name, owner=owner)
         now = stamp_milliseconds(self._journal.stamps.wall()) / 1000.0
         # A dropped database counts as not selected, and so does one whose signed token has expired

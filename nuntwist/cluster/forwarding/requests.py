@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hmac
 from collections.abc import Callable
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, TypeAlias
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESSIV
@@ -25,7 +25,7 @@ REQUEST_BYTES: Final = 256 << 10
 """Bytes of calls in one request, at most; a longer call is sent alone."""
 
 
-class ClientIdentity(NamedTuple):
+class ClientIdentity(Struct, frozen=True, array_like=True, gc=False):
     """The client that made a call; the primary checks its rights by its own state.
 
     :ivar database: the id of the selected database.

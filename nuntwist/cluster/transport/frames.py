@@ -9,6 +9,10 @@ body is a MessagePack array: the name of the class, then its fields. A frame is:
 
 The checksum detects errors that TCP does not. A frame that is damaged, too long or no known message
 closes the connection, and has no other effect.
+
+A receiver ignores fields that follow those it knows, also in nested types, so a release may append
+a field with a default. A nested type must be a ``Struct`` for that, because a tuple has a fixed
+length. Any other change needs a new :data:`nuntwist.cluster.transport.handshake.VERSION`.
 """
 
 from __future__ import annotations
@@ -34,7 +38,7 @@ class FrameError(NuntwistError):
     """The data on a connection is invalid, so the connection must be closed."""
 
 
-class Message(Struct, array_like=True, tag=True, forbid_unknown_fields=True):
+class Message(Struct, array_like=True, tag=True):
     """A message between two nodes.
 
     :ivar number: the number of the epoch that it belongs to; 0 for none.

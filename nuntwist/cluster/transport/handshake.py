@@ -3,8 +3,8 @@
 It consists of lines of text, because it can start on the port of the clients::
 
     connecting                                accepting
-    peer 4 NODE RUN NONCE        ──────────▶
-                                 ◀──────────  peer 4 NODE RUN NONCE
+    peer 5 NODE RUN NONCE        ──────────▶
+                                 ◀──────────  peer 5 NODE RUN NONCE
     prove PROOF                  ──────────▶
                                  ◀──────────  proof PROOF ADDRESS
     welcome PROOF ADDRESS        ──────────▶
@@ -42,7 +42,8 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Final
 
-VERSION: Final = 4
+VERSION: Final = 5
+"""Of the handshake and of all messages. ``tests/unit/test_message_shapes.py`` pins their shapes."""
 LONGEST: Final = 400
 """Bytes of a line, at most, without its end."""
 

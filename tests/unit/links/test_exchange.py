@@ -300,6 +300,21 @@ def test_the_losers_of_a_key_cannot_grow_without_bound(monkeypatch: pytest.Monke
     assert (len(main.conflicts()["k"]), "the values of k" in main.problem) == (2, True)
 
 
+@pytest.mark.parametrize(
+    ("hello", "versions"),
+    [
+        ({"site": OTHER, "family": OTHER, "is_open": True, "limit": 1 << 20}, "1 and 2"),
+        ({"version": 3, "site": ["another", "shape"]}, "2 and 3"),
+    ],
+)
+def test_a_site_of_another_version_is_refused(hello: dict[str, Any], versions: str) -> None:
+    _, main, _ = filled(0)
+    page = main.node.page("shop", "secret", user="peer")
+    answer = page.call("link", text=frame("hello", msgpack.encode(hello)))
+    assert answer["message"].startswith(f"the sites speak versions {versions} of the link protocol")
+    assert not main.database.links
+
+
 def test_sites_that_only_say_hello_count_against_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(exchange, "MOST_SITES", 3)
     _, main, _ = filled(0)

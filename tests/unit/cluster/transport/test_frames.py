@@ -95,7 +95,6 @@ def test_damage_is_never_another_message(message: Message, data: st.DataObject) 
         (framed(b""), "truncated"),
         (framed(b"\x92\xa4Dice\x01"), "Dice"),
         (framed(b"\x91\xa4Vote"), "array"),
-        (framed(b"\x93\xa4Vote\x01\x01"), "array"),
         (framed(b"\x92\xa4Vote\xa11"), "Expected `int`"),
         (framed(b"\x92\xa4Vote\x01\x01"), "trailing"),
         # It says that it has gigabytes.

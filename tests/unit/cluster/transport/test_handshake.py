@@ -79,7 +79,7 @@ def test_who_guesses_a_proof_is_refused(last: bool) -> None:
 def test_who_only_poses_as_a_node_is_told_nothing_of_the_set() -> None:
     connecting, _ = pair()
     first = connecting.opening
-    prove = connecting.receive(b"peer 4 %016x %016x %032x" % (0xB, 1, 5))
+    prove = connecting.receive(b"peer 5 %016x %016x %032x" % (0xB, 1, 5))
     guess = b"proof %b b:3014" % (b"0" * 64)
     assert connecting.receive(guess) == b"refused the two nodes do not have the same secret\n"
     assert b"3014" not in first + prove
@@ -102,7 +102,7 @@ def test_another_process_with_the_same_node_id_is_told_apart() -> None:
 def test_another_version_is_told_which_one_is_spoken(rest: bytes) -> None:
     """Whatever else that version says in its first line."""
     for side in pair():
-        assert side.receive(b"peer 1" + rest) == b"refused version 4 is spoken here, not 1\n"
+        assert side.receive(b"peer 1" + rest) == b"refused version 5 is spoken here, not 1\n"
         assert side.stage is Stage.REFUSED
 
 
@@ -169,8 +169,8 @@ def test_every_byte_is_as_the_module_says() -> None:
     """Another program could be written by its header, and older nodes go on understanding it."""
     said = talk(*pair())
     chance = random.Random(1)
-    one = b"peer 4 000000000000000a 0000000000000000 " + chance.randbytes(16).hex().encode()
-    other = b"peer 4 000000000000000b 0000000000000000 " + chance.randbytes(16).hex().encode()
+    one = b"peer 5 000000000000000a 0000000000000000 " + chance.randbytes(16).hex().encode()
+    other = b"peer 5 000000000000000b 0000000000000000 " + chance.randbytes(16).hex().encode()
 
     def proof(word: bytes, told: bytes) -> bytes:
         text = word + b"\n" + one + b"\n" + other + b"\n" + told
