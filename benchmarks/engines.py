@@ -178,9 +178,10 @@ def _on_each_engine(
     """Give some rows for each engine that is installed."""
     import pytest
 
+    variables = {"NUN_DURABILITY": "disk", "NUN_WRITE_CONCERN": "primary"}
     for name, engine in ENGINES.items():
         try:
-            with engine() as url, sets.nodes(bench, 3, {"NUN_DURABILITY": "disk"}) as bully:
+            with engine() as url, sets.nodes(bench, 3, variables) as bully:
                 yield from rows(bench, name, url, bully)
         except pytest.skip.Exception as reason:
             bench.say(f"{name} is left out: {reason}")

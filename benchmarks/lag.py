@@ -29,7 +29,8 @@ EVENT = b"changed-version "
 
 def run(bench: Bench) -> Iterator[Row]:
     """Give the rows of the group ``lag``."""
-    with sets.nodes(bench, 3) as nodes:
+    # With the concern majority the reply would wait for the replication that is measured here.
+    with sets.nodes(bench, 3, {"NUN_WRITE_CONCERN": "primary"}) as nodes:
         for rate in RATES:
             bench.say(f"replication lag at {rate:,} writes a second")
             with closing_all([*nodes[0].connect(1), *nodes[1].connect(1)]) as (writer, watcher):

@@ -279,7 +279,12 @@ def beside(bench: Bench, earlier: Path) -> Iterator[Row]:
     :param earlier: where that revision was unpacked.
     """
     for count, loads in ((1, LOADS), (2, FORWARDED)):
-        with sets.nodes(bench, count) as ours, sets.nodes(bench, count, tree=earlier) as theirs:
+        # Release 1.0.0 has another default.
+        same = {"NUN_WRITE_CONCERN": "majority"} if count > 1 else {}
+        with (
+            sets.nodes(bench, count, same) as ours,
+            sets.nodes(bench, count, same, earlier) as theirs,
+        ):
             for nodes in (ours, theirs):
                 throughput.fill(bench, nodes[0], KEYS)
             for name, (title, load) in loads.items():

@@ -92,6 +92,11 @@ NOT_CAUGHT_UP: Final = Error(
     b"unavailable: this node has not caught up with its replica set",
     retry=True,
 )
+UNCOMMITTED: Final = Error(
+    ErrorKind.UNAVAILABLE,
+    b"unavailable: the answer depends on a write that no majority has confirmed",
+    retry=True,
+)
 SORTING: Final = Error(
     ErrorKind.UNAVAILABLE, b"this node sorts its keys after a start: try again soon", retry=True
 )

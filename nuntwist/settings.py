@@ -378,8 +378,8 @@ class Settings:
         "NUN_SET_NAME", set_name, "nuntwist", "The name of the set in that engine",
     )
     write_concern: str = setting(
-        "NUN_WRITE_CONCERN", one_of("primary", "majority"), "primary",
-        "Which nodes must have a write before it is answered: primary or majority",
+        "NUN_WRITE_CONCERN", one_of("primary", "majority"), "majority",
+        "Which nodes of a replica set must have a write before it is answered: majority or primary",
     )
     election_timeout_ms: int = setting(
         "NUN_ELECTION_TIMEOUT", whole(100, 3_600_000), "1000",

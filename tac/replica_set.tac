@@ -18,6 +18,5 @@ for number, (http, tcp) in enumerate(zip(HTTP, TCP, strict=True), 1):
         tcp_endpoints=[tcp],
         websocket_endpoints=(),
         replicate_addresses=TCP,
-        write_concern="majority",
     )
     NodeService(config).setServiceParent(application)

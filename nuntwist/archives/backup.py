@@ -62,12 +62,13 @@ class Backup:
         self.entries = sum(database.key_count() for database in databases)
 
     def ready(self) -> Deferred[None]:
-        """Wait for the log.
+        """Wait for the log. A stall ends the wait, because a backup matters most when the majority
+        is lost; the backup then has writes whose outcome is unknown.
 
         :return: fires with None when all operations in the backup are visible; fails with
             StorageUnavailable if the state is replaced meanwhile.
         """
-        return self._journal.when_visible(self.index)
+        return self._journal.when_visible_or_stalled(self.index)
 
     def read(self, limit: int = PIECE) -> bytes:
         """Return the next piece. Only the last one is shorter than the limit; it may be empty.

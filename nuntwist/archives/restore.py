@@ -158,7 +158,7 @@ class Restore:
 
     def _logged(self) -> Deferred[None]:
         self._commit()
-        return self._journal.when_visible(self._journal.index)
+        return self._journal.when_visible_or_stalled(self._journal.index)
 
     def _is_wanted(self, name: bytes) -> bool:
         return not self._names or name in self._names

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from itertools import count
 from typing import Final
 
-from twisted.internet.defer import Deferred, fail, succeed
+from twisted.internet.defer import Deferred, fail
 
 from nuntwist.cluster.peers import Peers
 from nuntwist.cluster.transport.frames import Message
@@ -46,8 +46,7 @@ class ReadIndex:
 
     :param confirm: fires when it is sure that this node was still the primary after the call, and
         fails otherwise.
-    :param answered: fires with the index up to which this primary may have answered writes; None
-        if that is the end of its log.
+    :param answered: fires with the index up to which this primary may have answered writes.
     """
 
     def __init__(
@@ -55,9 +54,9 @@ class ReadIndex:
         peers: Peers,
         oplog: IOplog,
         confirm: Callable[[], Deferred[None]],
-        answered: Callable[[], Deferred[int]] | None = None,
+        answered: Callable[[], Deferred[int]],
     ) -> None:
-        self._answered_index = answered or (lambda: succeed(oplog.last.index))
+        self._answered_index = answered
         self._peers, self._oplog, self._confirm_primary = peers, oplog, confirm
         self._numbers = count(1)
         self._asked: dict[int, Deferred[int]] = {}

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 
 from nuntwist.cluster.arbiters import ArbitersOfSet
 from nuntwist.cluster.currency import CurrencyTracker
@@ -53,7 +53,8 @@ class Services:
 
     :param on_synced: is called with a node that has received the whole state.
     :param syncs_committed: as ``is_committed`` of the sender of full syncs.
-    :param answered: as that of :class:`nuntwist.cluster.read_index.ReadIndex`.
+    :param answered: as that of :class:`nuntwist.cluster.read_index.ReadIndex`; None for the end
+        of the log.
     """
 
     def __init__(
@@ -70,7 +71,8 @@ class Services:
             parts.replica.catalogue,
             parts.replica.journal,
         )
-        self._peers = peers
+        self._peers, self._journal, self._stalls = peers, journal, pipeline.batches.stalls
+        self._stalls.election_timeout = peers.options.timing.round
         self.sync_sender = sender = SyncSender(
             catalogue,
             journal,
@@ -87,7 +89,9 @@ class Services:
         self.currency = CurrencyTracker(peers, parts.replica)
         self.forwarding = ForwardingService(peers, pipeline, catalogue, consensus.trouble)
         self._arbiters = ArbitersOfSet(peers, parts.arbitration)
-        self._read_index = ReadIndex(peers, journal.oplog, consensus.confirm, answered)
+        self._read_index = ReadIndex(
+            peers, journal.oplog, consensus.confirm, answered or self._answered_index
+        )
         journal.log = SetLog(
             journal.oplog,
             peers,
@@ -99,6 +103,15 @@ class Services:
             self._arbiters.has_arbiter,
             self._arbiters.changed,
         )
+
+    def _answered_index(self) -> Deferred[int]:
+        """Return the end of the log. Under ``majority`` wait until it is committed, so that another
+        process is not told to wait for a write that has stalled."""
+        journal = self._journal
+        last: int = journal.oplog.last.index
+        if not journal.majority:
+            return succeed(last)
+        return journal.when_visible_or_stalled(last).addBoth(lambda _: journal.visible)
 
     def in_sync_changed(self) -> None:
         """This node is in sync with another primary, is the primary, or is not in sync."""
@@ -124,4 +137,5 @@ class Services:
     def stop(self) -> None:
         """The node takes part in its set no longer."""
         self.currency.stop()
+        self._stalls.stop()
         self.forwarding.forwarder.stop()

@@ -26,6 +26,7 @@ the members has it. What was decided is never undone in memory (``journal`` says
 Beside that way:
 
 - ``blocking``, ``concerns``   calls that wait for a hash, a disk, a majority or the primary
+- ``stalls``                   answers the calls that wait for a commit which does not come
 - ``long_answers``             the classic listing of a large database, in slices
 - ``retries``                  numbered writes run once, and in order
 - ``scheduler``, ``fair_queue`` whose work runs next, when more waits than fits into a turn

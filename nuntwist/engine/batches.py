@@ -6,25 +6,27 @@ sent, with one write a session. So no answer and no event tells of an operation 
 log, and a busy node pays for one log write where it would pay for thousands.
 
 If this node is primary no longer, the next primary may not have its last operations. So calls
-whose answers still wait are answered ``outcome unknown``.
+whose answers still wait are answered with errors (:mod:`nuntwist.engine.stalls`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import dataclasses
+from collections.abc import Callable, Mapping
 from typing import Any
 
-from nuntwist.calls.call import Call
-from nuntwist.calls.results import Notice
+from nuntwist.calls.call import Call, Operation
+from nuntwist.calls.results import CutOff, Notice
 from nuntwist.counters import Counters
 from nuntwist.database.database import Database
 from nuntwist.engine.changes import Changes
 from nuntwist.engine.concerns import WriteConcerns
 from nuntwist.engine.journal import Journal
 from nuntwist.engine.scheduler import Scheduler
+from nuntwist.engine.stalls import Stalls
 from nuntwist.errors import NO_LONGER_PRIMARY, Error
 from nuntwist.sessions.output import Delivery
-from nuntwist.sessions.session import Session
+from nuntwist.sessions.session import ReadAnswers, Session
 from nuntwist.sessions.subscriptions import Subscriptions
 from nuntwist.values import KEY, Op
 
@@ -32,6 +34,8 @@ from nuntwist.values import KEY, Op
 class Batches:
     """The output side of a node's batches.
 
+    :param operations: of the node, by name.
+    :ivar stalls: answers the calls that wait for a commit which does not come.
     :ivar concerns: write concerns of sessions that differ from that of the node.
     :ivar error_listeners: are called with each session that is answered with an error, its call,
         and that error.
@@ -45,22 +49,32 @@ class Batches:
         subscriptions: Subscriptions,
         changes: Changes,
         counters: Counters,
+        operations: Mapping[str, Operation],
     ) -> None:
         self._journal, self._scheduler, self._delivery = journal, scheduler, delivery
         self._subscriptions, self._changes, self._counters = subscriptions, changes, counters
         self.concerns = WriteConcerns(journal, self.commit, scheduler.call_later)
+        self.stalls = Stalls(
+            journal,
+            delivery,
+            self.concerns,
+            self.commit,
+            changes.catch_up.release_all_answers,
+            self.cut_off,
+            scheduler.call_later,
+        )
+        self._operations = operations
         self.error_listeners: list[Callable[[Session, Call, Error], None]] = []
 
     # -- adding output -----------------------------------------------------------------------
 
-    def answer(self, client: Session, call: Call, result: Any, is_write: bool = False) -> None:
-        """Add the result of a call, or its error, to a session's output.
-
-        :param is_write: whether the answer must follow the changes that the call has caused.
-        """
-        must_wait = bool(client.parked)
+    def answer(self, client: Session, call: Call, result: Any) -> None:
+        """Add the result of a call, or its error, to a session's output."""
+        journal, must_wait = self._journal, bool(client.parked)
         if client.watch_count and client.audience is not None and not must_wait:
-            has_written = is_write and not isinstance(result, Error)
+            # During a stall no changes are sent, so an answer must not wait for them.
+            is_done = not (isinstance(result, Error) or journal.is_stalled)
+            has_written = is_done and self._operations[call.operation].writes
             must_wait = self._changes.before_answer(client, call.arguments, has_written)
         data = client.encoding.answer(call, result)
         if isinstance(result, Error):
@@ -71,6 +85,9 @@ class Batches:
             client.parked.append(data)
             client.waiting = True
             return
+        is_ahead = journal.majority and journal.visible < journal.index
+        if is_ahead and not self._operations[call.operation].writes:
+            data = ReadAnswers.of(data, client.answers, 1, call.operation == "watch_json")
         client.out.append(data)
         client.answers += 1
         client.room -= len(data)
@@ -86,6 +103,16 @@ class Batches:
         """
         self._delivery.add_event((client,), client.encoding.notice(notice), index)
         self._scheduler.open_turn()
+
+    def cut_off(self, client: Session) -> None:
+        """End all watches of a session of the JSON dialect, and tell it that this node gets no more
+        changes."""
+        assert client.audience is not None
+        for database in tuple(client.watching):
+            self._subscriptions.unsubscribe_all(client, database)
+        # Another object interrupts a watch that is not answered yet.
+        client.audience = dataclasses.replace(client.audience)
+        self.tell(client, CutOff())
 
     def notify(self, database: Database, op: Op) -> None:
         """Notify the watchers of a key of an operation, in the current batch."""
@@ -104,12 +131,19 @@ class Batches:
                 journal.log.acknowledge()
         if self._subscriptions.doubted:
             self._changes.notifications.review()
-        if delivery.dirty:
+        served = delivery.dirty
+        if served:
             delivery.send_batch(journal.visible, journal.index)
+        if journal.majority and journal.visible < journal.index:
+            self.stalls.expect_commit()
+            if journal.is_stalled:
+                self.stalls.answer([client for client in served if not client.dirty])
 
     def progress(self) -> None:
         """More is durable or committed: send the output that waited for it."""
         self._journal.update()
+        if self._journal.is_stalled:
+            self.stalls.progress()
         self._delivery.release(self._journal.visible)
         if self._delivery.busy:
             self._scheduler.open_turn()
@@ -117,41 +151,36 @@ class Batches:
 
     # -- a change of the primary -------------------------------------------------------------
 
-    def fail_writers(self) -> None:
-        """This node is primary no longer: calls whose answers wait are answered ``outcome
+    def fail_writers(self, readers_too: bool = False) -> None:
+        """This node is primary no longer: writes whose answers wait are answered ``outcome
         unknown``. Events go on waiting, because the next primary may have what they tell of.
+
+        :param readers_too: whether reads fail; otherwise they wait for the next primary.
         """
-        delivery, catch_up = self._delivery, self._changes.catch_up
-        for client in catch_up.sessions:
-            catch_up.release_answers(client)
+        self._changes.catch_up.release_all_answers()
         self.commit()
         self.concerns.fail_writers()
-        for client, answers, events in delivery.take_held():
-            client.needed = self._journal.visible
-            if answers:
-                delivery.send(client, client.encoding.again(answers, NO_LONGER_PRIMARY))
-            if events:
-                client.needed = max(event.needed for event in events)
-                delivery.hold(client, events)
-            delivery.wake(client)
+        self.stalls.fail_writers(NO_LONGER_PRIMARY, readers_too)
 
     def replace_state(self, replace: Callable[[], Callable[[], int]]) -> int:
         """Replace the whole state, as after a full sync. Calls whose answers wait are answered
-        ``outcome unknown``.
+        with errors.
 
         :param replace: replaces it, and returns a function that notifies watchers of the keys that
             differ and returns their number. It is called last.
         :return: that number.
         """
-        self.fail_writers()
+        self.fail_writers(readers_too=True)
         # Events of the old state are dropped, because the current values are sent.
-        waiting = self._delivery.take_held()
+        waiting = self._delivery.holding()
+        for client in waiting:
+            self._delivery.take_held(client)
         tell = replace()
-        for client, _, _ in waiting:
+        for client in waiting:
             client.needed = 0
         told = tell()
         self.commit()
-        for client, _, _ in waiting:
+        for client in waiting:
             self._delivery.wake(client)
         self.progress()
         return told

@@ -36,6 +36,8 @@ class BlockingCalls:
         """Run a call, and answer it now or when its outcome is known. The current batch must be
         empty."""
         concerns = self.batches.concerns
+        # The answer to a write waits until all that was decided before it is visible.
+        awaits_log = operation.writes and client.concern is None
         if not operation.writes and concerns.holds(client, operation):
             confirmed = concerns.when_linearizable()
             outcome: Any = confirmed.addCallback(lambda _: self._start(client, call))
@@ -45,9 +47,9 @@ class BlockingCalls:
                 outcome = concerns.outcome(client, outcome)
         if isinstance(outcome, Deferred):
             client.waiting = True
-            outcome.addErrback(error_of).addCallback(self._answer_late, client, call, operation)
+            outcome.addErrback(error_of).addCallback(self._answer_late, client, call, awaits_log)
         else:
-            self.batches.answer(client, call, outcome, operation.writes)
+            self.batches.answer(client, call, outcome)
             self.batches.commit()
 
     def _start(self, client: Session, call: Call) -> Any:
@@ -58,14 +60,13 @@ class BlockingCalls:
             return outcome.addCallback(self._send_listing, client)
         return self.long_answers.write(client, outcome) if isinstance(outcome, Listing) else outcome
 
-    def _answer_late(self, result: Any, client: Session, call: Call, operation: Operation) -> None:
+    def _answer_late(self, result: Any, client: Session, call: Call, awaits_log: bool) -> None:
         client.waiting = False
         if client.closed:
             return
         if result is not SENT:
-            # The answer to a write waits until all that was decided before it is visible.
-            if operation.writes and client.concern is None:
+            if awaits_log:
                 client.needed = self.journal.index
-            self.batches.answer(client, call, result, operation.writes)
+            self.batches.answer(client, call, result)
             self.batches.commit()
         self.scheduler.enqueue(client)

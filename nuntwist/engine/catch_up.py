@@ -173,7 +173,12 @@ class CatchUp:
             self._notifications.write((client,), text)
         return False
 
-    def release_answers(self, client: Session) -> None:
+    def release_all_answers(self) -> None:
+        """Add all parked answers to the batch, because their changes may never become visible."""
+        for client in self.sessions:
+            self._release_answers(client)
+
+    def _release_answers(self, client: Session) -> None:
         """Send the answers that have waited for the windows of a session, and let it go on."""
         if client.parked and not client.closed:
             self._delivery.add_answers(client, client.parked)
@@ -355,7 +360,7 @@ class CatchUp:
     def _end(self, client: Session, one: _Behind, is_complete: bool) -> None:
         if self.sessions.get(client) is one:
             del self.sessions[client]
-            self.release_answers(client)
+            self._release_answers(client)
         self._release(client, one, one.size)
         done, one.done = one.done, None
         if done is not None:

@@ -36,7 +36,7 @@ from nuntwist.engine.journal import Currency, Journal
 from nuntwist.engine.retries import Retries
 from nuntwist.engine.scheduler import Scheduler
 from nuntwist.sessions.output import Delivery
-from nuntwist.sessions.session import Session
+from nuntwist.sessions.session import ReadAnswers, Session
 from nuntwist.sessions.subscriptions import Subscriptions
 from nuntwist.values import ADMIN_ID, DATABASE, INDEX, KEY, SET, VALUE, VERSION, Op
 
@@ -156,6 +156,8 @@ def _gets(
         # Reads that depend on nothing new need no batch.
         client.write(data)
     else:
+        if is_ahead and pipeline.journal.majority:
+            data = ReadAnswers.of(data, client.answers, count)
         client.out.append(data)
         client.answers += count
         client.room = room

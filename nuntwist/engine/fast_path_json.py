@@ -69,7 +69,7 @@ def run(pipeline: Core, client: Session, lines: list[bytes], at: int, stop: int)
     must_wait = False
     if client.watch_count:
         written = [Write("json", "set", op[KEY]) for op in journal.ops[-len(numbers) - 2 :]]
-        must_wait = pipeline.changes.before_answer(client, written, True)
+        must_wait = pipeline.changes.before_answer(client, written, not journal.is_stalled)
     encoding.answered += numbers
     answers = list(map(encoding.wrap, map(_ANSWER.__mod__, zip(numbers, versions, strict=True))))
     if must_wait:

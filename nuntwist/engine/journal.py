@@ -51,6 +51,7 @@ class Journal:
     :ivar log: the log of the set; :mod:`nuntwist.cluster.services` sets it after the recovery.
     :ivar ops: the operations of the current batch; the fast path appends to it directly.
     :ivar majority: whether clients see only committed operations.
+    :ivar is_stalled: whether they have waited too long for a commit; see ``stalls``.
     :ivar epoch: in which this node decides.
     :ivar not_primary: why clients may not write here; None on a primary.
     :ivar congestion: why the log of the set takes no more for now; None while it does.
@@ -64,7 +65,7 @@ class Journal:
     def __init__(self, oplog: IOplog, stamps: StampClock) -> None:
         self.oplog = oplog
         self.stamps = stamps
-        self.majority = False
+        self.majority = self.is_stalled = False
         self.epoch = NO_EPOCH
         self.index: int = oplog.last.index
         self.visible: int = self.index
@@ -179,6 +180,10 @@ class Journal:
     def when_visible(self, index: int) -> Deferred[None]:
         """Wait until clients may know of an operation; as of :meth:`when`."""
         return self.when(lambda: index <= self.visible)
+
+    def when_visible_or_stalled(self, index: int) -> Deferred[None]:
+        """As :meth:`when_visible`, but a stall of the log ends the wait too."""
+        return self.when(lambda: index <= self.visible or self.is_stalled)
 
     def when_committed(self, index: int) -> Deferred[None]:
         """Wait until an operation cannot be lost any more; as of :meth:`when`."""

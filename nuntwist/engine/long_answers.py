@@ -21,7 +21,7 @@ from nuntwist.database.listing import Listing
 from nuntwist.dialects.classic.encoding import Encoding
 from nuntwist.engine.journal import Journal
 from nuntwist.engine.scheduler import Scheduler
-from nuntwist.errors import NO_DATABASE, NO_LONGER_PRIMARY, Error
+from nuntwist.errors import NO_DATABASE, UNCOMMITTED, Error
 from nuntwist.sessions.output import Delivery
 from nuntwist.sessions.session import Session
 
@@ -52,9 +52,18 @@ class LongAnswers:
     def _steps(
         self, client: Session, listing: Listing, answer: list[Error]
     ) -> Iterator[Deferred[None] | None]:
+        journal = self._journal
         if not client.streaming:
             while not client.closed and (client.held or client.ready or client.paused):
-                yield self._delivery.drained(client)
+                needed = max((one[0] for one in client.held), default=0)
+                if needed <= journal.visible:
+                    yield self._delivery.drained(client)
+                elif journal.is_stalled:
+                    answer.append(UNCOMMITTED)
+                    return
+                else:
+                    # A full sync drops the held output, so the listing can go on.
+                    yield journal.when_visible_or_stalled(needed).addErrback(lambda _: None)
             if client.closed:
                 return
             # A full sync may have replaced the contents, and with them the order of keys.
@@ -65,9 +74,9 @@ class LongAnswers:
             self._begin(client, listing)
         try:
             lost: list[Failure] = []
-            yield self._journal.when_visible(listing.index).addErrback(lost.append)
-            if lost:
-                answer.append(NO_LONGER_PRIMARY)
+            yield journal.when_visible_or_stalled(listing.index).addErrback(lost.append)
+            if lost or listing.index > journal.visible:
+                answer.append(UNCOMMITTED)
             else:
                 yield from self._write(client, listing)
         finally:

@@ -76,7 +76,9 @@ class Pipeline:
         delivery = self.delivery = Delivery(limits, counters, scheduler.enqueue)
         watches = self.subscriptions = Subscriptions(limits, counters, delivery)
         changes = self.changes = Changes(journal, scheduler, delivery, watches, limits, counters)
-        batches = self.batches = Batches(journal, scheduler, delivery, watches, changes, counters)
+        batches = self.batches = Batches(
+            journal, scheduler, delivery, watches, changes, counters, registry.operations
+        )
         self.connections = Connections(
             counters,
             watches,
@@ -214,7 +216,7 @@ class Pipeline:
             batches.commit()
             self._blocking.run(client, call, operation)
         else:
-            batches.answer(client, call, self.dispatcher.outcome(client, call), operation.writes)
+            batches.answer(client, call, self.dispatcher.outcome(client, call))
         return True
 
     def _time(self, client: Session, started: float, count: int) -> None:

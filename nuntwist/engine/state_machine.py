@@ -9,11 +9,10 @@ this node decides and for one of the primary that it follows. Recovery calls
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 
 from twisted.logger import Logger
 
-from nuntwist.calls.results import CutOff
 from nuntwist.database.catalogue import STAGED, Catalogue
 from nuntwist.database.database import LIFETIME_PREFIX, Database
 from nuntwist.database.lifetimes import Lifetime
@@ -183,10 +182,7 @@ class StateMachine:
                     client.revoked = True
                     client.connection.abort("no primary")
                 elif client.watch_count or client.name:
-                    self._subscriptions.unsubscribe_all(client, database)
-                    # Another object interrupts a watch that is not answered yet.
-                    client.audience = replace(client.audience)
-                    self._batches.tell(client, CutOff())
+                    self._batches.cut_off(client)
 
     def _remove(self, gone: Database | None, replaced: bool) -> None:
         """Release what belongs to a database that was dropped, or whose name another one has."""

@@ -7,7 +7,7 @@ client, so they are forwarded to the primary, and answered only when what they d
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred
@@ -64,10 +64,10 @@ class LocalSession:
         self._unsent.append((call, result))
         return _ANSWER
 
-    def again(self, count: int, error: Error) -> bytes:
-        for place in range(-count, 0):
+    def again(self, errors: Sequence[Error]) -> bytes:
+        for place, error in enumerate(errors, -len(errors)):
             self._unsent[place] = self._unsent[place][0], error
-        return _ANSWER * count
+        return _ANSWER * len(errors)
 
     def notice(self, notice: Notice) -> bytes:
         return self.notify(*notification_of(notice))

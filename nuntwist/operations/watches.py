@@ -25,6 +25,7 @@ from nuntwist.engine.order_cache import OrderCache
 from nuntwist.engine.scheduler import Scheduler
 from nuntwist.errors import (
     NOT_CAUGHT_UP,
+    UNCOMMITTED,
     CommandError,
     Error,
     ErrorKind,
@@ -101,6 +102,8 @@ class Watches:
     ) -> Deferred[Watching]:
         if self.journal.currency is not Currency.CURRENT:
             raise CommandError(NOT_CAUGHT_UP)
+        if self.journal.is_stalled:
+            raise CommandError(UNCOMMITTED)
         if isinstance(wanted, Query):
             check_query(self.limits, client, wanted)
         else:

@@ -222,6 +222,9 @@ class BullyReplicas(Replicas):
         super().__init__(node, identity, files, world, concern)
         members = self._parts.replica.members
         is_alone = not (config.replicate_addresses or identity.hard_state.formed or members)
+        if is_alone:
+            # It is its own majority, so a durable write need not wait for the commit index.
+            node.journal.majority = False
         identity.record_role(config.role == "reader")
         identity.record_start(world.boot, config.durability == "disk", is_alone)
         self.member = member = Member(

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
+from typing import Any, Final
 
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
@@ -19,7 +20,9 @@ from twisted.logger import Logger
 from nuntwist.counters import Counters
 from nuntwist.database.limits import Limits
 from nuntwist.sessions.eviction import holder_of, victims
-from nuntwist.sessions.session import Event, Session
+from nuntwist.sessions.session import Event, Held, ReadAnswers, Session
+
+_MARKED: Final = (Event, ReadAnswers)
 
 
 class Delivery:
@@ -183,7 +186,8 @@ class Delivery:
         data = out[0] if len(out) == 1 else b"".join(out)
         if not self._fits(client, len(data)):
             return
-        client.held.append((client.needed, data, answers, [e for e in out if type(e) is Event]))
+        marked: list[Any] = [part for part in out if type(part) in _MARKED]
+        client.held.append((client.needed, data, answers, marked))
         client.direct = False
         self._held[client] = None
         if client.unsent > self._limits.output_high_water and not client.stalled:
@@ -206,21 +210,16 @@ class Delivery:
                 self.send(client, data, are_few)
                 self.wake(client)
 
-    def take_held(self) -> list[tuple[Session, int, list[Event]]]:
-        """Remove all output that waits for its operations; the caller wakes the sessions.
+    def holding(self) -> list[Session]:
+        """The sessions that have held output."""
+        return list(self._held)
 
-        :return: each session, how many commands its output answered, and the events in it.
-        """
-        taken = []
-        waiting, self._held = self._held, {}
-        for client in waiting:
-            answers, events = 0, list[Event]()
-            for _, data, count, told in client.held:
-                client.unsent -= len(data)
-                answers += count
-                events += told
-            client.held.clear()
-            taken.append((client, answers, events))
+    def take_held(self, client: Session) -> list[Held]:
+        """Remove the output of a session that waits for its operations; the caller wakes it."""
+        self._held.pop(client, None)
+        taken = list(client.held)
+        client.held.clear()
+        client.unsent -= sum(len(data) for _, data, _, _ in taken)
         return taken
 
     def drained(self, client: Session) -> Deferred[None]:

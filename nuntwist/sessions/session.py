@@ -9,7 +9,7 @@ reading.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
@@ -43,9 +43,29 @@ class Event(bytes):
     needed: int
 
 
-Held: TypeAlias = tuple[int, bytes, int, list[Event]]
+class ReadAnswers(bytes):
+    """The answers to some consecutive calls that have written nothing, if they may be held.
+
+    :ivar place: how many answers of the session's batch come before them.
+    :ivar calls: how many calls they answer.
+    :ivar is_watch: whether that is a ``watch`` of the JSON dialect.
+    """
+
+    place: int
+    calls: int
+    is_watch: bool
+
+    @classmethod
+    def of(cls, data: bytes, place: int, calls: int, is_watch: bool = False) -> ReadAnswers:
+        """Mark encoded answers."""
+        marked = cls(data)
+        marked.place, marked.calls, marked.is_watch = place, calls, is_watch
+        return marked
+
+
+Held: TypeAlias = tuple[int, bytes, int, list[Event | ReadAnswers]]
 """Output of one batch that waits: the index that must be visible first, the bytes, how many
-commands they answer, and the events among them that are sent even if those answers are lost. It
+commands they answer, and the parts that are treated differently if those answers are lost. It
 is a plain tuple, because with the durability ``disk`` every answer is one."""
 
 
@@ -82,8 +102,8 @@ class Encoding(Protocol):
     def answer(self, call: Call, result: Any) -> bytes:
         """Encode the result of a call, or its error."""
 
-    def again(self, count: int, error: Error) -> bytes:
-        """Answer the last calls with an error, because their own answers were never sent."""
+    def again(self, errors: Sequence[Error]) -> bytes:
+        """Answer the last calls with an error each, because their own answers were never sent."""
 
     def notice(self, notice: Notice) -> bytes:
         """Encode a notice."""

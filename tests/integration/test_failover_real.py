@@ -18,8 +18,10 @@ from tests.support.harness import OK, Lines, no_trace_of_trouble, wait_until
 from tests.support.replica_set import Nodes
 from tests.support.set_clients import TOKEN, Writer, first_done, missing
 from tests.support.steady import steadily
+from tests.support.workers import worker_of
 
 KILLS, ROUNDS = (30, 30) if CAMPAIGN else (2, 2)
+DEFAULT_KILLS = 20 if CAMPAIGN else 2
 ENOUGH = 20
 """Writes of each writer before a primary dies, and after another has taken over."""
 LEASE = 0.4
@@ -124,7 +126,7 @@ def acknowledged(writers: list[Writer], database: str) -> set[bytes]:
 
 def test_primaries_die_under_writes_at_every_node(tmp_path: Path) -> None:
     """What a majority had stays; of the rest the divergent files account for what is lost."""
-    with Nodes(tmp_path) as nodes:
+    with Nodes(tmp_path, NUN_WRITE_CONCERN="primary") as nodes:
         nodes.start_at_once()
         nodes.wait_until_formed()
         made = [f"create-db {name} {TOKEN} {strategy}" for name, strategy in DATABASES.items()]
@@ -143,6 +145,31 @@ def test_primaries_die_under_writes_at_every_node(tmp_path: Path) -> None:
         nodes.wait_until_equal()
         no_majority_lost(nodes, acknowledged(writers, "most"))
         accounted_for(nodes, writers)
+
+
+def test_the_default_settings_lose_no_acknowledged_write(tmp_path: Path) -> None:
+    """Each second primary is cut off before it dies, so it has writes that no other node gets."""
+    with Nodes(tmp_path) as nodes:
+        nodes.start_at_once()
+        nodes.wait_until_formed()
+        nodes.admin(nodes.primary(), f"create-db most {TOKEN}")
+        nodes.wait_until_equal()
+        with writing([Writer(nodes, place, "most") for place in range(3)]) as writers:
+            for number in range(DEFAULT_KILLS):
+                wait_for_more(writers)
+                primary = nodes.primary()
+                if number % 2 == 0:
+                    nodes.switch.isolate(primary)
+                    time.sleep(LEASE / 2)
+                nodes.kill(primary)
+                nodes.switch.heal()
+                wait_for_more([one for one in writers if one.place != primary])
+                nodes.start(primary)
+                nodes.wait_until_formed()
+        documented(writers)
+        nodes.wait_until_equal()
+        print(f"\n{DEFAULT_KILLS} kills of the primary")
+        no_majority_lost(nodes, acknowledged(writers, "most"))
 
 
 def no_majority_lost(nodes: Nodes, done: set[bytes]) -> None:
@@ -263,3 +290,26 @@ def restart(nodes: Nodes, stopped: int, number: int) -> list[Writer]:
         nodes.wait_until_formed()
         wait_for_more(writers)
     return writers
+
+
+def test_a_primary_with_workers_answers_when_both_secondaries_are_dead(tmp_path: Path) -> None:
+    with Nodes(tmp_path) as nodes:
+        node = nodes.processes[0]
+        node.variables["NUN_WORKERS"] = "2"
+        assert nodes.form() == 0
+        writer = nodes.admin(0, f"create-db d {TOKEN}", f"use-db d {TOKEN}", "set a 1", "set b 1")
+        worker_of(node)
+        nodes.pause(1)
+        nodes.pause(2)
+        writer.send(b"set a 2\n")
+        nodes.kill(1)
+        nodes.kill(2)
+        reader = node.select("d")
+        # A primary that has stepped down before the write has refused it.
+        is_in_flight = writer.answer()[-1].startswith(b"error outcome unknown: this node")
+        assert reader.ask("get a")[0].startswith(b"error unav" if is_in_flight else b"value 1")
+        assert reader.ask("get b") == [b"value 1\n", OK]
+        # Each request goes to either process.
+        for _ in range(10):
+            answers = node.post(f"use-db d {TOKEN}; get a").split(";")
+            assert answers[1].startswith(("unavailable", "value 1"))

@@ -91,7 +91,7 @@ def test_the_primary_is_cut_off(nodes: FarNodes) -> None:
     before = nodes.primary()
     kept = tails(nodes, before)
     epoch = nodes.state(before)["epoch"]
-    with nodes.admin(before, "use-db n t") as client:
+    with nodes.admin(before, "use-db n t", "write-concern primary") as client:
         assert written(client, "both", "1")
         nodes.wait_until_equal()
         nodes.network.isolate(before)

@@ -92,6 +92,7 @@ def test_another_takes_over(nodes: Nodes, number: int) -> None:
     assert back.ask("get k") == [b"value 2\n", b"ok \n"]
 
 
+@pytest.mark.parametrize("settings", [{"NUN_WRITE_CONCERN": "primary"}])
 @steadily(Nodes.forget)
 def test_a_primary_that_is_cut_off_loses_its_tail_and_says_so(nodes: Nodes) -> None:
     primary = nodes.form()
@@ -113,6 +114,7 @@ def test_a_primary_that_is_cut_off_loses_its_tail_and_says_so(nodes: Nodes) -> N
     assert len(kept) == 1
 
 
+@pytest.mark.parametrize("settings", [{"NUN_WRITE_CONCERN": "primary"}])
 @steadily(Nodes.forget)
 def test_an_operator_replays_what_a_failover_cut_off(nodes: Nodes) -> None:
     primary = nodes.form()

@@ -164,6 +164,8 @@ class FullSyncPair:
             in_set=True,
             files=self.files,
         )
+        # When a test lets this node lead, there is no other member to confirm its writes.
+        self.secondary.node.journal.majority = False
         self.following = replica_of(self.secondary.node)
         self.following.stand_by("there")
         node = self.secondary.node

@@ -102,7 +102,7 @@ def test_every_setting_reaches_its_field() -> None:
         "NUN_ELECTION_TIMEOUT": "700",
         "NUN_ELECTION_QUORUM": "none",
         "NUN_ELECTION": "d:4",
-        "NUN_WRITE_CONCERN": "majority",
+        "NUN_WRITE_CONCERN": "primary",
         "NUN_MAX_OP_LOG_SIZE": "2MiB",
         "NUN_DURABILITY": "disk",
         "NUN_DECLUTTER_INTERVAL": "1.5",

@@ -433,7 +433,7 @@ class Forwarder(WriteForwarder):
             clients[entry.client] = None
             counters.note_command(entry.call.name)
             if not entry.client.closed:
-                batches.answer(entry.client, entry.call, result, is_write=True)
+                batches.answer(entry.client, entry.call, result)
         batches.commit()
         waiting, self._without_room = self._without_room, {}
         for client in clients:

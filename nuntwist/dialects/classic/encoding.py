@@ -44,14 +44,17 @@ class Encoding:
     def answer(self, call: Call, result: Any) -> bytes:
         """Encode the result of a call, or its error."""
         if isinstance(result, Error):
-            return self.again(1, result)
+            return self._error(result)
         if call.encode is None:
             return self.ok
         return self._lay_out(call.encode(result, *call.arguments), None)
 
-    def again(self, count: int, error: Error) -> bytes:
-        """Answer the last calls with an error, because their own answers were never sent."""
-        return self._lay_out(*_ERRORS.get(error.code, ((), error.message))) * count
+    def again(self, errors: Sequence[Error]) -> bytes:
+        """Answer the last calls with an error each, because their own answers were never sent."""
+        return b"".join(map(self._error, errors))
+
+    def _error(self, error: Error) -> bytes:
+        return self._lay_out(*_ERRORS.get(error.code, ((), error.message)))
 
     def notice(self, notice: Notice) -> bytes:
         """Encode a notice."""

@@ -124,10 +124,10 @@ class JsonEncoding:
             b'{"jsonrpc":"2.0","id":%b,"result":%b}' % (call.id, result_of(call, result))
         )
 
-    def again(self, count: int, error: Error) -> bytes:
-        """Answer the last calls with an error, because their own answers were never sent."""
-        numbers = self.answered[len(self.answered) - count :]
-        return b"".join([self._error(number, error) for number in numbers])
+    def again(self, errors: Sequence[Error]) -> bytes:
+        """Answer the last calls with an error each, because their own answers were never sent."""
+        numbers = self.answered[len(self.answered) - len(errors) :]
+        return b"".join(map(self._error, numbers, errors))
 
     def _error(self, number: bytes | int | None, error: Error) -> bytes:
         if number is None:

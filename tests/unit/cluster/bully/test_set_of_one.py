@@ -116,3 +116,18 @@ def test_its_data_survives_if_the_empty_nodes_of_its_new_set_start_first() -> No
     nodes.start(2, 3)
     nodes.until(nodes.is_formed)
     assert nodes.ask(3, "use-db d t", "get k")[-1] == "value kept\nok \n"
+
+
+def test_the_default_write_concern_costs_it_nothing() -> None:
+    threads = Threads()
+    node = MemoryNode(FileOplog(MemoryFiles(), 1, threads, durability="disk"))
+    admin = node.admin("create-db d t", "use-db d t")
+    assert admin.ask("write-concern") == "write-concern majority 5000\nok \n"
+    # However long its disk takes, no timer runs and no call fails.
+    threads.hold = True
+    assert admin.ask("set k v\nget k") == ""
+    assert node.timers() == []
+    while threads.busy:
+        threads.run_one()
+    node.settle()
+    assert admin.received() == "ok \nvalue v\nok \n"

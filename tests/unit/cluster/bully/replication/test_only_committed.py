@@ -15,6 +15,8 @@ from tests.support.forwarding_set import until_current
 from tests.support.memory_set import MemorySet
 
 UNKNOWN = "error outcome unknown: this node is no longer primary \n"
+NO_MAJORITY = "error outcome unknown: no majority has confirmed the write \n"
+UNAVAILABLE = "error unavailable: the answer depends on a write that no majority has confirmed \n"
 
 
 MAJORITY = Concern(True, 1000)
@@ -93,7 +95,7 @@ def test_writers_on_a_primary_that_steps_down_are_told_at_once(three: MemorySet)
     while three.nodes[1].node.info.role == "Primary":
         assert writer.received() + alone.received() == ""
         three.run(0.001)
-    assert writer.received() == UNKNOWN * 4
+    assert writer.received() == UNKNOWN * 2 + UNAVAILABLE + UNKNOWN
     assert alone.received() == UNKNOWN
     three.run(3.0)
     three.heal()
@@ -101,7 +103,7 @@ def test_writers_on_a_primary_that_steps_down_are_told_at_once(three: MemorySet)
     assert_all_alike(three)
     # The values that they have, after a full sync.
     assert watcher.received() == "changed a 1\nchanged-version a 0 1\nremoved c\n"
-    assert lister.received() == UNKNOWN
+    assert lister.received() == UNAVAILABLE
     assert lister.ask("keys") == "keys ,$connections,a,b\nok \n"
 
 
@@ -114,7 +116,7 @@ def test_the_order_of_what_a_stepping_down_primary_answers(three: MemorySet) -> 
     while three.nodes[1].node.info.role == "Primary":
         three.run(0.01)
     three.run(0)
-    assert writer.received() == UNKNOWN * 5
+    assert writer.received() == UNKNOWN * 2 + UNAVAILABLE * 2 + UNKNOWN
     assert alone.received() == UNKNOWN
     assert writer.ask("get b") == ""
     three.run(3.0)
@@ -122,7 +124,7 @@ def test_the_order_of_what_a_stepping_down_primary_answers(three: MemorySet) -> 
     three.heal()
     three.run(3.0)
     assert_all_alike(three)
-    assert writer.received() == f"{UNKNOWN}changed a 5\nchanged-version a 1 5\n"
+    assert writer.received() == "value 1\nok \nchanged a 5\nchanged-version a 1 5\n"
 
 
 def test_what_survives_a_failover_is_revealed_on_the_old_primary_as_well(three: MemorySet) -> None:
@@ -133,8 +135,8 @@ def test_what_survives_a_failover_is_revealed_on_the_old_primary_as_well(three: 
     assert writer.ask("set a 2\nset b 2\nget b") == ""
     assert reader.ask("get a") == ""
     three.run(3.0)
-    assert writer.received() == UNKNOWN * 3
-    assert (watcher.received(), reader.received()) == ("", UNKNOWN)
+    assert writer.received() == UNKNOWN * 2 + UNAVAILABLE
+    assert (watcher.received(), reader.received()) == ("", UNAVAILABLE)
     three.heal()
     three.run(3.0)
     assert_all_alike(three)
@@ -255,7 +257,7 @@ def test_nothing_that_anybody_was_told_is_lost(seed: int) -> None:
     keys = user(nodes, 1).ask("keys kept*").split()[1]
     kept = {int(key.removeprefix("kept")) for key in keys.split(",") if key}
     answers = {number: client.received() for number, client in asked}
-    assert set(answers.values()) <= {"", "ok \n" * 2, UNKNOWN * 2}
+    assert set(answers.values()) <= {"", "ok \n" * 2, UNKNOWN * 2, NO_MAJORITY * 2}
     # Only a node that was killed does not answer.
     assert "" not in answers.values() or seed % 4 > 1
     assert {number for number, answer in answers.items() if answer.startswith("ok")} <= kept
@@ -285,7 +287,8 @@ def test_it_is_the_same_over_http_and_websocket(three: MemorySet) -> None:
     three.heal()
     three.run(3.0)
     unknown = "outcome unknown: this node is no longer primary"
-    assert page.taken().decode().endswith(f"empty;{unknown};{unknown}")
+    unavailable = UNAVAILABLE.removeprefix("error ").strip()
+    assert page.taken().decode().endswith(f"empty;{unknown};{unavailable}")
 
 
 def test_who_waits_for_the_disk_when_the_primary_steps_down_is_told_as_well() -> None:
@@ -337,5 +340,4 @@ def test_a_read_that_was_confirmed_never_shows_what_is_not_committed() -> None:
     assert (writer.received(), reader.received()) == ("", "")
     nodes.isolate(1)
     nodes.run(3.0)
-    gone = "error outcome unknown: this node is no longer primary \n"
-    assert (writer.received(), reader.received()) == (gone, gone)
+    assert (writer.received(), reader.received()) == (UNKNOWN, UNAVAILABLE)
