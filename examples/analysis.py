@@ -1,12 +1,13 @@
 """Analyses the visits that pages report, and writes the figures that analysis.html charts.
 
-    python examples/analysis.py [--url http://127.0.0.1:3013]
+    TOKEN=… python examples/analysis.py [--url http://127.0.0.1:3013]
 
 Pages add keys below ``visits/``, which expire. This program watches them, and keeps the key
 ``analysis/figures`` current. It needs pandas.
 """
 
 import argparse
+import os
 import time
 from collections.abc import Iterable
 from contextlib import suppress
@@ -68,8 +69,11 @@ def main() -> None:
     """Read the arguments, and run until Ctrl-C."""
     parser = argparse.ArgumentParser(description="Analyse the visits that pages report.")
     parser.add_argument("--url", default="http://127.0.0.1:3013")
+    url, token = parser.parse_args().url, os.environ.get("TOKEN")
+    if not token:
+        raise SystemExit("Set the variable TOKEN to the token of the database examples.")
     try:
-        with connect(parser.parse_args().url, "examples", token="examples-token") as db:
+        with connect(url, "examples", token=token) as db:
             analyse(db)
     except NuntwistError as error:
         raise SystemExit(f"{error.kind}: {error}") from None

@@ -21,7 +21,7 @@ def main() -> None:
     given = parser.parse_args()
     try:
         with connect(given.url, given.database, token=given.token) as db:
-            db.set(f"online/python/{db.id}", given.name, ephemeral=True)
+            db.set(f"online/python:{db.id}", given.name, ephemeral=True)
             for people in db.watch("online/*", type=str):
                 print("here:", ", ".join(sorted(people.values())), flush=True)
     except NuntwistError as error:

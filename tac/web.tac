@@ -1,8 +1,12 @@
 """A node beside a twisted.web application: ``twistd -ny tac/web.tac``.
 
 ``curl -X POST 127.0.0.1:8080/tea`` votes, and ``curl 127.0.0.1:8080/tea`` shows the count. The
-application reads and writes inside the process. Pages can watch ``votes/*`` on port 3013.
+application reads and writes inside the process. Other clients can watch ``votes/*`` on port 3013,
+with the token that ``POLL_TOKEN`` had at the first start.
 """
+
+import os
+import secrets
 
 from twisted.application import strports
 from twisted.application.service import Application
@@ -50,6 +54,6 @@ node = NodeService(config)
 node.setServiceParent(application)
 
 db = node.database("poll")
-reactor.callWhenRunning(db.create, "poll-token")
+reactor.callWhenRunning(db.create, os.environ.get("POLL_TOKEN") or secrets.token_hex(16))
 site = Site(Votes(db))
 strports.service("tcp:8080:interface=127.0.0.1", site).setServiceParent(application)

@@ -48,7 +48,7 @@ async def lifespan(app: FastAPI) -> AsyncIterator[None]:
     async with connect(
         os.environ.get("BOARD_URL", "http://127.0.0.1:3013"),
         os.environ.get("BOARD_DATABASE", "board"),
-        token=os.environ.get("BOARD_TOKEN", "board-token"),
+        token=os.environ["BOARD_TOKEN"],
     ) as db:
         app.state.db = db
         summary = asyncio.create_task(keep_summary(db))

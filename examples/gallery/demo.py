@@ -6,6 +6,7 @@ figures and visits. It starts ``analysis.py`` if pandas is installed.
 
 from __future__ import annotations
 
+import os
 import random
 import signal
 import subprocess
@@ -37,12 +38,16 @@ It also leads to the console, where you sign in with
     name:      {name}
     password:  {password}
 
+Programs need the token of the databases:
+
+    export TOKEN={token}
+
 Ctrl-C stops the node and removes its data."""
 
 
 def back_end(node: TemporaryNode, database: str) -> Database:
-    """Connect with the token of a database, which is the one that examples/README.md uses."""
-    return connect(node.url, database, token=f"{database}-token")
+    """Connect with the token that all databases of the demo have."""
+    return connect(node.url, database, token=node.token)
 
 
 @contextmanager
@@ -54,7 +59,7 @@ def running(directory: Path) -> Iterator[TemporaryNode]:
         stack.callback(node.kill)
         node.wait_until_ready()
         for name, (rules, first_keys) in DATABASES.items():
-            node.admin.create_database(name, f"{name}-token")
+            node.admin.create_database(name, node.token)
             with back_end(node, name) as db:
                 if name == "examples":
                     # Under the rules, the node would give all these visits the present time.
@@ -65,7 +70,9 @@ def running(directory: Path) -> Iterator[TemporaryNode]:
             feed(db)
         if find_spec("pandas"):
             command = [sys.executable, str(EXAMPLES / "analysis.py"), "--url", node.url]
-            analysis = stack.enter_context(subprocess.Popen(command))
+            analysis = stack.enter_context(
+                subprocess.Popen(command, env={**os.environ, "TOKEN": node.token})
+            )
             stack.callback(analysis.kill)
         yield node
 
@@ -89,7 +96,10 @@ def main() -> None:
         running(Path(directory)) as node,
         back_end(node, "examples") as db,
     ):
-        print(TEXT.format(url=node.url, name=ADMIN, password=node.password), flush=True)
+        print(
+            TEXT.format(url=node.url, name=ADMIN, password=node.password, token=node.token),
+            flush=True,
+        )
         while node.is_running:
             # The user may change the rules or drop the database in the console. The node stays.
             with suppress(NuntwistError):

@@ -130,17 +130,15 @@ db.watch("questions/*", { count: true }, (count) => {
   $("#count").textContent = count === 1 ? "1 question" : `${count} questions`;
 });
 
-// Each open page has an ephemeral key, which the node removes when the page is closed.
+// Each user has one ephemeral key, which the node removes when the page that set it is closed.
 rememberName($("#name"));
 $("#name").onchange = () => {
   const name = $("#name").value.trim() || "Guest";
-  db.set(`online/${db.user}/${db.id}`, name, { ephemeral: true }).catch(report);
+  db.set(`online/${db.user}`, name, { ephemeral: true }).catch(report);
 };
 $("#name").onchange();
 db.watch("online/*", { count: true }, (count) => ($("#here").textContent = `Here now: ${count}`));
-db.watch("online/*", { limit: 30 }, (tabs) => {
-  // A user with several tabs is named once.
-  const names = new Map([...tabs].map(([key, name]) => [key.split("/")[1], name]));
+db.watch("online/*", { limit: 30 }, (names) => {
   const chip = (textContent) => Object.assign(document.createElement("li"), { textContent });
   $("#people").replaceChildren(...[...names.values()].map(chip));
 });

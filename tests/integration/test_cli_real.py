@@ -302,7 +302,7 @@ def test_the_scripts_of_the_page_about_users_do_what_it_says(start: Start, tmp_p
     ended = subprocess.run(
         ["bash", "-euo", "pipefail", "-c", own + "".join(scripts)],
         cwd=tmp_path,
-        env=clean_environment(U=USER, P=PASSWORD),
+        env=clean_environment(U=USER, P=PASSWORD, TOKEN="tok"),
         stdin=subprocess.DEVNULL,
         capture_output=True,
         encoding="utf-8",

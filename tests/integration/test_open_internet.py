@@ -229,7 +229,7 @@ def test_neither_transactions_nor_other_keys_fill_the_database(qa: Scene, name: 
     pairs = [kind(eve.call("transaction", operations=flood[at : at + 2])) for at in (0, 2, 4)]
     assert pairs == [None, None, "rate_limited"]
     assert len(qa.stored(f"{start}*")) == 4
-    for key in ("junk", f"{start}/below", f"online/{eve.user}/for-ever"):
+    for key in ("junk", f"{start}/below", f"online/{eve.user}", f"online/{eve.user}/2"):
         assert kind(eve.call("set", key=key, value="x")) == "forbidden"
     qa.write({f"{start}ann": {"text": "The limit of Eve is not mine."}})
 

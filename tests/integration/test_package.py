@@ -53,8 +53,12 @@ GUIDE_PAGE = """
 import { createElement as element, StrictMode } from "react";
 import { createRoot } from "react-dom/client";
 import { Board } from "./Board";
+import { db } from "./db";
 import { Owners } from "./Owners";
 import { Summary } from "./Summary";
+await db.ready;
+await db.set(`users/${db.user}`, { name: "Ann" });
+await db.set("cards/1", { text: "milk" });
 const parts = [element(Board), element(Summary, { selected: "cards/1" }), element(Owners)];
 createRoot(document.getElementById("root")).render(element(StrictMode, null, ...parts));
 </script>
@@ -189,11 +193,8 @@ def test_the_guides_connection_does_nothing_on_a_server(guide: Path) -> None:
 def test_the_guide_and_the_game_run_on_the_dev_server(
     node: Process, dev_server: str, open_page: Open
 ) -> None:
-    node.admin(
-        "use-db board board-token",
-        'set cards/1 {"text":"milk","votes":0,"owner":"ann"}',
-        'set users/ann {"name":"Ann"}',
-    )
+    (rules,) = blocks(ROOT / "docs/guide/react.md", "toml")
+    create_with_rules(node, "shopping", rules)
     page = open_page(f"{dev_server}/guide/")
     expect(page.locator("p")).to_have_text(["online: 1 of 1 cards. milk"])
     page.get_by_role("button", name="milk: 0").click()

@@ -19,7 +19,7 @@ from tests.support.browser import browser as browser  # a fixture
 from tests.support.browser import expect
 from tests.support.browser import pytestmark as pytestmark
 from tests.support.documents import blocks
-from tests.support.harness import Process
+from tests.support.harness import Process, clean_environment
 from tests.support.ports import free_ports
 from tests.support.replica_set import Nodes
 from tests.support.wire import create_with_rules
@@ -87,7 +87,7 @@ def test_a_live_board(browser: Any, node: Process) -> None:
     expect(two.locator("li")).to_have_count(2)
     expect(one.locator("li")).to_have_count(2)
     two.close()
-    expect(one.locator("#here")).to_have_text("Here: Ann")
+    expect(one.locator("#here")).to_have_text("Here (1): Ann")
 
 
 def test_a_board_from_the_command_line(browser: Any, node: Process) -> None:
@@ -95,7 +95,8 @@ def test_a_board_from_the_command_line(browser: Any, node: Process) -> None:
     assert f"open http://{node.variables['NUN_HTTP_ADDR']}/" in node.log
     page = open_page(browser, node, "readme.html", "Ann")
     address = node.variables["NUN_HTTP_ADDR"]
-    put, events = [shlex.split(line.replace("127.0.0.1:3013", address)) for line in CURL]
+    lines = [line.replace("127.0.0.1:3013", address) for line in CURL]
+    put, events = [shlex.split(line.replace("$TOKEN", "ideas-token")) for line in lines]
     done = subprocess.run([*put, "-sS", "-i"], capture_output=True, text=True, timeout=60)
     assert "200 OK" in done.stdout
     expect(page.locator("li")).to_have_text("by curl: 0 votes")
@@ -113,7 +114,7 @@ def test_a_board_from_the_command_line(browser: Any, node: Process) -> None:
 def test_the_guide_to_queries(browser: Any, node: Process) -> None:
     """Its scripts run one after the other, and print what their comments say."""
     guide = ROOT / "docs/guide/queries.md"
-    page = open_page(browser, node, "nuntwist.d.ts")
+    page = open_page(browser, node, "nuntwist.d.ts", "board-token")
     script = "window.printed = []; console.log = (value) => printed.push(value);"
     expected = []
     for block in blocks(guide, "js"):
@@ -124,6 +125,7 @@ def test_the_guide_to_queries(browser: Any, node: Process) -> None:
     expect(page).to_have_title("done")
     assert page.evaluate("printed") == expected
     (line,) = blocks(guide, "sh")
+    line = line.replace("$TOKEN", "board-token")
     command = shlex.split(line.replace("127.0.0.1:3013", node.variables["NUN_HTTP_ADDR"]))
     done = subprocess.run([*command, "-sS"], capture_output=True, check=True, timeout=60)
     assert [one["key"] for one in json.loads(done.stdout)["entries"]] == ["questions/c"]
@@ -137,7 +139,8 @@ def test_pandas_analyses_the_visits_of_pages(browser: Any, node: Process) -> Non
     expect(one.get_by_role("status")).to_contain_text("Start the analysis")
     node.post("use-db examples examples-token; set visits/very/wrong 7")
     url = f"http://{node.variables['NUN_HTTP_ADDR']}"
-    with subprocess.Popen([sys.executable, ROOT / "examples/analysis.py", "--url", url]) as program:
+    command = [sys.executable, str(ROOT / "examples/analysis.py"), "--url", url]
+    with subprocess.Popen(command, env=clean_environment(TOKEN="examples-token")) as program:
         try:
             expect(one.locator("#visits")).to_have_text("1")
             open_page(browser, node, "analysis.html").get_by_role("button").click()

@@ -42,7 +42,7 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 def test_a_program_prints_what_the_guide_says(name: str, url: str, tmp_path: Path) -> None:
     text = programs()[name].replace("http://127.0.0.1:3013", url)
     (tmp_path / name).write_text(text.replace('"nun", "nun-pwd"', f"{USER!r}, {PASSWORD!r}"))
-    assert python(tmp_path, name).splitlines() == re.findall(r"# → (.*)", text)
+    assert python(tmp_path, name, TOKEN="board-token").splitlines() == re.findall(r"# → (.*)", text)
 
 
 def test_the_test_of_the_guide_passes(tmp_path: Path) -> None:

@@ -39,11 +39,11 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
 class Background:
     """A program that goes on until the test ends."""
 
-    def __init__(self, command: list[str]) -> None:
+    def __init__(self, command: list[str], **variables: str) -> None:
         self.child = subprocess.Popen(
             command,
             cwd=ROOT,
-            env=clean_environment(),
+            env=clean_environment(**variables),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             text=True,
@@ -92,7 +92,9 @@ def run(line: str, node: Process) -> str:
 @pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
 @pytest.mark.smoke
 def test_the_first_session(node: Process) -> None:
-    create, watch, vote, write, listing = session_lines()
+    choose, *lines = session_lines()
+    token = subprocess.check_output(["sh", "-c", f'{choose}; echo "$TOKEN"'], text=True).strip()
+    create, watch, vote, write, listing = (line.replace("$TOKEN", token) for line in lines)
     assert "create-db success" in run(create, node)
     with Background(here(watch, node)) as watcher:
         assert watcher.line() == "value <Empty>\n"
@@ -110,9 +112,10 @@ def test_the_python_program_shows_each_vote(node: Process, tmp_path: Path) -> No
     (tmp_path / "rules.toml").write_text(BOARD_RULES)
     (program,) = re.findall(r"^```python\n(.*?)^```", README, re.MULTILINE | re.DOTALL)
     url = f"http://127.0.0.1:{node.address('HTTP')[1]}"
-    run(create.replace("rules.toml", str(tmp_path / "rules.toml")), node)
+    said = run(create.replace("rules.toml", str(tmp_path / "rules.toml")), node)
+    token = said.partition("\nToken ")[2].strip()
     command = [sys.executable, "-u", "-c", program.replace("http://127.0.0.1:3013", url)]
-    with Background(command) as board, connect(url, "ideas") as db:
+    with Background(command, TOKEN=token) as board, connect(url, "ideas") as db:
         assert board.line() == "{'from Python': 0}\n"
         (key,) = db.query("cards/*")
         db.set(f"{key.replace('cards', 'votes')}/{db.user}", True)

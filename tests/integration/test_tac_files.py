@@ -28,7 +28,7 @@ def running(name: str, directory: Path, nodes: int = 1) -> Iterator[dict[int, tu
     ports = dict(zip(named, free_ports(len(named)), strict=True))
     (directory / name).write_text(PORT.sub(lambda found: str(ports[int(found[0])]), text))
     process = Launcher(directory)
-    process.spawn([*TWISTD, "-ny", name], clean_environment())
+    process.spawn([*TWISTD, "-ny", name], clean_environment(POLL_TOKEN="poll-token"))
     try:
         process.wait_for_start(lambda: process.log.count("is ready") == nodes)
         yield {port: ("127.0.0.1", free) for port, free in ports.items()}

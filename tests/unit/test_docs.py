@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import tomllib
 from pathlib import Path
 
 import jwt
@@ -157,7 +158,7 @@ def test_the_recipes_of_the_rules_work() -> None:
         (ann, "notes/1", "Bye", False),
         (ann, "posts/1", {"text": "a"}, True),
         (bob, "posts/1", {"text": "b"}, False),
-        (ann, "ideas/1", {}, True),
+        (ann, "ideas/1", {"text": "a"}, True),
         (bob, "votes/1/signed:bob", True, True),
         (bob, "votes/1/signed:bob", True, False),
         (bob, f"members/{room}/signed:bob/code", True, False),
@@ -167,8 +168,63 @@ def test_the_recipes_of_the_rules_work() -> None:
         (bob, f"messages/{room}/1", "hi", True),
     ]:
         assert ("version" in page.call("set", key=key, value=value)) == is_allowed, key
-    assert site.value("ideas/1") == {"votes": 1}
-    assert "version" in ann.call("set", key="online/signed:ann/1", value="Ann", ephemeral=True)
+    assert site.value("ideas/1") == {"text": "a", "votes": 1}
+    assert "version" in ann.call("set", key="online/signed:ann", value="Ann", ephemeral=True)
+
+
+RULES = {
+    **{
+        str(path.relative_to(ROOT)): path.read_text()
+        for path in ROOT.glob("examples/**/rules.toml")
+    },
+    **{
+        f"{page.relative_to(ROOT)}-{number}": block
+        for page in PAGES
+        for number, block in enumerate(blocks(page, "toml"))
+        if "[keys." in block
+    },
+}
+
+
+@pytest.mark.parametrize("name", RULES)
+def test_the_published_rules_bound_what_a_visitor_writes(name: str) -> None:
+    for template, settings in tomllib.loads(RULES[name])["keys"].items():
+        if settings.keys() & {"write", "create", "update", "publish"}:
+            assert {"schema", "rate", "max_bytes"} <= settings.keys(), template
+        if "counts" in settings:
+            # Each change of a count writes the whole value to the log.
+            size = str(settings["max_bytes"])
+            assert int(size.removesuffix("KiB")) << (10 * size.endswith("KiB")) <= 2048, template
+        if template.startswith("online/"):
+            assert template == "online/{user}"
+
+
+PRINTED_SECRET = re.compile(
+    r"""
+    create-db\ .*-t\ [a-z]
+    | token(?:=|:\ )["'][\w-]+["']
+    | create_(?:database|user)\(.*-token"
+    | Bearer\ [a-z]+-token
+    | NUN_PWD=['"]?\w
+    """,
+    re.VERBOSE,
+)
+SOURCES = [
+    path
+    for pattern in ("examples/*.*", "examples/*/*.*", "examples/*/src/*", "tac/*.tac")
+    for path in ROOT.glob(pattern)
+    if path.suffix in {".py", ".js", ".ts", ".tsx", ".html", ".tac"}
+]
+
+
+def test_no_command_or_program_to_paste_has_a_fixed_secret() -> None:
+    found = [
+        f"{path.relative_to(ROOT)}: {line}"
+        for path in (*PAGES, *SOURCES)
+        for line in path.read_text().splitlines()
+        if PRINTED_SECRET.search(line)
+    ]
+    assert found == []
 
 
 def rows(page: Path, heading: str) -> dict[str, str]:
