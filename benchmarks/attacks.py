@@ -177,7 +177,7 @@ def _bounds(bench: Bench) -> Iterator[Row]:
     with _board(bench, title, 20) as board:
         callers, outcomes = attacks.fill_memory(board.connect, WATCH_MEMORY)
         with attacks.reading(callers):
-            logins = {
+            logins: dict[str, Callable[[], Caller]] = {
                 "admin": board.admin,
                 "token": partial(board.connect, HONEST, token=TOKEN.decode()),
                 "visitor": partial(board.connect, HONEST),

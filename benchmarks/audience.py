@@ -250,11 +250,16 @@ class Page:
         return {"key": f"online/{self.user}", "value": f"Guest {self.number}", "ephemeral": True}
 
     def _renew(self) -> None:
-        asked = self._asked
+        connection = self._socket
+
+        def again() -> None:
+            # A later connection renews the key by itself.
+            if self._socket is connection:
+                self._renew()
 
         def answered(answer: Any) -> None:
             if "error" in answer:
-                self._audience.later(RENEW, lambda: asked is self._asked and self._renew())
+                self._audience.later(RENEW, again)
             else:
                 self._count_down()
 

@@ -159,7 +159,7 @@ class Caller:
 class Connect(Protocol):
     """Connects a client to the attacked node, and logs it in. The caller of an attack closes it."""
 
-    def __call__(self, source: str, **login: str) -> Caller: ...
+    def __call__(self, source: str, /, **login: str) -> Caller: ...
 
 
 def answer_pings(callers: Sequence[Caller], patience: float = 0.0) -> None:
