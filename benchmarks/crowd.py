@@ -8,6 +8,7 @@ figures that it has reached by then: a wait that has not ended counts as long as
 from __future__ import annotations
 
 import contextlib
+import itertools
 import random
 import re
 import signal
@@ -334,12 +335,12 @@ def _idle_watchers(
             audience.run(30, audience.is_current)
             if not audience.is_current():
                 raise ServerError(f"only {len(audience.current)} of {count} pages could watch")
-            votes = ((page, CARDS - 1 - turn) for turn in range(TOP) for page in audience.pages)
+            votes = itertools.product(range(CARDS - TOP, CARDS), audience.pages)
             players.append((node, partial(_single_votes, audience, votes)))
         return Row(f"crowd-idle-{name}", title, "ms", *bench.turns(players))
 
 
-def _single_votes(audience: Audience, votes: Iterator[tuple[Page, int]]) -> float:
+def _single_votes(audience: Audience, votes: Iterator[tuple[int, Page]]) -> float:
     """Let some pages vote, one at a time; return the median milliseconds until all have heard."""
     unaware: set[Page] = set()
 
@@ -351,9 +352,12 @@ def _single_votes(audience: Audience, votes: Iterator[tuple[Page, int]]) -> floa
     times = []
     for _ in range(5):
         audience.run(QUIET)
+        card, page = next(votes)
         unaware.update(audience.pages)
         begin = time.monotonic()
-        _cast(*next(votes), lambda _: None)
+        _cast(page, card, lambda _: None)
         audience.run(10, lambda: not unaware)
+        if unaware:
+            raise ServerError(f"{len(unaware)} idle watchers have not heard of a vote in 10 s")
         times.append(time.monotonic() - begin)
     return statistics.median(times) * 1000

@@ -180,12 +180,15 @@ def test_others_can_watch_after_visitors_have_filled_the_memory(board: Board) ->
 
 
 def test_refused_patches_use_up_the_upload_of_their_sender(board: Board) -> None:
+    # At this rate, the bytes of one card take most of a minute to return.
+    board.admin().result("set_rules", text=f'auth.upload = "1MiB/day"\n{BOARD_RULES}')
     visitor = board.connect(HOSTILE)
     with board.unharmed():
         outcomes = attacks.merge_large_patches(visitor, 3)
         assert outcomes["too_large"]
         assert set(outcomes) <= {"too_large", "rate_limited"}
-        assert "rate_limited" in outcomes + attacks.vote_for_all(visitor, 1)
+        card = {"key": "cards/" + "x" * 250, "value": {"text": "x" * 450}}
+        assert visitor.attempt([("set", card)]) == {"rate_limited": 1}
 
 
 def test_logins_with_a_malformed_token_are_throttled_and_hardly_logged(board: Board) -> None:
