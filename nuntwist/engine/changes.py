@@ -6,7 +6,7 @@ its watches and with the present position, so a transaction is whole at each pos
 lack the same changes share one message.
 
 A pass over many sessions runs in slices, after the passes that have just begun. Then the topic
-*rests* for twice as long as the pass took, and the changes of that time are merged into the next
+*rests* for at least twice as long as the pass took, and the changes of that time are merged into the next
 pass. So a large audience takes a bounded share of the node, and delays no small one. A writer that
 watches is served alone before its answer.
 
@@ -41,7 +41,9 @@ from nuntwist.values import KEY, VALUE, Op
 SLICE: Final = 256
 """Sessions or windows that a pass visits before other passes get their turn."""
 REST: Final = 2.0
-"""How long a source rests after a pass, as a multiple of the time of that pass."""
+BUSY_REST: Final = 5.0
+"""How long a source rests after a pass, as a multiple of the time of that pass; and how long while
+many requests wait."""
 SHORTEST_REST: Final = 0.002
 """Seconds below which a rest is not worth a timer."""
 HELD_COST: Final = 4.0
@@ -49,6 +51,9 @@ HELD_COST: Final = 4.0
 because it waits for the log."""
 LONGEST_LIVE: Final = 256 << 10
 """Bytes of changed keys and values in one message of a pass."""
+CACHED_ENTRIES: Final = 256
+CACHED_BYTES: Final = 2 << 10
+"""Encoded entries that are kept for the next messages, and the bytes of each."""
 FEW_WINDOWS: Final = 16
 FEW_TOPICS: Final = 256
 """The windows, and the keys and patterns, of one session that a pass looks at."""
@@ -122,6 +127,7 @@ class Changes:
         self.catch_up = CatchUp(self.notifications, scheduler, delivery, subscriptions, counters)
         self._long_passes: deque[_Pass] = deque()
         self._private_until = -math.inf
+        self._entries: dict[bytes, tuple[Op, bytes]] = {}
 
     # -- one session -------------------------------------------------------------------------
 
@@ -213,7 +219,8 @@ class Changes:
             if one.cost * REST < SHORTEST_REST:
                 self._tracker.rested(source)
             else:
-                scheduler.call_later(one.cost * REST, self._end_rest, source)
+                rest = BUSY_REST if scheduler.is_busy else REST
+                scheduler.call_later(one.cost * rest, self._end_rest, source)
         return one.done - before if isinstance(source, Topic) else 0
 
     def _end_rest(self, source: Source) -> None:
@@ -347,6 +354,18 @@ class Changes:
         text = b""
         if changed or windows:
             assert client.audience is not None
-            entries = map(encode_entry, changed.values())
+            entries = map(self._encoded, changed.values())
             text = self.notifications.changes(client.audience, entries, windows)
         return _Message(text, self._tracker.sequence, [])
+
+    def _encoded(self, op: Op) -> bytes:
+        """Encode an entry. In a vote, the messages of all writers have nearly the same ones."""
+        cached = self._entries.get(op[KEY])
+        if cached is not None and cached[0] is op:
+            return cached[1]
+        text = encode_entry(op)
+        if len(text) <= CACHED_BYTES:
+            if len(self._entries) >= CACHED_ENTRIES:
+                self._entries.clear()
+            self._entries[op[KEY]] = op, text
+        return text

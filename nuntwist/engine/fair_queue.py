@@ -31,13 +31,14 @@ class FairQueue:
     :ivar addresses: a heap of the addresses with a task that may run; empty if there is none.
     :ivar size: how many tasks wait, including those of paused accounts.
     :ivar paused: the accounts that wait for :meth:`unpause`.
+    :ivar paused_size: how many tasks these had when they were paused.
     """
 
     def __init__(self) -> None:
         self.addresses: list[tuple[float, int, Usage]] = []
         self._accounts: dict[Usage, list[tuple[float, int, Account]]] = {}
         self._numbers = count()
-        self.size = 0
+        self.size = self.paused_size = 0
         self.paused: list[Account] = []
 
     def add(self, account: Account, task: Task, now: float) -> None:
@@ -67,6 +68,7 @@ class FairQueue:
                     del self._accounts[address]
             if is_paused:
                 self.paused.append(account)
+                self.paused_size += len(tasks)
                 continue
             self.size -= 1
             if len(tasks) == 1:
@@ -76,7 +78,7 @@ class FairQueue:
 
     def unpause(self) -> None:
         """Let the tasks of all paused accounts run again."""
-        paused, self.paused = self.paused, []
+        paused, self.paused, self.paused_size = self.paused, [], 0
         for account in paused:
             self._list(account)
 

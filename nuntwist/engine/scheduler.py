@@ -5,9 +5,10 @@ A *turn* is one round of the reactor. Input runs at once until the turn has last
 turn, each queue gets its own slice of time, so none of them can starve another:
 
 1. Clients with a token, the admin and other nodes: first come, first served.
-2. Visitors: by least time used (:mod:`nuntwist.engine.fair_queue`).
-3. Callers that have not logged in: likewise. While visitors wait, their slice is short, so that
-   thousands who return after a restart are let in no faster than they can be served.
+2. Visitors, and callers that have not logged in: by least time used
+   (:mod:`nuntwist.engine.fair_queue`).
+3. WebSocket handshakes: likewise. While the other queues are long, one handshake runs in a
+   turn. So thousands who return after a restart are let in no faster than they can be served.
 
 An account that has recently used much time is *heavy*. While others are active, all heavy accounts
 together get ``HEAVY_SHARE`` of the time: after their work they all pause. The order alone would not
@@ -29,12 +30,20 @@ from twisted.logger import Logger
 from nuntwist.access.login_throttle import address_of
 from nuntwist.counters import Counters
 from nuntwist.engine.fair_queue import FairQueue
-from nuntwist.sessions.accounts import HALF_LIFE, Account, Accounts, Task, level_above_now
+from nuntwist.sessions.accounts import (
+    HALF_LIFE,
+    HANDSHAKES,
+    NOT_LOGGED_IN,
+    Account,
+    Accounts,
+    Task,
+    level_above_now,
+)
 from nuntwist.sessions.session import Session
 
 NO_TURN: Final = math.inf
-NEWCOMERS_SLICE: Final = 0.25
-"""The slice of the callers that have not logged in while visitors wait, in turns."""
+SHORT_QUEUE: Final = 32
+"""Requests that may wait before the node counts as busy."""
 HEAVY_SHARE: Final = 0.4
 ACTIVE_SECONDS: Final = 1.0
 """For how long after its last request a client counts as active."""
@@ -83,7 +92,7 @@ class Scheduler:
         self._call_at_end = call_at_end or partial(call_later, 0.0)
         self._end_turn, self._commit, self._resume = end_turn, commit, resume
         self._trusted: deque[tuple[Task, float]] = deque()
-        self._visitors, self._newcomers = FairQueue(), FairQueue()
+        self._visitors, self._handshakes = FairQueue(), FairQueue()
         self._slices = Cooperator(
             terminationPredicateFactory=lambda: lambda: True,
             scheduler=lambda call: call_later(0.0, call),
@@ -111,6 +120,12 @@ class Scheduler:
         return self.seconds() > self.deadline
 
     @property
+    def is_busy(self) -> bool:
+        """Whether many requests wait now. Those of heavy accounts that pause do not count."""
+        visitors = self._visitors
+        return len(self._trusted) + visitors.size - visitors.paused_size > SHORT_QUEUE
+
+    @property
     def is_overloaded(self) -> bool:
         """Whether ordinary requests have recently waited for over ``OVERLOAD_SECONDS``."""
         return self.seconds() < self._overloaded_at + CALM_SECONDS
@@ -133,8 +148,8 @@ class Scheduler:
             client.account = self.accounts.of(client.address)
         else:
             client.account = self.accounts.of(client.address, (database.number, principal.user))
-        # Whoever has logged in pays for that, and not the other newcomers at its address.
-        if self._payer is not None and self._payer.is_newcomer and database is not None:
+        # Whoever has logged in pays for that, and not the other callers at its address.
+        if self._payer is not None and self._payer.user is NOT_LOGGED_IN and database is not None:
             self._payer = client.account
 
     def is_heavy(self, account: Account | None) -> bool:
@@ -190,7 +205,7 @@ class Scheduler:
         :return: False if it has not run; then queue it.
         """
         if account is not self.running:
-            queue = self._newcomers if account.is_newcomer else self._visitors
+            queue = self._handshakes if account.user is HANDSHAKES else self._visitors
             if queue.addresses or account.tasks:
                 return False
             now = self.seconds()
@@ -201,6 +216,14 @@ class Scheduler:
                 return True
         task(*arguments)
         return True
+
+    def admit(self, peer: str, handshake: Task) -> None:
+        """Run the handshake of a WebSocket at once, or in its turn if the node is busy."""
+        account = self.accounts.of(address_of(peer), HANDSHAKES)
+        if self.is_busy and account is not self.running:
+            self.submit(account, handshake)
+        else:
+            self.run_soon(account, handshake)
 
     def run_soon(self, account: Account | None, task: Task) -> None:
         """Run a task at once if nothing has the right to go first; otherwise queue it."""
@@ -216,7 +239,7 @@ class Scheduler:
         if account is None:
             self._trusted.append((task, self.seconds()))
         else:
-            queue = self._newcomers if account.is_newcomer else self._visitors
+            queue = self._handshakes if account.user is HANDSHAKES else self._visitors
             queue.add(account, task, self.seconds())
         self.open_turn()
 
@@ -260,15 +283,15 @@ class Scheduler:
 
     def _close_turn(self) -> None:
         self.deadline = NO_TURN
-        visitors, newcomers = self._visitors, self._newcomers
-        if self._end_turn() or self._trusted or visitors.addresses or newcomers.addresses:
+        visitors, handshakes = self._visitors, self._handshakes
+        if self._end_turn() or self._trusted or visitors.addresses or handshakes.addresses:
             self.open_turn()
             if self._trusted:
                 self._run_trusted()
             if visitors.addresses:
-                self._run_fairly(visitors, 1.0)
-            if newcomers.addresses:
-                self._run_fairly(newcomers, NEWCOMERS_SLICE if visitors.addresses else 1.0)
+                self._run_fairly(visitors, visitors.size)
+            if handshakes.addresses:
+                self._run_fairly(handshakes, 1 if self.is_busy else handshakes.size)
 
     def _run_trusted(self) -> None:
         now = self.trusted_at = self.seconds()
@@ -280,10 +303,10 @@ class Scheduler:
             if self.turn_is_over():
                 break
 
-    def _run_fairly(self, queue: FairQueue, turns: float) -> None:
+    def _run_fairly(self, queue: FairQueue, most: int) -> None:
         self._commit()
-        self.deadline = self.seconds() + turns * self.turn_seconds
-        for _ in range(queue.size):
+        self.deadline = self.seconds() + self.turn_seconds
+        for _ in range(most):
             if (taken := queue.take(self._must_pause)) is None:
                 break
             account, task, since = taken
@@ -313,7 +336,7 @@ class Scheduler:
     def _end_pause(self) -> None:
         self._is_unpausing = False
         self._visitors.unpause()
-        self._newcomers.unpause()
+        self._handshakes.unpause()
         self.open_turn()
 
     def _note_wait(self, seconds: float) -> None:

@@ -53,6 +53,8 @@ MANY_EVENTS = 32
 READ_SECONDS = 0.02
 """With more events than ``MANY_EVENTS``, an iteration reads for this long, and postpones the other
 clients. Thousands of handshakes or disconnections at once would otherwise stop the heartbeats."""
+EVENT_SECONDS = 8e-6
+"""It reads at least this long for each event, because epoll reports all of them each time."""
 _READABLE = 1
 """``select.EPOLLIN``, a name that exists only on Linux."""
 
@@ -300,7 +302,8 @@ class FastLoop:
         first, so that one request does not wait for a burst of thousands."""
         selectables, earlier = self._reactor._selectables, self._postponed
         late: list[int] = []
-        deadline = monotonic() + READ_SECONDS
+        seconds = max(READ_SECONDS, len(events) * EVENT_SECONDS)
+        deadline = monotonic() + seconds
         for descriptor, event in events.items():
             if descriptor not in earlier:
                 if monotonic() > deadline and _is_client(selectables.get(descriptor)):
@@ -308,7 +311,7 @@ class FastLoop:
                 else:
                     yield descriptor, event
         waiting = (descriptor for descriptor in earlier if descriptor in events)
-        deadline = monotonic() + READ_SECONDS
+        deadline = monotonic() + seconds
         for descriptor in waiting:
             yield descriptor, events[descriptor]
             if monotonic() > deadline:

@@ -166,6 +166,22 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
 
     # -- the handshake -------------------------------------------------------------------------
 
+    def _queue_handshake(self, data: bytes) -> None:
+        """Let the scheduler decide when the request is read. The connection is still read
+        meanwhile, so that a client which gives up costs no handshake."""
+        is_queued, self._pending = bool(self._pending), self._pending + data
+        if is_queued:
+            self.transport.pauseProducing()
+        else:
+            self.factory.pipeline.scheduler.admit(peer_name(self.transport), self._shake_hands)
+
+    def _shake_hands(self) -> None:
+        data, self._pending = self._pending, b""
+        if data:
+            self.transport.resumeProducing()
+            if frames := self._read_handshake(data):
+                self.dataReceived(frames)
+
     def _read_handshake(self, data: bytes) -> bytes:
         """Give Autobahn the request for the upgrade, and only that.
 
@@ -246,9 +262,8 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
         """Take small text frames in one go; return the rest to Autobahn."""
         self._is_alive = True
         if self.client is None:
-            data = self._read_handshake(data)
-            if not data:
-                return
+            self._queue_handshake(data)
+            return
         if self._pending:
             data = self._pending + data
             self._pending = b""
@@ -256,7 +271,7 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
         if self._is_feeding:
             self._pending = data
             self.transport.pauseProducing()
-        elif client is None or client.account is None or client.closed:
+        elif client.account is None or client.closed:
             self._take(data)
         elif not self.factory.pipeline.scheduler.run_now(client.account, self._take, data):
             self._keep(data)
@@ -395,6 +410,10 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
     # -- timeouts ------------------------------------------------------------------------------
 
     def timed_out(self) -> str | None:
+        if self.client is None and self._pending:
+            # The node is late, not the client.
+            self._policy.handshakes.start(self)
+            return None
         if self.client is None:
             self.abort("handshake")
             return peer_name(self.transport)

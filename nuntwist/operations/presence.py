@@ -28,7 +28,7 @@ NODE_SECONDS: Final = 10.0
 """What is added to the grace time for the sessions of a node that cannot be reached."""
 SWEEP_SECONDS: Final = 1.0
 SLICE: Final = 2_000
-END_COST: Final = 100
+END_COST: Final = 400
 """Owners that are checked in one step, and how many checks ending one owner counts for."""
 
 
@@ -54,6 +54,7 @@ class Presence:
         self._address = address
         self._grace = pipeline.limits.presence_grace
         self._reachable = reachable
+        # The connected sessions, by the owner of their ephemeral keys.
         self._connected: dict[bytes, Session] = {}
         self._seen: dict[bytes, float] = {}
         self._timer: IDelayedCall | None = None
@@ -85,11 +86,11 @@ class Presence:
         # The secret name lets others go on with the session, so only its hash is kept. The hash is
         # the public name: every node and the client derive the same, and nobody else can claim it.
         name = sha256(secret).hexdigest()[:32].encode() if secret else b""
-        if self._connected.get(client.name) is client:
-            del self._connected[client.name]
+        if self._connected.get(client.owner) is client:
+            del self._connected[client.owner]
         client.name, client.owner = name, name + b"@" + self._address
         if name:
-            before, self._connected[name] = self._connected.get(name), client
+            before, self._connected[client.owner] = self._connected.get(client.owner), client
             if before is not None:
                 # The new connection repeats the writes that still wait here.
                 before.backlog.clear()
@@ -97,9 +98,9 @@ class Presence:
 
     def _left(self, client: Session) -> None:
         """A session has disconnected."""
-        if self._connected.get(client.name) is not client:
+        if self._connected.get(client.owner) is not client:
             return
-        del self._connected[client.name]
+        del self._connected[client.owner]
         for database in tuple(self._catalogue.by_id.values()):
             if client.owner in database.lifetimes.by_owner:
                 self._seen[client.owner] = self._pipeline.scheduler.seconds()
@@ -118,9 +119,11 @@ class Presence:
         """End the owners that have been gone for their grace time. This runs in slices, because
         thousands may have gone together."""
         now, reachable = self._pipeline.scheduler.seconds(), self._reachable()
-        databases = self._catalogue.by_id.values()
+        # Most owners are connected here, and a set difference finds the others quickly.
         owners = [
-            (database, owner) for database in databases for owner in database.lifetimes.by_owner
+            (database, owner)
+            for database in self._catalogue.by_id.values()
+            for owner in sorted(database.lifetimes.by_owner.keys() - self._connected.keys())
         ]
         earlier, self._seen, work = self._seen, {}, 0
         for database, owner in owners:
@@ -130,9 +133,9 @@ class Presence:
             if self._has_stopped:
                 return
             work += 1
-            name, _, node = owner.partition(b"@")
+            node = owner.partition(b"@")[2]
             if node == self._address:
-                is_alive, grace = name in self._connected, self._grace
+                is_alive, grace = owner in self._connected, self._grace
             elif reachable is not None:
                 is_alive, grace = node in reachable, self._grace + NODE_SECONDS
             else:

@@ -24,6 +24,8 @@ REMEMBERED: Final = 50_000
 """Addresses, and accounts, that are kept. The one whose last login is oldest is dropped first."""
 NOT_LOGGED_IN: Final = "not logged in"
 """The user of the account that the callers of an address share until they have logged in."""
+HANDSHAKES: Final = "handshakes"
+"""The user of the account that pays for the WebSocket handshakes of an address."""
 
 Task: TypeAlias = Callable[[], object]
 
@@ -56,15 +58,15 @@ class Account(Usage):
 
     :ivar name: the address, for logs.
     :ivar address: the usage of all accounts at that address together.
-    :ivar is_newcomer: whether it is the account of the callers that have not logged in.
+    :ivar user: the database and the user, or one of the two names above.
     :ivar tasks: its work that waits, each with the time since when; None while nothing waits.
     """
 
-    __slots__ = ("address", "is_newcomer", "name", "tasks")
+    __slots__ = ("address", "name", "tasks", "user")
 
-    def __init__(self, name: str, address: Usage, is_newcomer: bool) -> None:
+    def __init__(self, name: str, address: Usage, user: Hashable) -> None:
         super().__init__()
-        self.name, self.address, self.is_newcomer = name, address, is_newcomer
+        self.name, self.address, self.user = name, address, user
         self.tasks: deque[tuple[Task, float]] | None = None
 
 
@@ -80,6 +82,6 @@ class Accounts:
         account = self._accounts.get((address, user))
         if account is None:
             usage = self._addresses.get(address) or Usage()
-            account = Account(address, usage, user is NOT_LOGGED_IN)
+            account = Account(address, usage, user)
         self._addresses[address], self._accounts[address, user] = account.address, account
         return account

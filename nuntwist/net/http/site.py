@@ -305,7 +305,9 @@ class HttpConnection(HTTPChannel):
         # A proxy may ask for the upgrade on a connection that it has used before.
         is_idle = not (self.requests or self._input or self._buffer)
         if is_idle and _FOR_PAGES.match(data) and self.site.frames is not None:
-            self._hand_over(self.site.frames.buildProtocol(None), data)
+            # The connection is still read, so that a client which gives up costs no handshake.
+            self._input, self._is_queued = data, True
+            self.site.pipeline.scheduler.admit(peer_name(self.transport), self._hand_over)
             return
         if not self._has_begun and data.startswith(TLS_RECORD):
             self._policy.report(
@@ -319,12 +321,14 @@ class HttpConnection(HTTPChannel):
             self._networkProducer.pauseProducing()
         self._parse()
 
-    def _hand_over(self, protocol: Any, data: bytes) -> None:
+    def _hand_over(self) -> None:
         """Let a WebSocket protocol take over the connection, from its first byte on."""
-        transport = self.transport
-        self._policy.forget(self)
-        self._networkProducer.unregisterProducer()
-        switch_protocol(transport, protocol, data)
+        data, self._input, transport = self._input, b"", self.transport
+        if data and not self.is_closing:
+            self._policy.forget(self)
+            self._networkProducer.resumeProducing()
+            self._networkProducer.unregisterProducer()
+            switch_protocol(transport, self.site.frames.buildProtocol(None), data)
 
     def _parse(self) -> None:
         """Parse the input now if the scheduler allows it; otherwise stop reading until it does."""

@@ -42,6 +42,7 @@ class FreshSessions:
         self._is_reading = False
         for client in clients:
             client.waiting = False
-            if not client.closed and (client.backlog or client.ending):
+            # Its input may also wait in its transport, so an empty backlog says nothing.
+            if not client.closed:
                 self._pipeline.scheduler.enqueue(client)
         self._read()
