@@ -6,9 +6,9 @@ its watches and with the present position, so a transaction is whole at each pos
 lack the same changes share one message.
 
 A pass over many sessions runs in slices, after the passes that have just begun. Then the topic
-*rests* for at least twice as long as the pass took, and the changes of that time are merged into the next
-pass. So a large audience takes a bounded share of the node, and delays no small one. A writer that
-watches is served alone before its answer.
+*rests* for at least twice as long as the pass took, and the changes of that time are merged into
+the next pass. So a large audience takes a bounded share of the node, and delays no small one. A
+writer that watches is served alone before its answer.
 
 Work for few sessions, such as refreshing a window of their own, is charged to them. A pass does
 only a bounded amount of it; beyond that, and if a session reads slowly, the session falls behind
@@ -51,9 +51,6 @@ HELD_COST: Final = 4.0
 because it waits for the log."""
 LONGEST_LIVE: Final = 256 << 10
 """Bytes of changed keys and values in one message of a pass."""
-CACHED_ENTRIES: Final = 256
-CACHED_BYTES: Final = 2 << 10
-"""Encoded entries that are kept for the next messages, and the bytes of each."""
 FEW_WINDOWS: Final = 16
 FEW_TOPICS: Final = 256
 """The windows, and the keys and patterns, of one session that a pass looks at."""
@@ -127,7 +124,6 @@ class Changes:
         self.catch_up = CatchUp(self.notifications, scheduler, delivery, subscriptions, counters)
         self._long_passes: deque[_Pass] = deque()
         self._private_until = -math.inf
-        self._entries: dict[bytes, tuple[Op, bytes]] = {}
 
     # -- one session -------------------------------------------------------------------------
 
@@ -354,18 +350,6 @@ class Changes:
         text = b""
         if changed or windows:
             assert client.audience is not None
-            entries = map(self._encoded, changed.values())
+            entries = map(encode_entry, changed.values())
             text = self.notifications.changes(client.audience, entries, windows)
         return _Message(text, self._tracker.sequence, [])
-
-    def _encoded(self, op: Op) -> bytes:
-        """Encode an entry. In a vote, the messages of all writers have nearly the same ones."""
-        cached = self._entries.get(op[KEY])
-        if cached is not None and cached[0] is op:
-            return cached[1]
-        text = encode_entry(op)
-        if len(text) <= CACHED_BYTES:
-            if len(self._entries) >= CACHED_ENTRIES:
-                self._entries.clear()
-            self._entries[op[KEY]] = op, text
-        return text

@@ -184,6 +184,9 @@ class Scheduler:
         if seconds > 0.0:
             self._add(account, seconds, now)
         if not self._is_heavy(account, now):
+            if account.user is HANDSHAKES:
+                # A visitor must not have to pause for its own handshake.
+                return
             if account is not self._last_light:
                 self._last_light, self._other_light_at = account, self._light_at
             self._light_at = now

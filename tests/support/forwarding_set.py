@@ -88,7 +88,7 @@ def run(
     opened: list[int] = []
     executor.run("x", Forward(0, 0, 0, 0, ()), lambda session, *_: opened.append(session))
     message = Forward(0, opened[0], 1, 1, tuple(items))
-    executor.run("x", message, lambda session, index, replies: heard.extend(replies))
+    executor.run("x", message, lambda session, index, replies, _: heard.extend(replies))
 
 
 def answers(nodes: MemorySet, client: LineConnection, text: str, seconds: float = 0.1) -> str:

@@ -6,11 +6,13 @@ from statistics import median
 from typing import Any
 
 import pytest
+from twisted.internet.error import ConnectionDone
 from twisted.logger import capturedLogs, formatEvent
+from twisted.python.failure import Failure
 
 from nuntwist.engine.dispatch import Dispatcher
 from nuntwist.engine.scheduler import CALM_SECONDS
-from nuntwist.testing import Connection, MemoryNode
+from nuntwist.testing import UPGRADE, Connection, MemoryNode
 from tests.support.busy_node import MS, BusyClock, Caller, page_at, run, send, visitor_at
 from tests.support.rules import Site
 
@@ -128,3 +130,22 @@ def test_an_overloaded_node_says_so_and_serves_its_back_end_and_its_health_check
     assert b"\nnuntwist_overloaded 1.0" in node.monitoring.text()
     clock.advance(CALM_SECONDS)
     assert b"\nnuntwist_overloaded 0.0" in node.monitoring.text()
+
+
+@pytest.mark.parametrize("port", ["frames", "site"])
+def test_a_busy_node_lets_pages_in_slowly_and_spends_nothing_on_those_that_gave_up(
+    busy: Busy, port: str
+) -> None:
+    node = busy.node
+    crowd = [visitor_at(node, "10.0.1.1", f"user{n}") for n in range(100)]
+    returning = [Connection(node, getattr(node, port)) for _ in range(200)]
+    for page in crowd:
+        send(page, "get", key="dear")
+    for one in returning:
+        one.protocol.dataReceived(UPGRADE % b"/v1/ws")
+    while not all(page.transport.value() for page in crowd[:50]):
+        busy.clock.step(busy.clock.now + MS)
+    assert 20 < sum(bool(one.transport.value()) for one in returning) < 60
+    returning[-1].protocol.connectionLost(Failure(ConnectionDone()))
+    busy.clock.advance(5.0)
+    assert [one.taken()[:12] for one in returning] == [b"HTTP/1.1 101"] * 199 + [b""]
