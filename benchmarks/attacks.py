@@ -93,9 +93,9 @@ def _wait(
     return Side([pick(reader.waits) * 1000], notes=notes)
 
 
-def _flood(bench: Bench, callers: Sequence[Caller]) -> Outcomes:
+def _flood(bench: Bench, callers: Sequence[Caller], calls: Sequence[attacks.Call]) -> Outcomes:
     end = time.monotonic() + 2.5 * bench.settings.seconds
-    return attacks.flood(callers, attacks.COSTLY, lambda: time.monotonic() > end)
+    return attacks.flood(callers, calls, lambda: time.monotonic() > end)
 
 
 def _costly(bench: Bench) -> Iterator[Row]:
@@ -108,7 +108,7 @@ def _costly(bench: Bench) -> Iterator[Row]:
         with _board(bench, title, 1000) as board:
             callers = [board.connect(source) for source in sources]
             with board.reader() as reader:
-                outcomes = _flood(bench, callers)
+                outcomes = _flood(bench, callers, attacks.COSTLY)
         side = _wait(bench, reader, statistics.median, outcomes)
         yield Row(f"hostile-costly-{name}", f"{title}: median wait of a reader", "ms", side)
 
@@ -118,7 +118,7 @@ def _costly_in_a_set(bench: Bench) -> Iterator[Row]:
     with _board(bench, title, 1000, 3) as board:
         callers = [board.connect(HOSTILE, 1) for _ in range(FLOODERS)]
         with board.reader(0) as at_primary, board.reader(1) as at_secondary:
-            outcomes = _flood(bench, callers)
+            outcomes = _flood(bench, callers, attacks.COSTLY_FORWARDED)
     for name, reader in (("secondary", at_secondary), ("primary", at_primary)):
         side = _wait(bench, reader, statistics.median, outcomes)
         yield Row(f"hostile-costly-{name}", f"{title}: median wait at the {name}", "ms", side)

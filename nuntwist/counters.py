@@ -51,6 +51,7 @@ class Counters:
     watchers_closed: int = _event("connections_closed", reason="slow_reader")
     watches_closed: int = _event("connections_closed", reason="watch_limit")
     unfinished_closed: int = _event("connections_closed", reason="input_limit")
+    unread_closed: int = _event("connections_closed", reason="output_limit")
     late_handshakes: int = _event("connections_closed", reason="handshake_timeout")
     late_commands: int = _event("connections_closed", reason="command_timeout")
     idle_closed: int = _event("connections_closed", reason="idle_timeout")

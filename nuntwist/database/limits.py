@@ -102,6 +102,7 @@ class Limits:
     :ivar output_total: bytes that wait for all sessions, above which some are closed
         (:mod:`nuntwist.sessions.eviction`).
     :ivar watches: keys that one session may watch.
+    :ivar visitor_watches: the same for a visitor, who can have them all ended in one step.
     :ivar watch_total: bytes of all subscriptions, likewise.
     :ivar windows: live queries of one session.
     :ivar visitor_windows: live queries of one visitor that has a user.
@@ -140,6 +141,7 @@ class Limits:
     output_limit: int = OUTPUT_LIMIT
     output_total: int = 256 << 20
     watches: int = 100_000
+    visitor_watches: int = 5_000
     watch_total: int = 256 << 20
     windows: int = 1_000
     visitor_windows: int = 1_000

@@ -163,7 +163,9 @@ class Window:
                 continue
             has_changed = True
             old = self._changed.pop(name, None) or self._left.pop(name, None)
-            _, entered, first_entered = old or (_FROM_THE_START if had else (0, 0, sequence))
+            _, entered, first_entered = old or (
+                _FROM_THE_START if had else _History(first_entered=sequence)
+            )
             history = _History(sequence, entered if had else sequence, first_entered)
             (self._changed if count else self._left)[name] = history
             if had != count:

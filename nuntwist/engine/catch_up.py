@@ -27,7 +27,7 @@ from nuntwist.database.database import Database
 from nuntwist.database.json_values import encode_entry
 from nuntwist.database.window import UNKNOWN
 from nuntwist.engine.history import STEP_KEYS, Keys
-from nuntwist.engine.notifications import Notifications
+from nuntwist.engine.notifications import BEHIND, Notifications
 from nuntwist.engine.scheduler import Scheduler
 from nuntwist.sessions.output import Delivery
 from nuntwist.sessions.session import Audience, Session
@@ -40,6 +40,8 @@ CHUNK: Final = 32 << 10
 LAST_KEYS: Final = 2_500
 LAST_BYTES: Final = 4 << 20
 """Keys, and bytes of their values, that are sent in one go if chunks do not keep up with writes."""
+WINDOW_BYTES: Final = 1 << 20
+"""Bytes of collected changes of windows above which no more are collected until they are sent."""
 MOST_KEYS: Final = 25_000
 """Keys that are collected for a session. With more it is closed; it can go on from its position."""
 LONGEST_STEP: Final = 4
@@ -58,14 +60,16 @@ class _Behind:
 
     :ivar audience: with whose rights the keys were chosen.
     :ivar since: the sequence number up to which the session knew its windows when it fell behind.
-    :ivar collected: the same for each window that was collected since, by name.
+        While it is behind, ``Session.known`` covers only its keys and patterns.
+    :ivar collected: for each window whose changes were collected since, up to which number.
     :ivar keys: each with whether its last change was an expiry.
     :ivar windows: the changes of windows as JSON, which follow the keys.
     :ivar source: further keys, of a watch that is not answered yet.
-    :ivar ready: fires when the source may be read.
+    :ivar source_ready: fires when the source may be read.
     :ivar done: answers that watch.
     :ivar size: bytes that count as memory of its subscriptions.
-    :ivar left: how many keys and windows there were before the last chunk.
+    :ivar backlog: how many keys and windows waited before the last chunk; None before the first.
+    :ivar is_slow: whether the client has read too slowly since the session fell behind.
     :ivar has_sent: whether a message without a position was sent, which a position must follow.
     :ivar setbacks: the steps in which a collected window had changed again, and the time ran out.
     :ivar starved_at: the time of the first of these steps.
@@ -78,10 +82,11 @@ class _Behind:
     keys: dict[bytes, bool] = field(default_factory=dict)
     windows: deque[bytes] = field(default_factory=deque)
     source: Keys | None = None
-    ready: Deferred[None] | None = None
+    source_ready: Deferred[None] | None = None
     done: Deferred[bool] | None = None
     size: int = 0
-    left: int = MOST_KEYS
+    backlog: int | None = None
+    is_slow: bool = False
     has_sent: bool = False
     setbacks: int = 0
     starved_at: float = 0.0
@@ -122,14 +127,14 @@ class CatchUp:
 
         :param keys: of its database; removed ones among them are sent as removed.
         :param ready: fires when they may be asked for; None for now. Changes are collected at once.
-        :param are_few: whether they are likely to be; then the first chunk is sent at once.
+        :param are_few: whether there are probably few keys; then the first chunk is sent at once.
         :param window: the name of a window to send whole.
         :return: fires with True when the session knows everything up to the current position; with
             False if it has lost its database or its rights.
         """
         one, is_new = self._state_of(client)
         done: Deferred[bool] = Deferred()
-        one.source, one.ready, one.done = keys, ready, done
+        one.source, one.source_ready, one.done = keys, ready, done
         if window is not None:
             one.collected[window] = UNKNOWN
         if is_new and not (are_few and not ready and client.direct and self._step(client, one)):
@@ -146,6 +151,7 @@ class CatchUp:
         one, is_new = self._state_of(client)
         if is_new:
             self._later(client, one)
+        one.is_slow |= client.paused or client.unsent > BEHIND
         if topic is not None:
             self._collect_keys(client, one, [topic])
 
@@ -155,17 +161,22 @@ class CatchUp:
         if (one := self.sessions.get(client)) is not None and one.is_for(client):
             self._collect_all_keys(client, one)
 
-    def before_answer(self, client: Session, written: Iterable[bytes], may_work: bool) -> bool:
-        """Send a session that is behind what its own write has changed, as far as that is cheap.
+    def has_collected(self, client: Session) -> bool:
+        """Whether keys or windows were collected for a session, and are not sent yet."""
+        one = self.sessions.get(client)
+        return one is not None and bool(one.keys or one.windows)
+
+    def must_wait(self, client: Session, written: Iterable[bytes], may_work: bool) -> bool:
+        """Whether the answer to a write has to wait until its session has caught up. That may take
+        a slow reader very long, so a slow reader is sent the written keys now, and does not wait.
 
         :param written: the keys of the write.
-        :param may_work: whether this is the session's own turn, so that a whole step may run.
-        :return: whether the answer has to wait, because the windows of the session are not current.
+        :param may_work: whether the running task is the session's, so that a step may run now.
         """
         one = self.sessions.get(client)
         if one is None or not one.is_for(client):
             return False
-        if client.windows:
+        if not one.is_slow:
             return not (may_work and client.direct and self._step(client, one))
         if own := [key for key in written if key in one.keys]:
             one.has_sent = True
@@ -179,7 +190,7 @@ class CatchUp:
             self._release_answers(client)
 
     def _release_answers(self, client: Session) -> None:
-        """Send the answers that have waited for the windows of a session, and let it go on."""
+        """Send the answers that have waited for the changes of a session, and let it go on."""
         if client.parked and not client.closed:
             self._delivery.add_answers(client, client.parked)
             client.parked.clear()
@@ -222,10 +233,9 @@ class CatchUp:
         """Refresh the windows of a session and collect their changes, one by one, while there is
         time and room. Return whether all of them are current."""
         scheduler, sequence = self._scheduler, self._subscriptions.tracker.sequence
-        now, size = scheduler.seconds(), 0
+        now, size = scheduler.seconds(), sum(map(len, one.windows))
         deadline = now + scheduler.turn_seconds * min(1 + one.setbacks, LONGEST_STEP)
-        # A slow reader must not pile up one change of a window after the other.
-        has_room, is_setback = not one.windows, False
+        has_room, is_setback = size <= WINDOW_BYTES, False
         for name, topic in client.windows.items():
             known = one.collected.get(name, one.since)
             is_stale = topic.match()
@@ -236,14 +246,17 @@ class CatchUp:
                 return False
             if is_stale:
                 self._notifications.refresh(topic)
-            is_setback |= one.collected.get(name, UNKNOWN) != UNKNOWN
+            was_collected = one.collected.get(name, UNKNOWN) != UNKNOWN
+            is_setback = is_setback or was_collected
             one.collected[name] = sequence
             text, keys = topic.window.difference(known)
             self._add(client, one, dict.fromkeys(keys, False))
             if text:
                 one.windows.append(text)
                 size += len(text)
-            is_full = len(one.keys) > LAST_KEYS or size > LAST_BYTES
+                one.size += len(text)
+                self._subscriptions.charge(client, len(text))
+            is_full = len(one.keys) > LAST_KEYS or size > WINDOW_BYTES
             has_room = not is_full and scheduler.seconds() <= deadline
         return True
 
@@ -253,7 +266,7 @@ class CatchUp:
         if not one.setbacks:
             one.starved_at = now
         one.setbacks += 1
-        # The count protects a session that had few steps because the node was busy.
+        # Time alone would also close a session that got few steps because the node was busy.
         if one.setbacks > 2 * LONGEST_STEP and now > one.starved_at + STARVED_SECONDS:
             why = "have changed faster than they were refreshed; watch fewer or smaller ones"
             self._close(client, f"for {STARVED_SECONDS:g} s its live queries {why}")
@@ -277,12 +290,13 @@ class CatchUp:
             if self.sessions.get(client) is not one or not one.is_for(client):
                 self._end(client, one, False)
                 return
-            if one.ready is not None:
-                wait, one.ready = one.ready, None
+            if one.source_ready is not None:
+                wait, one.source_ready = one.source_ready, None
             elif client.paused or client.held or client.ready:
                 wait = self._delivery.drained(client)
-                # The time of a slow client is no sign of starvation.
-                one.setbacks = 0 if client.paused else one.setbacks
+                if client.paused:
+                    # The delay is the client's, so it does not count as starvation.
+                    one.setbacks, one.is_slow = 0, True
             elif self._step(client, one):
                 return
         except Exception:
@@ -296,8 +310,11 @@ class CatchUp:
             wait.addCallback(lambda _: self._later(client, one))
 
     def _step(self, client: Session, one: _Behind) -> bool:
-        """Send a chunk; or all of them if the last one has gained nothing, because the session
-        would never reach a position. Return whether the session is no longer behind."""
+        """Send a chunk. If the backlog has not shrunk since the previous chunk, send all of it,
+        because the session would otherwise never reach a position.
+
+        :return: whether the session is no longer behind.
+        """
         self._notifications.review()
         if one.is_for(client):
             self._collect_all_keys(client, one)
@@ -307,9 +324,10 @@ class CatchUp:
             return True
         sends_all = False
         if one.source is None:
-            before, one.left = one.left, len(one.keys) + len(one.windows)
+            before, one.backlog = one.backlog, len(one.keys) + len(one.windows)
             sizes = (len(one.database.value(key) or b"") + len(key) for key in one.keys)
-            sends_all = before <= one.left <= LAST_KEYS and sum(sizes) <= LAST_BYTES
+            is_stuck = before is not None and before <= one.backlog
+            sends_all = is_stuck and len(one.keys) <= LAST_KEYS and sum(sizes) <= LAST_BYTES
         elif len(one.keys) < STEP_KEYS:
             # Two steps, so that the end of a source with one step is found at once.
             steps = list(islice(one.source, 2))
@@ -317,7 +335,7 @@ class CatchUp:
             if len(steps) < 2:
                 one.source, is_current = None, self._collect_windows(client, one)
         while not (is_last := self._send_chunk(client, one, is_current)):
-            if not (sends_all and is_current):
+            if not (sends_all and (one.keys or one.windows)):
                 break
         if is_last:
             self._end(client, one, True)
@@ -340,10 +358,10 @@ class CatchUp:
         for key in list(islice(one.keys, len(entries))):
             del one.keys[key]
             freed += _EACH + len(key)
-        self._release(client, one, min(one.size, freed))
         while one.windows and not one.keys and (size <= CHUNK or not windows):
             windows.append(one.windows.popleft())
             size += len(windows[-1])
+        self._release(client, one, min(one.size, freed + sum(map(len, windows))))
         is_last = is_current and not one.keys and not one.windows
         # The position of a watch is in its answer, which also says whether it is a reset.
         has_position = is_last and one.done is None and (one.has_sent or bool(entries or windows))

@@ -40,10 +40,14 @@ from nuntwist.values import KEY, VALUE, Op
 
 SLICE: Final = 256
 """Sessions or windows that a pass visits before other passes get their turn."""
+LONGEST_VISIT: Final = 0.0002
+"""Seconds that one of them can take, also over TLS."""
 REST: Final = 2.0
 BUSY_REST: Final = 5.0
 """How long a source rests after a pass, as a multiple of the time of that pass; and how long while
 many requests wait."""
+LONGEST_BUSY_REST: Final = 1.2
+"""Seconds beyond which waiting requests do not lengthen a rest."""
 SHORTEST_REST: Final = 0.002
 """Seconds below which a rest is not worth a timer."""
 HELD_COST: Final = 4.0
@@ -75,9 +79,9 @@ class _Message(NamedTuple):
     clients: list[Session]
 
 
-_Lack: TypeAlias = tuple[tuple[Topic, int], ...]
+_Missing: TypeAlias = tuple[tuple[Topic, int], ...]
 """The topics that have changed for a session, each with the sequence number that it knows."""
-_Messages: TypeAlias = dict[_Lack, _Message | None]
+_Messages: TypeAlias = dict[_Missing, _Message | None]
 """The messages of one slice; None for one that is too long."""
 
 
@@ -123,6 +127,7 @@ class Changes:
         self.notifications = Notifications(journal, scheduler, delivery, subscriptions, counters)
         self.catch_up = CatchUp(self.notifications, scheduler, delivery, subscriptions, counters)
         self._long_passes: deque[_Pass] = deque()
+        # A leaky bucket for work that is not shared: the time at which it is empty again.
         self._private_until = -math.inf
 
     # -- one session -------------------------------------------------------------------------
@@ -154,7 +159,7 @@ class Changes:
         if not has_written or client not in self.catch_up.sessions:
             return False
         written = _written_keys(arguments)
-        return self.catch_up.before_answer(client, written, self._is_own_turn(client))
+        return self.catch_up.must_wait(client, written, self._is_own_turn(client))
 
     def _is_own_turn(self, client: Session) -> bool:
         return client.account is None or client.account is self._scheduler.running
@@ -168,13 +173,14 @@ class Changes:
         """
         due, long_passes, scheduler = self._tracker.due, self._long_passes, self._scheduler
         if due or long_passes:
-            waiting = len(long_passes)
+            is_owed = bool(long_passes)
             deadline, room = scheduler.seconds() + scheduler.turn_seconds, self._most_sends
             while due and room > 0 and scheduler.seconds() <= deadline:
                 room -= self._advance(self._begin(due.popleft()))
             # The long passes always get a slice, so that new ones cannot starve them.
-            while long_passes and (waiting or (room > 0 and scheduler.seconds() <= deadline)):
-                room, waiting = room - self._advance(long_passes.popleft()), 0
+            while long_passes and (is_owed or (room > 0 and scheduler.seconds() <= deadline)):
+                room -= self._advance(long_passes.popleft())
+                is_owed = False
         # Windows and collected keys have grown, and here no session is being worked on.
         self._subscriptions.make_room()
         return bool(due or long_passes)
@@ -189,13 +195,14 @@ class Changes:
         if isinstance(source, WindowTopic) and len(followers) > LARGE_AUDIENCE:
             if source.match():
                 self.notifications.refresh(source)
+            # The refresh has found no difference since the last pass, so nobody lacks anything.
             if source.last <= source.floor:
                 followers.clear()
         source.has_news = False
         return _Pass(source, followers, self._tracker.sequence)
 
     def _advance(self, one: _Pass) -> int:
-        """Run one slice of a pass; return how many sessions it has visited."""
+        """Run one slice of a pass; return how many sessions it has visited (0 for a group)."""
         source, scheduler, before = one.source, self._scheduler, one.done
         began, weight = scheduler.seconds(), 1.0
         followers = one.followers[before : before + min(SLICE, self._most_sends)]
@@ -207,7 +214,9 @@ class Changes:
             for topic in followers:
                 if topic.clients:
                     topic.match()
-        one.cost += (scheduler.seconds() - began) * weight
+        # A longer time is a pause of the whole process, which must not lengthen the rest.
+        longest = scheduler.turn_seconds + LONGEST_VISIT * len(followers)
+        one.cost += min(scheduler.seconds() - began, longest) * weight
         if one.done < len(one.followers):
             self._long_passes.append(one)
         else:
@@ -215,8 +224,10 @@ class Changes:
             if one.cost * REST < SHORTEST_REST:
                 self._tracker.rested(source)
             else:
-                rest = BUSY_REST if scheduler.is_busy else REST
-                scheduler.call_later(one.cost * rest, self._end_rest, source)
+                rest = one.cost * REST
+                if scheduler.is_busy:
+                    rest = max(rest, min(one.cost * BUSY_REST, LONGEST_BUSY_REST))
+                scheduler.call_later(rest, self._end_rest, source)
         return one.done - before if isinstance(source, Topic) else 0
 
     def _end_rest(self, source: Source) -> None:
@@ -224,29 +235,30 @@ class Changes:
         self._scheduler.open_turn()
 
     def _serve(self, topic: Topic, clients: list[Session], sequence: int, began: float) -> int:
-        """Bring sessions of a topic up to date that do not know a sequence number yet.
+        """Bring those of some sessions of a topic up to date that lack changes before ``sequence``.
 
+        :param began: when this slice began.
         :return: how many of them there was time for.
         """
         scheduler, watching, behind = self._scheduler, topic.clients, self.catch_up.sessions
         is_large, visited = len(watching) > LARGE_AUDIENCE, len(clients)
         messages: _Messages = {}
         # Sessions with equal watches that know the same get the same message, without a look at
-        # their topics. If nothing else has changed, their other watches make no difference.
-        is_alone, alike = self._tracker.scheduled == 1, dict[object, _Message]()
+        # their topics. If no other source has news, their other watches make no difference.
+        is_only_source, alike = self._tracker.scheduled == 1, dict[object, _Message]()
         floor = topic.floor
         for client in clients:
             known = client.known
             if known >= sequence or client not in watching:
                 continue
             message = None
-            state: object = None
+            signature: object = None
             if not (client.paused or client.unsent > BEHIND or client in behind):
-                if is_alone:
-                    state = known if known > floor else floor
+                if is_only_source:
+                    signature = known if known > floor else floor
                 elif client.watch_count <= FEW_WINDOWS:
-                    state = known, *chain(*client.watching.values())
-                if (message := alike.get(state)) is not None:
+                    signature = known, *chain(*client.watching.values())
+                if (message := alike.get(signature)) is not None:
                     message.clients.append(client)
                     continue
                 is_shared = is_large and len(messages) < SHARED_MESSAGES
@@ -255,8 +267,8 @@ class Changes:
                 self.catch_up.fall_behind(client, topic if isinstance(topic, KeyTopic) else None)
             else:
                 message.clients.append(client)
-                if state is not None:
-                    alike[state] = message
+                if signature is not None:
+                    alike[signature] = message
                 # The first session may have refreshed the window.
                 floor = topic.floor
             if scheduler.seconds() > began + scheduler.turn_seconds:
@@ -304,17 +316,17 @@ class Changes:
                     self._spend(scheduler.seconds() - began)
             if window.last > known:
                 topics.append(window)
-        lack = tuple([(topic, max(known, topic.floor)) for topic in topics])
-        if lack in messages:
-            return messages[lack]
-        if is_own_turn or is_shared or not lack:
-            messages[lack] = self._compose(client, lack)
+        missing = tuple([(topic, max(known, topic.floor)) for topic in topics])
+        if missing in messages:
+            return messages[missing]
+        if is_own_turn or is_shared or not missing:
+            messages[missing] = self._compose(client, missing)
         elif self._may_work_for(client):
             began = scheduler.seconds()
-            messages[lack] = self._compose(client, lack)
+            messages[missing] = self._compose(client, missing)
             self._spend(spent := scheduler.seconds() - began)
             scheduler.charge(client.account, spent)
-        return messages.get(lack)
+        return messages.get(missing)
 
     def _may_work_for(self, client: Session) -> bool:
         scheduler = self._scheduler
@@ -325,11 +337,11 @@ class Changes:
         now = self._scheduler.seconds()
         self._private_until = max(self._private_until, now) + seconds / PRIVATE_SHARE
 
-    def _compose(self, client: Session, lack: _Lack) -> _Message | None:
+    def _compose(self, client: Session, missing: _Missing) -> _Message | None:
         changed: dict[bytes, Op] = {}
         windows: list[bytes] = []
         size = 0
-        for topic, known in lack:
+        for topic, known in missing:
             ops: list[Op] = []
             if isinstance(topic, WindowTopic):
                 text, keys = topic.window.difference(known)

@@ -127,9 +127,12 @@ class OrderCache:
         for database in catalogue.by_id.values():
             self.when_sorted(database)
 
-    def when_sorted(self, database: Database) -> Deferred[None] | None:
+    def when_sorted(
+        self, database: Database, client: Session | None = None
+    ) -> Deferred[None] | None:
         """Complete the order of a database's keys.
 
+        :param client: the session that waits, if any; it goes on in its own turn.
         :return: None if it is complete now; else a Deferred that fires when it is. The database may
             have other contents by then, so ask again.
         """
@@ -139,7 +142,7 @@ class OrderCache:
                 deque(order.build(), 0)
             else:
                 self._start(order, order.build())
-        return self._when_built(order)
+        return self._when_built(order, client)
 
     def select(
         self, client: Session, database: Database, query: Query
@@ -150,12 +153,12 @@ class OrderCache:
             CommandError if the order turns out to be too large.
         :raise CommandError: if an order would have to be built, and a limit forbids it.
         """
-        if (unsorted := self.when_sorted(database)) is not None:
+        if (unsorted := self.when_sorted(database, client)) is not None:
             return unsorted
         policy = client.policy
         if isinstance(policy, VisitorPolicy):
             policy.check_query(query)
-            return self._select_for_visitor(database, policy.rules, query)
+            return self._select_for_visitor(client, database, policy.rules, query)
         ranges, is_exact = policy.shown_ranges(query.pattern)
         if not ranges or (is_exact and query.member is None):
             return Selection(query, database.order, ranges)
@@ -163,7 +166,7 @@ class OrderCache:
         cached = self._cached.get(identity) or self._begin(client, database, identity)
         cached.used = self._scheduler.seconds()
         self._cached.move_to_end(identity)
-        return self._when_built(cached.order) or Selection(query, cached.order, EVERYTHING)
+        return self._when_built(cached.order, client) or Selection(query, cached.order, EVERYTHING)
 
     def stop(self) -> None:
         """Cancel the timer."""
@@ -173,7 +176,7 @@ class OrderCache:
     # -- visitors ------------------------------------------------------------------------------
 
     def _select_for_visitor(
-        self, database: Database, rules: Rules, query: Query
+        self, client: Session, database: Database, rules: Rules, query: Query
     ) -> Selection | Deferred[None]:
         depth = 0 if query.member is None else query.prefix.count(b"/")
         identity = _VisitorsOrder(database, database.order, rules, query.member, depth)
@@ -187,8 +190,10 @@ class OrderCache:
                 self._start(order, steps)
             self._timer = self._timer or self._scheduler.call_later(SWEEP_SECONDS, self._sweep)
         if query.member is None:
-            return self._when_built(order) or Selection(query, order, matched_by(query.pattern))
-        return self._when_built(order) or Selection(query.grouped(), order, EVERYTHING)
+            return self._when_built(order, client) or Selection(
+                query, order, matched_by(query.pattern)
+            )
+        return self._when_built(order, client) or Selection(query.grouped(), order, EVERYTHING)
 
     def _drop_outdated(self) -> None:
         """Drop the visitors' orders of former rules, and of former contents of a database."""
@@ -248,12 +253,12 @@ class OrderCache:
         self._waiting[order] = []
         self._scheduler.work(steps).addCallback(lambda _: None).addBoth(ended)
 
-    def _when_built(self, order: Order) -> Deferred[None] | None:
+    def _when_built(self, order: Order, client: Session | None) -> Deferred[None] | None:
         if order.is_complete:
             return None
         built: Deferred[None] = Deferred()
         self._waiting[order].append(built)
-        return built
+        return built if client is None else self._scheduler.in_turn(client, built)
 
     # -- limits --------------------------------------------------------------------------------
 

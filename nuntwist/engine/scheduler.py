@@ -21,7 +21,7 @@ import math
 from collections import deque
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Cooperator
@@ -41,6 +41,7 @@ from nuntwist.sessions.accounts import (
 )
 from nuntwist.sessions.session import Session
 
+T = TypeVar("T")
 NO_TURN: Final = math.inf
 SHORT_QUEUE: Final = 32
 """Requests that may wait before the node counts as busy."""
@@ -51,6 +52,7 @@ NEVER_HEAVY: Final = level_above_now(0.005)
 ALWAYS_HEAVY: Final = level_above_now(0.02)
 """Between these two shares of the node, an account is heavy if it has used at least half as much
 as the heaviest. So a busy reader does not have to pause together with attackers."""
+HEAVY_ADDRESS: Final = level_above_now(0.2)
 OVERLOAD_SECONDS: Final = 1.0
 """The node is overloaded if a task that is not heavy has waited this long."""
 CALM_SECONDS: Final = 30.0
@@ -156,6 +158,10 @@ class Scheduler:
         """Whether an account has recently used much time."""
         return account is not None and self._is_heavy(account, self.seconds())
 
+    def has_heavy_address(self, account: Account | None) -> bool:
+        """Whether the users of an account's address together have used a fifth of the node."""
+        return account is not None and account.address.level > self.seconds() + HEAVY_ADDRESS
+
     def _is_heavy(self, account: Account, now: float) -> bool:
         level = account.level
         return level > now + NEVER_HEAVY and (
@@ -164,13 +170,13 @@ class Scheduler:
 
     def charge(self, account: Account | None, seconds: float) -> None:
         """Charge an account for work that this node has just done for it. The running task, if
-        there is one, does not pay for that work."""
+        there is one, does not pay for that work; with None, nobody does."""
         self._began += seconds
         if account is not None:
             self._charge(account, seconds, self.seconds())
 
     def charge_forwarded(self, account: Account, seconds: float) -> None:
-        """Charge an account for time of the primary, which pauses heavy requests itself."""
+        """Charge an account for time of the primary, which decides on pauses itself."""
         if seconds > 0.0:
             self._add(account, seconds, self.seconds())
 
@@ -194,6 +200,10 @@ class Scheduler:
         others_at = self._other_light_at if account is self._last_light else self._light_at
         if now < max(others_at, self.trusted_at) + ACTIVE_SECONDS:
             self._paused_until = max(self._paused_until, now - seconds) + seconds / HEAVY_SHARE
+
+    def pause_of(self, account: Account) -> float:
+        """Return the seconds for which an account has to pause from now on."""
+        return max(0.0, self._paused_until - self.seconds()) if self._must_pause(account) else 0.0
 
     def _must_pause(self, account: Account) -> bool:
         # Short pauses add up to the length of a turn first, because timers are not precise.
@@ -232,7 +242,6 @@ class Scheduler:
         """Run a task at once if nothing has the right to go first; otherwise queue it."""
         self.open_turn()
         if account is None and not self._trusted and not self.turn_is_over():
-            self.trusted_at = self.seconds()
             task()
         elif account is None or not self.run_now(account, task):
             self.submit(account, task)
@@ -252,6 +261,17 @@ class Scheduler:
             client.queued = True
             self.submit(client.account, partial(self._resume_session, client))
 
+    def in_turn(self, client: Session, wait: Deferred[T]) -> Deferred[T]:
+        """Let what follows a wait run as a task of a session. Otherwise all calls that have waited
+        for the same event would run in one step, and nobody would pay for them."""
+
+        def queue(result: T) -> Deferred[T]:
+            turn: Deferred[T] = Deferred()
+            self.submit(client.account, partial(turn.callback, result))
+            return turn
+
+        return wait.addCallback(queue)
+
     def work(self, steps: Iterator[object]) -> Deferred[Any]:
         """Run a generator of the node's own, in rotation with all others, one step a turn. A step
         may yield a Deferred to wait for.
@@ -262,6 +282,8 @@ class Scheduler:
 
     def _resume_session(self, client: Session) -> None:
         client.queued = False
+        if client.account is None:
+            self.trusted_at = self.seconds()
         try:
             self._resume(client)
         except Exception:
@@ -297,7 +319,7 @@ class Scheduler:
                 self._run_fairly(handshakes, 1 if self.is_busy else handshakes.size)
 
     def _run_trusted(self) -> None:
-        now = self.trusted_at = self.seconds()
+        now = self.seconds()
         self.deadline = now + self.turn_seconds
         self._note_wait(now - self._trusted[0][1])
         for _ in range(len(self._trusted)):

@@ -37,7 +37,7 @@ class Stalls:
     """Keeps ``Journal.is_stalled``, and fails held answers.
 
     :param commit: ends the current batch.
-    :param release_parked: adds the answers that wait for the windows of their session to the batch.
+    :param release_parked: adds the answers that wait for their own changes to the batch.
     :param cut_off: ends all watches of a session of the JSON dialect, and tells it so.
     :param call_later: IReactorTime.callLater.
     :ivar election_timeout: in seconds; the set of the node sets it.

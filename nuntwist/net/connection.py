@@ -20,8 +20,11 @@ from nuntwist.dialects.jsonrpc.encoding import JsonEncoding
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.net.fast import FastTransport
 from nuntwist.net.limits import ConnectionPolicy
+from nuntwist.net.timeouts import unsent_bytes
 from nuntwist.sessions.session import Audience, Session
 
+LINE_BYTES: Final = 50
+"""The memory of a command that waits, beside its text."""
 SHORTEST_WAIT: Final = 0.001
 """A wait of fewer seconds than this is not worth a timer."""
 
@@ -93,7 +96,7 @@ class ClientConnection:
     _has_partial = False
     """Whether a command has begun to arrive."""
     _partial_size = _waiting_size = 0
-    """The bytes of that command, and of an earlier long one that waits for its turn."""
+    """The bytes of that command, and of earlier ones that wait for their turn."""
 
     def _open_session(self, pipeline: Pipeline, encoding: Encoding, peer: str) -> Session:
         client = self.client = Session(self, encoding, peer)
@@ -133,11 +136,15 @@ class ClientConnection:
         :mod:`nuntwist.sessions.output` limits what may wait, and closes connections above that.
         """
         if self.client is not None and not self.client.paused:
+            if self.client.account is not None:
+                # The session counts only what is sent after this pause.
+                self._policy.output_memory.set_size(self, unsent_bytes(self.transport))
             self._set_paused(self.client, True)
             self.client.connection.pause_reading()
 
     def resumeProducing(self) -> None:
         if self.client is not None:
+            self._policy.output_memory.set_size(self, 0)
             self._set_paused(self.client, False)
 
     def stopProducing(self) -> None:
@@ -170,6 +177,11 @@ class ClientConnection:
         self.transport.write(data)
 
     def pause_reading(self) -> None:
+        client = self.client
+        if client is not None and client.account is not None and client.backlog:
+            size = LINE_BYTES * sum([len(lines) for lines, _, _ in client.backlog])
+            self._waiting_size = max(self._waiting_size, size)
+            self._policy.input_memory.set_size(self, self._partial_size + self._waiting_size)
         self.transport.pauseProducing()
 
     def resume_reading(self) -> None:

@@ -23,7 +23,7 @@ from twisted.python.failure import Failure
 from nuntwist.access.login_throttle import address_of
 from nuntwist.addresses import peer_name
 from nuntwist.counters import Counters
-from nuntwist.net.proxy import TrustedProxies
+from nuntwist.net.proxy import TrustedProxies, headers_in
 from nuntwist.net.timeouts import CLOSING_SECONDS, PONG_SECONDS, Closing, Timeout, has_unread_input
 from nuntwist.net.tls import failed_tls
 from nuntwist.sessions.eviction import VISITOR, Holder, holder_of, victims
@@ -34,7 +34,9 @@ MOST_REASONS: Final = 16
 """Reasons that are logged separately."""
 OTHER_REASONS: Final = "other reasons"
 COUNTED_BYTES: Final = 16 << 10
-"""Unfinished commands up to this length are not counted in :class:`InputMemory`."""
+"""Unfinished commands up to this length are not counted in :class:`BufferMemory`."""
+LONGEST_HEAD: Final = 16 << 10
+"""Bytes of the head of an HTTP request."""
 EVENTS: Final = {
     "refused_connections": (
         "connections refused as there were too many (NUN_MAX_CONNECTIONS,"
@@ -43,6 +45,9 @@ EVENTS: Final = {
     "slowed": "connections slowed down to {rate:g} commands a second (NUN_COMMAND_RATE)",
     "unfinished_closed": (
         "connections closed as unfinished commands had over {input_total:,} bytes in total"
+    ),
+    "unread_closed": (
+        "connections closed as unread answers had over {input_total:,} bytes in total"
     ),
     "late_handshakes": "connections closed as their handshake took over {handshake:g} s",
     "late_commands": "connections closed as a command had not ended after {command:g} s",
@@ -168,12 +173,13 @@ class ConnectionLimit:
         self._refused(f"{host or 'a unix socket'}, with {self._count} connected")
 
 
-class InputMemory:
-    """The memory of all commands that have begun to arrive and have not ended.
+class BufferMemory:
+    """The memory of one kind of buffer of all connections: for input that has not run, or for
+    answers that the clients have not read.
 
     Each command has a limit, but thousands of connections may each hold back the end of a long one.
     Where the sum is over the limit, connections are closed (:mod:`nuntwist.sessions.eviction`).
-    A long command also counts while it waits for its turn. Short ones are not counted.
+    Small buffers are not counted.
 
     :param limit: the most bytes that all connections may hold together.
     :param closed: is told of each connection that was closed.
@@ -198,8 +204,8 @@ class InputMemory:
         sizes = self._sizes.copy()
         for connection in victims(sizes, self.total, self._limit, _holder):
             self.set_size(connection, 0)
-            self._closed(f"{_peer_of(connection)}, which had sent {sizes[connection]} bytes")
-            connection.abort("unfinished commands take too much memory")
+            self._closed(f"{_peer_of(connection)}, which held {sizes[connection]} bytes")
+            connection.abort("the buffers of all connections take too much memory")
 
 
 def _peer_of(connection: Any) -> str:
@@ -264,8 +270,11 @@ class ConnectionPolicy:
             partial(self.report, "refused_connections"),
             self.trusted,
         )
-        self.input_memory = InputMemory(
+        self.input_memory = BufferMemory(
             settings.input_total, partial(self.report, "unfinished_closed")
+        )
+        self.output_memory = BufferMemory(
+            settings.input_total, partial(self.report, "unread_closed")
         )
         clock = call_later, seconds
         self._has_warned_of_proxy = False
@@ -296,6 +305,15 @@ class ConnectionPolicy:
             )
         return self.trusted.client_behind(host, forwarded)
 
+    def peer_in(self, transport: Any, request: bytes) -> str:
+        """Return the address that pays for parsing an HTTP request: the client's, also if a trusted
+        proxy has sent it."""
+        host = getattr(transport.getPeer(), "host", None)
+        if not self.trusted.includes(host):
+            return peer_name(transport)
+        forwarded = headers_in(request[:LONGEST_HEAD].partition(b"\r\n\r\n")[0], b"x-forwarded-for")
+        return self.trusted.client_behind(host, forwarded) or peer_name(transport)
+
     def track_input(self, connection: Any, size: int, is_new: bool, waiting: int = 0) -> bool:
         """Limit the time and the memory of a command that has begun to arrive.
 
@@ -318,6 +336,7 @@ class ConnectionPolicy:
         :param port: the kind of the port: TCP, WebSocket or HTTP.
         """
         self.forget(connection)
+        self.output_memory.set_size(connection, 0)
         self.closing.gone(connection.transport)
         failed = failed_tls(connection.transport, reason)
         if failed is not None:

@@ -173,7 +173,9 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
         if is_queued:
             self.transport.pauseProducing()
         else:
-            self.factory.pipeline.scheduler.admit(peer_name(self.transport), self._shake_hands)
+            self.factory.pipeline.scheduler.admit(
+                self._policy.peer_in(self.transport, data), self._shake_hands
+            )
 
     def _shake_hands(self) -> None:
         data, self._pending = self._pending, b""
@@ -271,7 +273,7 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
         if self._is_feeding:
             self._pending = data
             self.transport.pauseProducing()
-        elif client.account is None or client.closed:
+        elif client.account is None:
             self._take(data)
         elif not self.factory.pipeline.scheduler.run_now(client.account, self._take, data):
             self._keep(data)
@@ -331,9 +333,10 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
         self._feed_later()
 
     def _feed_later(self) -> None:
-        if self.client is None or self.client.closed:
+        assert self.client is not None
+        if self.client.closed:
             # The answer to our close frame is still to be read.
-            self._policy.call_later(0.0, self._feed_more)
+            self.factory.pipeline.scheduler.submit(self.client.account, self._feed_more)
         else:
             # The pipeline calls resume_reading when it is this session's turn.
             self.factory.pipeline.scheduler.enqueue(self.client)

@@ -1,7 +1,7 @@
 """Tells the listeners of plugins what has changed.
 
 A listener has a session that watches its patterns, as a page does. That session is paused while
-changes wait for their commit or for the listener, so :mod:`nuntwist.engine.changes` treats a slow
+changes wait for their commit or for the listener, so :mod:`nuntwist.engine.catch_up` treats a slow
 listener like any slow watcher. However the session ends (a full sync, a restore, too many changed
 keys, an exception of the listener), the next one goes on from the last position that was handled.
 """

@@ -281,7 +281,8 @@ class Logins:
             self.visitors.admit_signed_in(client, database, rules, user, roles, found.expires)
             return None
 
-        return self.provider_keys.keys_for(token).addCallback(select)
+        keys = self.provider_keys.keys_for(token)
+        return (keys if keys.called else self.scheduler.in_turn(client, keys)).addCallback(select)
 
     def _refuse_forged(self, client: Session, token: bytes) -> Deferred[None]:
         """Refuse a signed token whose signature is wrong, as late as any other wrong token."""

@@ -141,7 +141,8 @@ class Presence:
             else:
                 continue
             seen = self._seen.setdefault(owner, now if is_alive else earlier.get(owner, now))
-            if now - seen >= grace and self._catalogue.by_id.get(database.number) is database:
+            is_gone = not is_alive and now - seen >= grace
+            if is_gone and self._catalogue.by_id.get(database.number) is database:
                 work += END_COST
                 self._end(database, owner)
 

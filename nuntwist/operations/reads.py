@@ -79,7 +79,7 @@ class Reads:
     ) -> list[bytes] | Listing | Deferred[list[bytes] | Listing]:
         """List the names of keys, sorted; many of them in slices."""
         database, policy, now = selected(client), client.policy, self.wall()
-        if (unsorted := self.orders.when_sorted(database)) is not None:
+        if (unsorted := self.orders.when_sorted(database, client)) is not None:
             return unsorted.addCallback(lambda _: self.keys(client, pattern))
 
         def is_listed(key: bytes) -> bool:

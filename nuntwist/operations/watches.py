@@ -88,14 +88,9 @@ class Watches:
             reason.trap(CommandError)
             raise CommandError(NOT_CAUGHT_UP)
 
-        def watch_later(_: object) -> Deferred[Watching]:
-            # The call that has applied the last entry is still running.
-            later: Deferred[None] = Deferred()
-            self.scheduler.call_later(0.0, later.callback, None)
-            return later.addCallback(lambda _: self._watch(client, wanted, since))
-
-        confirmed: Deferred[Any] = self.batches.concerns.when_linearizable()
-        return confirmed.addCallbacks(watch_later, refuse)
+        # The call that applies the last entry must end first, which waiting for a turn ensures.
+        confirmed = self.scheduler.in_turn(client, self.batches.concerns.when_linearizable())
+        return confirmed.addCallbacks(lambda _: self._watch(client, wanted, since), refuse)
 
     def _watch(
         self, client: Session, wanted: list[bytes] | Query, position: str
@@ -137,7 +132,7 @@ class Watches:
             since = None
         are_few = since is not None or not patterns.prefixes
         if not are_few:
-            if (unsorted := self.orders.when_sorted(database)) is not None:
+            if (unsorted := self.orders.when_sorted(database, client)) is not None:
                 return unsorted.addCallback(lambda _: self._watch(client, wanted, position))
             # A count would make the order keep positions, and that slows down each new key.
             are_few = len(database.order.scan(patterns.ranges(), STEP_KEYS)) < STEP_KEYS
@@ -200,7 +195,7 @@ class Watches:
         for pattern in patterns:
             if client.audience is None:
                 _refuse_other_pattern(b"unwatch", pattern)
-            elif client in self.changes.catch_up.sessions and self.subscriptions.is_guarded(
+            elif self.changes.catch_up.has_collected(client) and self.subscriptions.is_guarded(
                 client, pattern
             ):
                 # The keys that were collected for it would be sent without a guard.

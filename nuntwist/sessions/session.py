@@ -199,7 +199,7 @@ class Session:
     :ivar watched_bytes: the memory that its subscriptions take, without the windows.
     :ivar known: the sequence number up to which it was sent the changes of its watches, or these
         were collected for it (:mod:`nuntwist.sessions.topics`).
-    :ivar parked: encoded answers that wait until the changes of its windows were sent.
+    :ivar parked: encoded answers that wait until it was sent the changes that they caused.
     :ivar tokens: its signed tokens, by database.
     :ivar out: encoded replies and events of the current batch.
     :ivar needed: the index that must be visible before ``out`` is sent.
@@ -209,7 +209,7 @@ class Session:
     :ivar stalled: so much is held that nothing is read until all of it is sent.
     :ivar backlog: input that waits, as (items, next, plain).
     :ivar waiting: a command waits for a hash, a disk, a slice of a long listing, the primary or
-        the windows of the session.
+        its own changes.
     :ivar forwards: commands that were sent to the primary; None if there are none.
     :ivar streaming: a long answer is being sent; nothing else may be written meanwhile.
     :ivar paused: the buffer of the transport is full.

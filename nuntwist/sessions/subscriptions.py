@@ -94,7 +94,7 @@ class Subscriptions:
 
     def __init__(self, limits: Limits, counters: Counters, delivery: Delivery) -> None:
         self._limit = limits.watch_total
-        self._most = limits.watches
+        self._most, self._most_of_visitor_session = limits.watches, limits.visitor_watches
         self._counters = counters
         self._delivery = delivery
         self._holders: dict[Session, None] = {}
@@ -146,10 +146,9 @@ class Subscriptions:
         """
         if key in client.watching.get(database, ()):
             return
-        if client.watch_count >= self._most:
-            raise CommandError(
-                b"too many watches: the limit is %d" % self._most, ErrorKind.TOO_LARGE
-            )
+        most = self._most_of_visitor_session if client.principal.rules else self._most
+        if client.watch_count >= most:
+            raise CommandError(b"too many watches: the limit is %d" % most, ErrorKind.TOO_LARGE)
         client.watching.setdefault(database, set()).add(key)
         client.watched_as[database] = client.principal
         if key not in database.watchers:
@@ -331,14 +330,17 @@ class Subscriptions:
                 self._close(client, sizes[client])
 
     def _close(self, client: Session, size: int) -> None:
-        _log.warn(
-            "closed {peer}: its {count} watches take {size} bytes, and all together may take"
-            " {limit}; see what its address watches, or raise NUN_MAX_CONNECTIONS",
-            peer=client.peer,
-            count=client.watch_count,
-            size=size,
-            limit=self._limit,
-        )
+        # Visitors can cause this at will, so only the first of them is logged.
+        if client.account is None or not self._counters.watches_closed:
+            _log.warn(
+                "closed {peer}: its {count} watches take {size} bytes, and all together may take"
+                " {limit}; see what its address watches, or raise NUN_MAX_CONNECTIONS. The metric"
+                " connections_closed counts further ones",
+                peer=client.peer,
+                count=client.watch_count,
+                size=size,
+                limit=self._limit,
+            )
         self._counters.watches_closed += 1
         client.revoked = True
         client.backlog.clear()

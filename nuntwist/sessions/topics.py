@@ -114,6 +114,7 @@ class Topic(Source):
         super().__init__()
         self.audience, self.clients = audience, clients
         self.last = self.floor = 0
+        # Whether all its changes were in a pass that has ended; the next change sets the floor.
         self._is_settled = True
 
     def mark(self, sequence: int) -> None:

@@ -162,7 +162,7 @@ def test_the_service_and_its_backup(tmp_path: Path, credentials: dict[str, str])
             (create, _) = blocks("The first database")
             program = f"nun-db -h http://127.0.0.1:{ports['3013']} "
             command = here(create.splitlines()[-1]).replace("nun-db ", program)
-            run(command, tmp_path, variables)
+            run(f"{create.splitlines()[0]}; {command}", tmp_path, variables)
             back_up, tidy = (
                 here(one).replace("$$", "$").replace("%%", "%")
                 for one in unit("nuntwist-backup.service")["ExecStart"]

@@ -192,12 +192,14 @@ def test_nobody_removes_or_changes_the_question_of_another(qa: Scene, name: str)
 
 def test_a_question_is_neither_huge_nor_of_another_shape(qa: Scene, name: str) -> None:
     key = f"questions/{name}-eve"
-    assert kind(qa.eve.call("set", key=key, value={"text": "x" * 900_000})) == "too_large"
     for value in ({"text": {"a": 1}}, {"text": "x" * 281}, {"text": "a", "more": 1}, None):
         assert kind(qa.eve.call("set", key=key, value=value)) == "invalid"
     assert qa.stored(f"{key}*") == {}
     assert kind(qa.eve.call("set", key=key, value={"text": "Fine"})) is None
     assert kind(qa.eve.call("merge", key=key, value={"text": {"a": 1}})) == "invalid"
+    assert kind(qa.eve.call("set", key=key, value={"text": "x" * 900_000})) == "too_large"
+    # The refused bytes have used up the upload.
+    assert kind(qa.eve.call("set", key=key, value={"text": "x" * 280})) == "rate_limited"
 
 
 def test_the_author_the_time_and_the_votes_cannot_be_forged(qa: Scene, name: str) -> None:

@@ -225,6 +225,11 @@ class HonestReader:
 _PATTERNS = {"patterns": [f"cards/{number:04}*" for number in range(1000)]}
 COSTLY: Sequence[Call] = (("watch", _PATTERNS), ("unwatch", _PATTERNS))
 """The costliest requests that are known. They are sent in turn, to a node with 1,000 cards."""
+_CHECKS = [
+    {"op": "check", "key": f"cards/{number:04}", "if_exists": True} for number in range(1000)
+]
+COSTLY_FORWARDED: Sequence[Call] = (("transaction", {"operations": _CHECKS}),)
+"""The costliest request that a secondary forwards to the primary. No rate applies to it."""
 
 
 def flood(callers: Sequence[Caller], calls: Sequence[Call], until: Callable[[], bool]) -> Outcomes:

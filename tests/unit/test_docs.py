@@ -85,7 +85,7 @@ def test_fixed_limits_are_those_of_the_code() -> None:
     limits, rules = Limits(), PolicySettings()
     told = (
         f"| a key | {limits.key >> 10} KiB |",
-        f"| {limits.watches:,} keys |",
+        f"| {limits.watches:,} keys; for a visitor {limits.visitor_watches:,} |",
         f"| {OUTPUT_LIMIT >> 20} MiB, or four times `NUN_MAX_LINE` |",
         f"request | {rules.handshake:g} s |",
         f"to arrive | {rules.command:g} s |",

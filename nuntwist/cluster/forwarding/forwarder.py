@@ -15,8 +15,8 @@ are numbered in a session of this node on the primary (:mod:`nuntwist.engine.ret
                 └── another primary ───┘   (the same request again, which runs once)
 
 Visitors pay for the time that the primary reports. The commands of heavy ones
-(:mod:`nuntwist.engine.scheduler`) have their own queue and only one open request, so others never
-wait behind many of them.
+(:mod:`nuntwist.engine.scheduler`) go into separate requests, only one of which is open, so others
+never wait behind many of them. After each such request the primary may ask for a pause.
 
 The clients are answered when their changes are applied *here*, so a client can read its own writes
 on this node.
@@ -59,8 +59,8 @@ RESTORE_THERE: Final = (
 )
 OPEN_REQUESTS: Final = 16
 """Requests that may be open at the same time; further commands wait."""
-HEAVY_SESSIONS: Final = 4
-"""Sessions in the request of heavy visitors. The primary has time for few, and returns the rest."""
+HEAVY_SESSIONS: Final = 32
+"""Sessions in the request of heavy visitors. The primary returns those it has no time for."""
 OVERHEAD: Final = 200
 """Bytes of memory that a command needs beside its text, about."""
 
@@ -140,7 +140,7 @@ class Forwarder(WriteForwarder):
         self._requests: dict[int, _Open] = {}
         self._session = self._last = 0
         self._opening: Outcome | None = None
-        self._is_opening = False
+        self._is_opening = self._is_pausing = False
         self.pending = self._size = 0
         self._without_room: dict[Session, None] = {}
 
@@ -281,12 +281,17 @@ class Forwarder(WriteForwarder):
             self._open_requests()
 
     def _open_requests(self) -> None:
-        is_heavy = self._pipeline.scheduler.is_heavy
-        heavy = {one: None for one in self._queue if is_heavy(one.account)}
+        scheduler = self._pipeline.scheduler
+        # The primary serves requests in their order, so here a busy address has to go last too.
+        heavy = {
+            client: None
+            for client in self._queue
+            if scheduler.is_heavy(client.account) or scheduler.has_heavy_address(client.account)
+        }
         while len(self._queue) > len(heavy) and len(self._requests) < OPEN_REQUESTS:
             self._open(self._first(one for one in self._queue if one not in heavy), False)
-        is_open = any(request.is_heavy for request in self._requests.values())
-        if heavy and not is_open and len(self._requests) < OPEN_REQUESTS:
+        must_wait = self._is_pausing or any(one.is_heavy for one in self._requests.values())
+        if heavy and not must_wait and len(self._requests) < OPEN_REQUESTS:
             self._open(self._first(sorted(heavy, key=_used_time)[:HEAVY_SESSIONS]), True)
 
     def _open(self, entries: list[_Entry], is_heavy: bool) -> None:
@@ -342,11 +347,18 @@ class Forwarder(WriteForwarder):
             for entry, spent in zip(request.entries, outcome.microseconds, strict=False):
                 if entry.client.account is not None:
                     self._pipeline.scheduler.charge_forwarded(entry.client.account, spent / 1e6)
+            if outcome.pause and not self._is_pausing:
+                self._is_pausing = True
+                self._call_later(outcome.pause / 1e6, self._end_pause)
             milliseconds = self._pipeline.batches.concerns.time_of(request.entries[0].client)
             request.timer = self._call_later(
                 milliseconds / 1000.0, self._expire, outcome.request, outcome, milliseconds
             )
         self.on_visible()
+
+    def _end_pause(self) -> None:
+        self._is_pausing = False
+        self.start()
 
     def on_visible(self) -> None:
         """More of the log is applied here, or committed."""

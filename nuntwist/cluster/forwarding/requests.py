@@ -111,6 +111,7 @@ class Outcome(Message):
     :ivar index: must be visible on the secondary before the clients are answered.
     :ivar results: of its first calls, in order; the others were not run.
     :ivar microseconds: the primary's time for each of these calls, which their clients pay for.
+    :ivar pause: the microseconds for which the secondary is to send no heavy request.
     """
 
     session: int
@@ -118,6 +119,7 @@ class Outcome(Message):
     index: int
     results: tuple[WriteResult, ...]
     microseconds: tuple[int, ...] = ()
+    pause: int = 0
 
 
 class RequestCipher:

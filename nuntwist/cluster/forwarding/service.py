@@ -93,13 +93,9 @@ class ForwardingService:
 
     def _received(self, sender: int, message: Forward) -> None:
         """Run a request in its turn, so that heartbeats and clients do not wait. Each node has at
-        most ``OPEN_REQUESTS`` in the queues. The heavy clients of a node share one account here,
-        and so pause together with the primary's own."""
-        peers, scheduler = self._peers, self._scheduler
-        account = (
-            scheduler.accounts.of(peers.address_of(sender), None) if message.is_heavy else None
-        )
-        scheduler.run_soon(account, partial(self._run, sender, peers.links.get(sender), message))
+        most ``OPEN_REQUESTS`` in the queue."""
+        link = self._peers.links.get(sender)
+        self._scheduler.run_soon(None, partial(self._run, sender, link, message))
 
     def _run(self, sender: int, link: Link | None, message: Forward) -> None:
         peers, number = self._peers, message.number
@@ -111,7 +107,9 @@ class ForwardingService:
         def answer(
             session: int, index: int, results: tuple[WriteResult, ...], spent: tuple[int, ...]
         ) -> None:
-            self._send(sender, Outcome(number, session, message.request, index, results, spent))
+            pause = self._account_for(sender, message.is_heavy, sum(spent) / 1e6)
+            outcome = Outcome(number, session, message.request, index, results, spent, pause)
+            self._send(sender, outcome)
 
         request = self._cipher.decrypt(message)
         if request is None:
@@ -119,6 +117,21 @@ class ForwardingService:
             peers.links[sender].close()
         else:
             self._executor.run(peers.address_of(sender), request, answer)
+
+    def _account_for(self, sender: int, is_heavy: bool, seconds: float) -> int:
+        """Account for the time of a request; return the microseconds of the pause that follows.
+
+        The heavy clients of a node share one account here, and so pause together with the primary's
+        own. They pause on their node: a request that waited here would keep the answers to all
+        later ones in the table of retries.
+        """
+        scheduler = self._scheduler
+        if not is_heavy:
+            scheduler.trusted_at = scheduler.seconds()
+            return 0
+        account = scheduler.accounts.of(self._peers.address_of(sender), None)
+        scheduler.charge(account, seconds)
+        return round(scheduler.pause_of(account) * 1e6)
 
     def _answered(self, sender: int, message: Outcome) -> None:
         if sender == self._peers.in_sync_with and message.number == self._peers.number:

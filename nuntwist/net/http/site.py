@@ -37,7 +37,7 @@ from nuntwist.dialects.classic.encoding import MARKED, first_messages
 from nuntwist.dialects.classic.framing import TOO_LONG, parts_of, split_commands
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.errors import ErrorKind
-from nuntwist.net.connection import RateLimiter
+from nuntwist.net.connection import LINE_BYTES, RateLimiter
 from nuntwist.net.http.openapi import OPENAPI, OPENAPI_HEADERS, describe
 from nuntwist.net.http.public import (
     CONSOLE,
@@ -52,7 +52,9 @@ from nuntwist.net.http.rest import RestApi
 from nuntwist.net.http.static import PublicFiles
 from nuntwist.net.limits import ConnectionPolicy
 from nuntwist.net.origins import FOREIGN_HOST, NULL, Origins, sent_origin
+from nuntwist.net.timeouts import unsent_bytes
 from nuntwist.net.tls import NO_TLS, TLS_RECORD, TLS_SPOKEN, switch_protocol
+from nuntwist.sessions.accounts import Account
 from nuntwist.sessions.session import Session
 
 Headers = Iterable[tuple[bytes, bytes]]
@@ -146,7 +148,8 @@ class CommandRequest:
         self._parts: deque[bytes] = deque()
         self._size = 0
         self._done = self._is_running = False
-        self._client = Session(self, MARKED, peer)
+        self._client = channel.client = Session(self, MARKED, peer)
+        self._channel, self._held = channel, 0
         self._limiter: RateLimiter = channel.limiter
         self._receive = self._limiter.receiver(pipeline)
         request.notifyFinish().addBoth(self._ended)
@@ -155,6 +158,7 @@ class CommandRequest:
         self._pipeline.scheduler.meter(self._client)
         self._pipeline.connections.connect(self._client)
         self._parts.extend(parts_of(body))
+        self._held = len(body)
         self._run_parts()
 
     def _run_parts(self) -> None:
@@ -168,6 +172,7 @@ class CommandRequest:
             lines = [line if len(line) <= limit else TOO_LONG for line in lines if line]
             if lines:
                 self._commands.extend(lines)
+                self._hold(LINE_BYTES * len(lines))
                 self._receive(client, (lines, False))
             is_waiting = client.backlog or client.waiting or pipeline.scheduler.turn_is_over()
             if self._limiter.is_waiting or (parts and is_waiting):
@@ -176,6 +181,12 @@ class CommandRequest:
                 pipeline.scheduler.enqueue(client)
                 return
         self._pipeline.connections.finish(client)
+
+    def _hold(self, size: int) -> None:
+        """Count further bytes that stay in memory until the request is answered."""
+        self._held += size
+        if not (self._done or self._channel.is_closing):
+            self._channel.site.policy.input_memory.set_size(self._channel, self._held)
 
     def _respond(self, code: int, text: bytes) -> None:
         if not self._done:
@@ -194,6 +205,7 @@ class CommandRequest:
         self._size += len(data)
         if self._size <= self._pipeline.limits.output_limit:
             self._output.append(data)
+            self._hold(len(data))
         elif not self._done:
             self._output.clear()
             self._client.backlog.clear()
@@ -216,8 +228,10 @@ class CommandRequest:
 
 _FOR_PAGES: Final = re.compile(rb"GET /(?!v1/db/)(?:[^ ?]*/)?v1/ws[ ?]")
 """A WebSocket connection of the JSON dialect, which may come to this port."""
-_PROBE: Final = re.compile(rb"(?:GET|HEAD) /(?:healthz|readyz|metrics) HTTP/1")
-_PROBES: Final = "health checks"
+_PROBE: Final = re.compile(
+    rb"(?:GET|HEAD) /(?:healthz|readyz) HTTP/1\.[01]\r\n(?:[^\r\n]{1,200}\r\n){0,10}\r\n"
+)
+"""A whole health check."""
 PIECE: Final = 2048
 """Bytes given to Twisted's parser at once. It needs about 10 µs for each chunk of a body, and a
 chunk may be as short as six bytes."""
@@ -232,7 +246,7 @@ class HttpRequest(Request):
     """A request whose body may not be longer than the site allows."""
 
     channel: Any
-    _taken = 0
+    body_size = 0
 
     def gotLength(self, length: int | None) -> None:
         """Prepare for the body, when all headers have arrived.
@@ -244,10 +258,10 @@ class HttpRequest(Request):
         self._check_size(length or 0)
 
     def handleContentChunk(self, data: bytes) -> None:
-        self._taken += len(data)
-        if self._check_size(self._taken):
+        self.body_size += len(data)
+        if self._check_size(self.body_size):
             super().handleContentChunk(data)
-            self.channel.site.policy.input_memory.set_size(self.channel, self._taken)
+            self.channel.site.policy.input_memory.set_size(self.channel, self.body_size)
 
     def requestReceived(self, command: bytes, path: bytes, version: bytes) -> None:
         """Run a complete request, unless its body was refused and so not kept."""
@@ -285,6 +299,10 @@ class HttpConnection(HTTPChannel):
     transport: Any
     _networkProducer: Any
     is_closing = False
+    client: Session | None = None
+    """The session of the classic commands that are running."""
+    _account: Account | None = None
+    """Pays for parsing the present request."""
     _has_begun = _is_queued = False
     _input = b""
     """What Twisted's parser has not been given yet."""
@@ -294,8 +312,6 @@ class HttpConnection(HTTPChannel):
     def connectionMade(self) -> None:
         self._policy = self.site.policy
         self.limiter = RateLimiter(self._policy)
-        address = address_of(peer_name(self.transport))
-        self._account = self.site.pipeline.scheduler.accounts.of(address)
         self._policy.handshakes.start(self)
         super().connectionMade()
 
@@ -307,13 +323,21 @@ class HttpConnection(HTTPChannel):
         if is_idle and _FOR_PAGES.match(data) and self.site.frames is not None:
             # The connection is still read, so that a client which gives up costs no handshake.
             self._input, self._is_queued = data, True
-            self.site.pipeline.scheduler.admit(peer_name(self.transport), self._hand_over)
+            self.site.pipeline.scheduler.admit(
+                self._policy.peer_in(self.transport, data), self._hand_over
+            )
             return
         if not self._has_begun and data.startswith(TLS_RECORD):
             self._policy.report(
                 "failed_handshakes", f"{peer_name(self.transport)} (HTTP)", TLS_SPOKEN
             )
             self.refuse(b"400 Bad Request", NO_TLS + b"\n")
+            return
+        if not self._has_begun and _PROBE.fullmatch(data):
+            # A supervisor would restart a node that answers late. A flood of these is limited by
+            # the rate at which connections are accepted.
+            self._has_begun = True
+            super().dataReceived(data)
             return
         self._has_begun = True
         self._input += data
@@ -338,8 +362,10 @@ class HttpConnection(HTTPChannel):
             self._networkProducer.pauseProducing()
             return
         scheduler = self.site.pipeline.scheduler
-        # Health checks have an account of their own, so they do not wait behind a crowd.
-        account = scheduler.accounts.of(_PROBES) if _PROBE.match(self._input) else self._account
+        if self._account is None or not (self.requests or self._buffer):
+            address = address_of(self._policy.peer_in(self.transport, self._input))
+            self._account = scheduler.accounts.of(address)
+        account = self._account
         scheduler.open_turn()
         if not scheduler.run_now(account, self._feed):
             self._is_queued = True
@@ -375,8 +401,15 @@ class HttpConnection(HTTPChannel):
             self._networkProducer.resumeProducing()
             self._parse()
 
+    def pauseProducing(self) -> None:
+        """The client does not read its answers."""
+        if not self._waitingForTransport:
+            self._policy.output_memory.set_size(self, unsent_bytes(self.transport))
+        super().pauseProducing()
+
     def resumeProducing(self) -> None:
         """The client has read its answers."""
+        self._policy.output_memory.set_size(self, 0)
         super().resumeProducing()
         self.callLater(0.0, self._resume)
 
@@ -438,12 +471,15 @@ class HttpConnection(HTTPChannel):
     def allContentReceived(self) -> None:
         """Cancel the timeout: the request is complete, and its commands have no time limit."""
         self._policy.forget(self)
+        # The body stays in memory until the request is answered, and a login may wait for long.
+        self._policy.input_memory.set_size(self, self.requests[-1].body_size)
         super().allContentReceived()
 
     def requestDone(self, request: Request) -> None:
         """Finish a request. Twisted would parse all pipelined input at once, however much it is."""
         self._input = b"".join([*self._dataBuffer, self._buffer, self._input])
-        self._dataBuffer, self._buffer = [], b""
+        self._dataBuffer, self._buffer, self.client = [], b"", None
+        self._policy.input_memory.set_size(self, 0)
         self._policy.commands.start(self)
         super().requestDone(request)
         if self._input:
@@ -483,7 +519,7 @@ class HttpConnection(HTTPChannel):
         # The decoder refers to this object. Break the cycle, or an incomplete request would stay in
         # memory (see nuntwist.values).
         self._transferDecoder = None
-        self._dataBuffer, self._input = [], b""
+        self._dataBuffer, self._input, self.client = [], b"", None
 
 
 class HttpResource(Resource):
@@ -584,7 +620,8 @@ class HttpResource(Resource):
         if not count_client(request, behind):
             return _refuse(request, 429, TOO_MANY)
         assert request.content is not None
-        CommandRequest(request, self._pipeline, peer).run(request.content.read())
+        body, request.content = request.content.read(), BytesIO()
+        CommandRequest(request, self._pipeline, peer).run(body)
         return NOT_DONE_YET
 
 

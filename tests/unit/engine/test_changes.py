@@ -15,7 +15,7 @@ from nuntwist.sessions.output import Delivery
 from nuntwist.testing import MemoryNode, PageConnection
 from tests.support.busy_node import MS, BusyClock, Caller, call, run, send, visitor_at
 from tests.support.queries import Windows, expected
-from tests.support.rules import Site
+from tests.support.rules import BOARDS, Site
 
 RULES = """
 [keys."{room}/{id}"]
@@ -222,3 +222,46 @@ def test_sessions_that_have_seen_different_states_all_get_the_present_windows(
 
 def answer_of(data: dict[str, Any], query: dict[str, Any]) -> Any:
     return len(data) if query.get("count") else expected(data, query)[: query["limit"]]
+
+
+def test_a_slow_reader_with_a_busy_pattern_and_a_busy_window_reaches_positions(hall: Hall) -> None:
+    page = hall.page(patterns=["big/*"])
+    call(page, "watch", query=TOP)
+    client, connections = page.protocol.client, hall.node.node.pipeline.connections
+    write = client.write
+
+    def fill_the_link(data: bytes) -> None:
+        write(data)
+        connections.set_paused(client, True)
+
+    client.write = fill_the_link
+    for turn in range(20):
+        values = {f"big/{n}": f"{turn:1000}" for n in range(40)}
+        hall.site.set({**values, "cards/1": {"votes": turn}})
+        connections.set_paused(client, False)
+        hall.clock.advance(0.01)
+    assert sum("position" in one for one in told(page)) >= 5
+
+
+def test_a_pause_of_the_process_during_a_pass_does_not_silence_the_topic(
+    hall: Hall, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    page, pauses = hall.page(patterns=["cards/*"]), [1.0]
+    hall.clock.charge(monkeypatch, Delivery, "send_event", lambda *_: pauses.pop() if pauses else 0)
+    hall.site.set({"cards/1": 1, "cards/2": 2})
+    hall.clock.advance(0.02)
+    assert len(page.changes()) == 2
+
+
+def test_an_unwatch_leaves_the_other_guarded_windows_of_a_session_that_is_behind() -> None:
+    site = Site(BOARDS)
+    site.set({"members/signed:ben/b/signed:ann/code": True})
+    ann = site.visitor("ann")
+    queries = [{"pattern": "cards/signed:ben/b/*", "limit": 1 + n} for n in range(20)]
+    for query in queries:
+        assert "window" in ann.call("watch", query=query)
+    site.node.node.pipeline.changes.catch_up.fall_behind(ann.protocol.client)
+    site.node.node.pipeline.dispatcher.operations["unwatch"].run(
+        ann.protocol.client, next(iter(ann.protocol.client.windows))
+    )
+    assert len(ann.protocol.client.windows) == 19

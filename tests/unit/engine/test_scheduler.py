@@ -10,6 +10,8 @@ from twisted.internet.error import ConnectionDone
 from twisted.logger import capturedLogs, formatEvent
 from twisted.python.failure import Failure
 
+from nuntwist.database.limits import Limits
+from nuntwist.database.queries import Selection
 from nuntwist.engine.dispatch import Dispatcher
 from nuntwist.engine.scheduler import CALM_SECONDS
 from nuntwist.testing import UPGRADE, Connection, MemoryNode
@@ -149,3 +151,27 @@ def test_a_busy_node_lets_pages_in_slowly_and_spends_nothing_on_those_that_gave_
     returning[-1].protocol.connectionLost(Failure(ConnectionDone()))
     busy.clock.advance(5.0)
     assert [one.taken()[:12] for one in returning] == [b"HTTP/1.1 101"] * 199 + [b""]
+
+
+def test_calls_that_have_waited_for_one_order_run_one_by_one_and_are_charged(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    clock = BusyClock()
+    site = Site(RULES, MemoryNode(clock=clock, limits=Limits(keys_at_once=0)))
+    clock.charge(monkeypatch, Selection, "names", lambda *_: 10 * MS)
+    pages = [visitor_at(site.node, "10.0.1.1", "eve") for _ in range(20)]
+    for page in pages:
+        send(page, "get", pattern="*")
+    longest = 0.0
+    while not all(page.transport.value() for page in pages):
+        began = clock.now
+        clock.step(began + MS)
+        longest = max(longest, clock.now - began)
+    assert longest < 15 * MS
+    assert site.node.node.pipeline.scheduler.is_heavy(pages[0].protocol.client.account)
+
+
+def test_a_visitor_has_fewer_watches_than_a_client_with_a_token() -> None:
+    site = Site(RULES, MemoryNode(limits=Limits(visitor_watches=2)))
+    assert "position" in site.back_end.call("watch", patterns=["a", "b", "c"])
+    assert "limit is 2" in site.visitor("eve").call("watch", patterns=["a", "b", "c"])["message"]

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from twisted.internet.address import IPv4Address
 
 from nuntwist.dialects.classic.framing import MOST_PARTS, LineFramer
-from nuntwist.net.limits import COUNTED_BYTES, InputMemory, PolicySettings
+from nuntwist.net.limits import COUNTED_BYTES, BufferMemory, PolicySettings
 from nuntwist.testing import Connection, MemoryNode, MemoryTransport, client_frame
 
 REQUEST = (
@@ -35,14 +35,14 @@ class One:
 
 def test_those_that_hold_most_are_closed() -> None:
     closed, limit = list[str](), 10 * COUNTED_BYTES
-    unfinished = InputMemory(limit, closed.append)
+    unfinished = BufferMemory(limit, closed.append)
     ones = [One() for _ in range(4)]
     for one, size in zip(ones, (2, 4, 1, 3), strict=True):
         unfinished.set_size(one, size * COUNTED_BYTES)
     assert unfinished.total == 9 * COUNTED_BYTES
     unfinished.set_size(ones[0], 4 * COUNTED_BYTES)
     assert [one.closed for one in ones] == [False, True, False, False]
-    assert closed == [f"192.168.1.1:54321, which had sent {4 * COUNTED_BYTES} bytes"]
+    assert closed == [f"192.168.1.1:54321, which held {4 * COUNTED_BYTES} bytes"]
     unfinished.set_size(ones[0], 5)
     unfinished.set_size(ones[3], 0)
     unfinished.set_size(ones[3], 0)
@@ -51,7 +51,7 @@ def test_those_that_hold_most_are_closed() -> None:
 
 @given(st.lists(st.tuples(st.integers(0, 5), st.integers(0, 5 * COUNTED_BYTES)), max_size=60))
 def test_the_sum_is_what_is_there_and_never_over_the_limit(steps: list[tuple[int, int]]) -> None:
-    unfinished = InputMemory(8 * COUNTED_BYTES, lambda _: None)
+    unfinished = BufferMemory(8 * COUNTED_BYTES, lambda _: None)
     ones, sizes = [One() for _ in range(6)], dict[int, int]()
     for number, size in steps:
         if ones[number].closed:

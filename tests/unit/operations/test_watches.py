@@ -199,6 +199,21 @@ def test_a_reader_that_is_behind_gets_its_write_before_the_answer(node: MemoryNo
     page.send(
         json.dumps({"id": 7, "method": "set", "params": {"key": "k", "value": "x" * 300_000}})
     )
+    change, answer = page.messages()
+    assert (change["params"]["changes"][0]["key"], answer["id"]) == ("k", 7)
+    assert "position" in change["params"]
+
+
+def test_a_slow_reader_gets_its_written_key_and_the_answer_first(
+    node: MemoryNode,
+) -> None:
+    page, set_paused = watching(node, "*"), node.node.pipeline.connections.set_paused
+    set_paused(page.protocol.client, True)
+    write(node, *[f"set other{n} {'x' * 30_000}" for n in range(10)])
+    set_paused(page.protocol.client, False)
+    request = {"id": 7, "method": "set", "params": {"key": "k", "value": 1}}
+    page.protocol.dataReceived(client_frame(json.dumps(request).encode()))
+    node.settle()
     first, second, *_, last = page.messages()
     assert (first["params"]["changes"][0]["key"], second["id"]) == ("k", 7)
     assert "position" in last["params"]

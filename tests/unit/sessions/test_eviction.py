@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
+
 from nuntwist.database.limits import Limits
 from nuntwist.net.limits import PolicySettings
 from nuntwist.sessions.eviction import ADMIN, TOKEN, VISITOR, Holder, victims
-from nuntwist.testing import MemoryNode, client_frame
+from nuntwist.testing import Connection, MemoryNode, client_frame
 from tests.support.busy_node import call, visitor_at
 from tests.support.rules import Site
 
@@ -69,3 +71,45 @@ def test_long_requests_that_wait_for_their_turn_count_as_input() -> None:
         site.node.node.pipeline.scheduler.enqueue(page.protocol.client)
     site.node.settle()
     assert memory.total == 0
+
+
+def throttled() -> MemoryNode:
+    """A node on which each further login of the test's address waits."""
+    node = MemoryNode(policy=PolicySettings(input_total=250_000))
+    node.tcp().send("auth a b\n" * 11)
+    return node
+
+
+def test_commands_that_wait_behind_a_login_count_as_input() -> None:
+    node = throttled()
+    clients = [node.tcp() for _ in range(4)]
+    for client in clients:
+        client.send("auth a b\n" + "ab\n" * 2_000)
+    assert sum(client.closed for client in clients) == 2
+
+
+def test_the_body_of_a_post_counts_until_it_is_answered() -> None:
+    node, body = throttled(), b"auth a b;ping" + b" " * 100_000
+    clients = [Connection(node, node.site) for _ in range(4)]
+    for client in clients:
+        client.deliver(b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % len(body))
+        client.deliver(body)
+    assert sum(client.closed for client in clients) == 2
+    node.clock.advance(59.0)
+    assert sum(b"pong" in client.taken() for client in clients) == 2
+    assert node.policy.input_memory.total == 0
+
+
+@pytest.mark.parametrize("is_http", [True, False])
+def test_an_answer_that_fills_the_buffer_of_a_transport_counts(is_http: bool) -> None:
+    node = MemoryNode(policy=PolicySettings(input_total=250_000))
+    clients = [Connection(node, node.site) if is_http else node.page() for _ in range(4)]
+    for client in clients:
+        vars(client.transport)["dataBuffer"] = bytes(100_000)
+        client.protocol.pauseProducing()
+    node.settle()
+    assert sum(client.closed for client in clients) == node.node.counters.unread_closed == 2
+    for client in clients:
+        if not client.closed:
+            client.protocol.resumeProducing()
+    assert node.policy.output_memory.total == 0

@@ -9,8 +9,9 @@ import pytest
 
 from nuntwist.operations.writes.writer import Writer
 from tests.support import memory_set
-from tests.support.busy_node import MS, BusyClock, Caller, run, visitor_at
+from tests.support.busy_node import MS, BusyClock, Caller, run, send, visitor_at
 from tests.support.deployments import Deployment
+from tests.support.rules import QA, token_of
 
 RULES = '[keys."open"]\nread = "anyone"\nwrite = "anyone"\nrate = "100000/minute"'
 DEAR = 10 * MS
@@ -47,3 +48,18 @@ def test_heavy_visitors_of_a_secondary_get_half_of_the_primary_at_most(
     is_heavy = nodes.node.node.pipeline.scheduler.is_heavy
     assert all(is_heavy(one.page.protocol.client.account) for one in attackers)
     assert not is_heavy(writer.page.protocol.client.account)
+
+
+def test_a_heavy_visitor_of_a_secondary_gets_the_count_of_its_vote_before_the_answer() -> None:
+    nodes = Deployment(is_set=True)
+    nodes.set_rules(QA)
+    nodes.call(nodes.admin, "set", key="questions/1", value={"text": "Why?"})
+    page = nodes.page(token_of("ann"))
+    nodes.call(page, "watch", patterns=["questions/*"])
+    nodes.node.node.pipeline.scheduler.charge(page.protocol.client.account, 1.0)
+    send(page, "set", key="votes/1/signed:ann", value=True)
+    nodes.wait(3.0)
+    change, answer = page.messages()
+    assert change["params"]["changes"][0]["value"]["votes"] == 1
+    assert "position" in change["params"]
+    assert "result" in answer
