@@ -788,6 +788,8 @@ test("onchanges gets the changes of a listener's pattern, and not its stored key
   page.onchanges = (changes) => heard.push(...changes.map(({ key, value }) => [key, value]));
   page.listen("heard/*", () => {});
   await online(page);
+  // The listener has taken its position when a later request of its page is answered.
+  await page.get("heard/old");
   await writer.set("heard/new", 2);
   await until(() => heard.length);
   assert.deepEqual(heard, [["heard/new", 2]]);
