@@ -121,7 +121,8 @@ def _is_gone(connection: socket.socket) -> bool:
 
 def _waits(good: socket.socket, seconds: float) -> list[float]:
     client, end = _Client(good), time.monotonic() + seconds
-    while time.monotonic() < end:
+    # An answer that is left would be taken for one to the next client of this connection.
+    while time.monotonic() < end or client.is_waiting:
         client.go_on(0.0002)
     return client.waits
 
@@ -138,6 +139,11 @@ class _Client:
         self._asked: deque[float] = deque()
         self._lines = 0
         self.waits: list[float] = []
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether a request is not answered yet."""
+        return bool(self._asked)
 
     def go_on(self, patience: float) -> None:
         """Ask what is due, and take what is answered; wait no longer for that than some seconds."""
