@@ -100,25 +100,24 @@ class Pipeline:
         self._until_timed = 1
         journal.oplog.progressed = self._log_progressed
 
-    def receive(self, client: Session, chunk: tuple[list[Any], bool]) -> None:
+    def receive(
+        self, client: Session, chunk: tuple[list[Any], bool], is_admitted: bool = False
+    ) -> None:
         """Run input of a session, or queue it behind what the session still waits for.
 
         :param chunk: the items, and whether they are plain classic lines (see ``framing.Chunk``).
+        :param is_admitted: whether the scheduler has let the account of the session run now.
         """
         if client.closed or client.ending:
             return
         (lines, plain), scheduler, account = chunk, self.scheduler, client.account
         if account is None:
             scheduler.trusted_at = scheduler.seconds()
-        elif account is not scheduler.running:
-            if not scheduler.run_now(account, self._receive, client, lines, plain):
+        elif not (is_admitted or account is scheduler.running):
+            if not scheduler.run_now(account, self.receive, client, chunk, True):
                 client.backlog.append((lines, 0, plain))
                 self._postpone(client)
             return
-        self._receive(client, lines, plain)
-
-    def _receive(self, client: Session, lines: list[Any], plain: bool) -> None:
-        scheduler = self.scheduler
         started = scheduler.seconds() if self._until_timed <= 1 else None
         is_ready = not (client.waiting or client.paused or client.backlog)
         # A single get or set is run even if the turn is over: to queue it would cost more.
