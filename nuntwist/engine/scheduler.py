@@ -128,6 +128,11 @@ class Scheduler:
         return len(self._trusted) + visitors.size - visitors.paused_size > SHORT_QUEUE
 
     @property
+    def keeps_clients_waiting(self) -> bool:
+        """Whether many clients wait for their handshake, as after a restart."""
+        return self._handshakes.size > SHORT_QUEUE
+
+    @property
     def is_overloaded(self) -> bool:
         """Whether ordinary requests have recently waited for over ``OVERLOAD_SECONDS``."""
         return self.seconds() < self._overloaded_at + CALM_SECONDS

@@ -26,6 +26,8 @@ from nuntwist.sessions.session import Session
 
 NODE_SECONDS: Final = 10.0
 """What is added to the grace time for the sessions of a node that cannot be reached."""
+CROWD_SECONDS: Final = 120.0
+"""What is added to it while many clients wait for their handshake."""
 SWEEP_SECONDS: Final = 1.0
 SLICE: Final = 2_000
 END_COST: Final = 400
@@ -119,6 +121,8 @@ class Presence:
         """End the owners that have been gone for their grace time. This runs in slices, because
         thousands may have gone together."""
         now, reachable = self._pipeline.scheduler.seconds(), self._reachable()
+        # The owner may be among those who wait to be let in; that delay is the node's own.
+        own_grace = self._grace + CROWD_SECONDS * self._pipeline.scheduler.keeps_clients_waiting
         # Most owners are connected here, and a set difference finds the others quickly.
         owners = [
             (database, owner)
@@ -135,7 +139,7 @@ class Presence:
             work += 1
             node = owner.partition(b"@")[2]
             if node == self._address:
-                is_alive, grace = owner in self._connected, self._grace
+                is_alive, grace = owner in self._connected, own_grace
             elif reachable is not None:
                 is_alive, grace = node in reachable, self._grace + NODE_SECONDS
             else:

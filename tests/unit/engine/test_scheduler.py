@@ -175,3 +175,18 @@ def test_a_visitor_has_fewer_watches_than_a_client_with_a_token() -> None:
     site = Site(RULES, MemoryNode(limits=Limits(visitor_watches=2)))
     assert "position" in site.back_end.call("watch", patterns=["a", "b", "c"])
     assert "limit is 2" in site.visitor("eve").call("watch", patterns=["a", "b", "c"])["message"]
+
+
+@pytest.mark.parametrize(("waiting", "value"), [(0, None), (2_000, "Ann")])
+def test_an_ephemeral_key_stays_while_its_page_may_be_waiting_to_be_let_in(
+    busy: Busy, waiting: int, value: str | None
+) -> None:
+    node, page = busy.node, busy.node.page("d", "t", session="ann")
+    page.call("set", key="here", value="Ann", ephemeral=True)
+    scheduler = node.node.pipeline.scheduler
+    for _ in range(waiting):
+        scheduler.admit("10.0.1.1", lambda: busy.clock.spend(10 * MS))
+    node.node.pipeline.connections.disconnect(page.protocol.client)
+    run(busy.clock, 8.0, [])
+    database = node.node.catalogue.by_name[b"d"]
+    assert database.value(b"here") == (value and value.encode())
