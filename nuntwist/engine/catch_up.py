@@ -212,7 +212,7 @@ class CatchUp:
     def _collect_all_keys(self, client: Session, one: _Behind) -> None:
         tracker = self._subscriptions.tracker
         if client.known < tracker.sequence:
-            self._collect_keys(client, one, tracker.changed_for(client))
+            self._collect_keys(client, one, self._subscriptions.changed_for(client))
             client.known = tracker.sequence
 
     def _collect_keys(self, client: Session, one: _Behind, topics: list[KeyTopic]) -> None:

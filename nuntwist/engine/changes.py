@@ -304,7 +304,7 @@ class Changes:
         looked_at = min(client.watch_count, len(tracker.key_topics))
         if len(client.windows) > FEW_WINDOWS or (looked_at > FEW_TOPICS and not is_own_turn):
             return None
-        topics: list[Topic] = [*tracker.changed_for(client)] if looked_at else []
+        topics: list[Topic] = [*self._subscriptions.changed_for(client)] if looked_at else []
         for window in client.windows.values():
             if window.match():
                 is_free = is_own_turn or len(window.clients) > LARGE_AUDIENCE

@@ -46,6 +46,9 @@ NO_TURN: Final = math.inf
 SHORT_QUEUE: Final = 32
 """Requests that may wait before the node counts as busy."""
 HEAVY_SHARE: Final = 0.4
+"""The share of the node that all heavy accounts get together while others are active."""
+LONGEST_CHARGE: Final = 0.5
+"""No task takes more seconds; a longer time is a pause of the whole process."""
 ACTIVE_SECONDS: Final = 1.0
 """For how long after its last request a client counts as active."""
 NEVER_HEAVY: Final = level_above_now(0.005)
@@ -183,7 +186,7 @@ class Scheduler:
     def charge_forwarded(self, account: Account, seconds: float) -> None:
         """Charge an account for time of the primary, which decides on pauses itself."""
         if seconds > 0.0:
-            self._add(account, seconds, self.seconds())
+            self._add(account, min(seconds, LONGEST_CHARGE), self.seconds())
 
     def _add(self, account: Account, seconds: float, now: float) -> None:
         account.add(seconds, now)
@@ -192,6 +195,7 @@ class Scheduler:
             self._highest_level = account.level
 
     def _charge(self, account: Account, seconds: float, now: float) -> None:
+        seconds = min(seconds, LONGEST_CHARGE)
         if seconds > 0.0:
             self._add(account, seconds, now)
         if not self._is_heavy(account, now):

@@ -38,7 +38,7 @@ from nuntwist.sessions.eviction import holder_of, victims
 from nuntwist.sessions.guards import Guard
 from nuntwist.sessions.output import Delivery
 from nuntwist.sessions.session import Audience, Session
-from nuntwist.sessions.topics import ChangeTracker, WindowGroup, WindowTopic
+from nuntwist.sessions.topics import ChangeTracker, KeyTopic, WindowGroup, WindowTopic
 from nuntwist.values import INDEX, KEY, VALUE, VERSION, Op
 
 AT_ONCE: Final = 1_000
@@ -121,7 +121,7 @@ class Subscriptions:
             for encoding, clients in watchers.items():
                 if type(encoding) is Audience:
                     if encoding.sees(key, is_named):
-                        self.tracker.record(encoding, clients, op)
+                        self.tracker.record(clients, op)
                     continue
                 # A session may watch a key by several patterns, some of whose keys it may not read.
                 if not is_named:
@@ -138,6 +138,20 @@ class Subscriptions:
                 else:
                     event = encoding.changed(key, value, op[VERSION])
                 self._delivery.add_event(clients, event, op[INDEX])
+
+    def changed_for(self, client: Session) -> list[KeyTopic]:
+        """Return the watched keys and patterns of a session with changes that it does not know."""
+        topics, known = self.tracker.key_topics, client.known
+        if len(topics) <= client.watch_count:
+            return [one for one in topics.values() if one.last > known and client in one.clients]
+        return [
+            topic
+            for database, names in client.watching.items()
+            # The order of a set differs between processes, and that of the changes should not.
+            for name in sorted(names)
+            if (topic := topics.get(id(database.watchers[name][client.audience])))
+            and topic.last > known
+        ]
 
     def subscribe(self, client: Session, database: Database, key: bytes) -> None:
         """Watch a key; a second time changes nothing.
@@ -221,7 +235,7 @@ class Subscriptions:
         topic = self._windows.get((database, name, audience))
         if topic is None:
             clients, group = database.watchers[name][audience], self._group_of(selection)
-            topic = WindowTopic(audience, clients, Window(database, selection), group)
+            topic = WindowTopic(clients, Window(database, selection), group)
             self._windows[database, name, audience], group.topics[topic] = topic, None
             self.total += topic.window.growth()
         if name not in client.windows:

@@ -15,12 +15,15 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator
+from typing import Any, TypeAlias
 
 from nuntwist.database.key_order import KeyOrder
 from nuntwist.database.member_order import MemberOrder
 from nuntwist.database.window import Window
-from nuntwist.sessions.session import Audience, Session
 from nuntwist.values import KEY, Op
+
+Sessions: TypeAlias = dict[Any, None]
+"""The class of a session is not named here, because it refers to the topics of its windows."""
 
 
 class ChangeTracker:
@@ -56,31 +59,17 @@ class ChangeTracker:
         if isinstance(source, KeyTopic):
             del self.key_topics[id(source.clients)]
 
-    def record(self, audience: Audience, clients: dict[Session, None], op: Op) -> None:
+    def record(self, clients: Sessions, op: Op) -> None:
         """Record the change of a key for the sessions that watch it by one name."""
         topic = self.key_topics.get(id(clients))
         if topic is None:
-            topic = self.key_topics[id(clients)] = KeyTopic(audience, clients)
+            topic = self.key_topics[id(clients)] = KeyTopic(clients)
         self.sequence = sequence = self.sequence + 1
         topic.changes.pop(op[KEY], None)
         topic.changes[op[KEY]] = sequence, op
         topic.mark(sequence)
         if not topic.has_news:
             self.announce(topic)
-
-    def changed_for(self, client: Session) -> list[KeyTopic]:
-        """Return the watched keys and patterns of a session with changes that it does not know."""
-        topics, known = self.key_topics, client.known
-        if len(topics) <= client.watch_count:
-            return [one for one in topics.values() if one.last > known and client in one.clients]
-        return [
-            topic
-            for database, names in client.watching.items()
-            # The order of a set differs between processes, and that of the changes should not.
-            for name in sorted(names)
-            if (topic := topics.get(id(database.watchers[name][client.audience])))
-            and topic.last > known
-        ]
 
 
 class Source:
@@ -108,11 +97,11 @@ class Topic(Source):
         knows this much. So sessions that began to watch at different times share a message.
     """
 
-    __slots__ = ("_is_settled", "audience", "clients", "floor", "last")
+    __slots__ = ("_is_settled", "clients", "floor", "last")
 
-    def __init__(self, audience: Audience, clients: dict[Session, None]) -> None:
+    def __init__(self, clients: Sessions) -> None:
         super().__init__()
-        self.audience, self.clients = audience, clients
+        self.clients = clients
         self.last = self.floor = 0
         # Whether all its changes were in a pass that has ended; the next change sets the floor.
         self._is_settled = True
@@ -135,8 +124,8 @@ class KeyTopic(Topic):
 
     __slots__ = ("changes",)
 
-    def __init__(self, audience: Audience, clients: dict[Session, None]) -> None:
-        super().__init__(audience, clients)
+    def __init__(self, clients: Sessions) -> None:
+        super().__init__(clients)
         self.changes: dict[bytes, tuple[int, Op]] = {}
 
     def since(self, known: int) -> Iterator[Op]:
@@ -162,10 +151,8 @@ class WindowTopic(Topic):
 
     __slots__ = ("group", "matched", "window")
 
-    def __init__(
-        self, audience: Audience, clients: dict[Session, None], window: Window, group: WindowGroup
-    ) -> None:
-        super().__init__(audience, clients)
+    def __init__(self, clients: Sessions, window: Window, group: WindowGroup) -> None:
+        super().__init__(clients)
         self.window, self.group, self.matched = window, group, group.last
 
     def match(self) -> bool:

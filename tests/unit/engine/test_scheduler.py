@@ -190,3 +190,13 @@ def test_an_ephemeral_key_stays_while_its_page_may_be_waiting_to_be_let_in(
     run(busy.clock, 8.0, [])
     database = node.node.catalogue.by_name[b"d"]
     assert database.value(b"here") == (value and value.encode())
+
+
+def test_a_pause_of_the_process_during_a_request_costs_its_visitor_little(
+    busy: Busy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(COSTS, b"frozen", 60.0)
+    page, scheduler = visitor_at(busy.node, "10.0.0.1", "ann"), busy.node.node.pipeline.scheduler
+    scheduler.trusted_at = busy.clock.now + 60.0
+    send(page, "get", key="frozen")
+    assert 0.0 < scheduler.pause_of(page.protocol.client.account) < 1.0
