@@ -13,13 +13,14 @@ import random
 import re
 import select
 import socket
+import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from benchmarks.reconnect import UPGRADE
-from benchmarks.servers import DATABASE
+from benchmarks.servers import DATABASE, ServerError
 from benchmarks.wire import frame
 
 PAGES_OF_AN_ADDRESS = 50
@@ -41,6 +42,15 @@ _NO_PORT_YET = 24
 Params = Mapping[str, object]
 Answered = Callable[[Any], None]
 """Takes a whole answer, which has a ``result`` or an ``error``."""
+
+
+def _epoll() -> object:
+    """Return an epoll object, whose events have the same bits as those of ``poll``. The module
+    ``selectors`` cannot limit the events of one call."""
+    if sys.platform == "linux":
+        return select.epoll()
+    else:
+        raise ServerError("a crowd of pages needs Linux")
 
 
 class Page:
@@ -79,7 +89,8 @@ class Page:
     def open(self) -> None:
         """Begin to connect."""
         group = self.number // PAGES_OF_AN_ADDRESS
-        self._socket = own = socket.socket(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+        self._socket = own = socket.socket()
+        own.setblocking(False)
         own.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         own.setsockopt(socket.IPPROTO_IP, _NO_PORT_YET, 1)
         own.bind((f"127.1.{group // 250}.{group % 250 + 1}", 0))
@@ -87,7 +98,7 @@ class Page:
         self._heard = self._audience.now
         self._output = _HANDSHAKE
         self._audience.sockets[own.fileno()] = self
-        self._audience.poller.register(own, select.EPOLLIN | select.EPOLLOUT)
+        self._audience.poller.register(own, select.POLLIN | select.POLLOUT)
 
     def close(self) -> None:
         """Hang up."""
@@ -143,7 +154,7 @@ class Page:
             self._reconnect("closed")
             return
         if bool(self._output) != was_waiting:
-            events = select.EPOLLIN | (select.EPOLLOUT if self._output else 0)
+            events = select.POLLIN | (select.POLLOUT if self._output else 0)
             self._audience.poller.modify(self._socket, events)
 
     def read(self) -> None:
@@ -319,7 +330,7 @@ class Audience:
         self.watches = watches
         self.has_names = has_names
         self.now = time.monotonic()
-        self.poller = select.epoll()
+        self.poller: Any = _epoll()
         self.sockets: dict[int, Page] = {}
         self.current: set[Page] = set()
         self.losses: Counter[str] = Counter()
@@ -365,9 +376,9 @@ class Audience:
             self.now = time.monotonic()
             for descriptor, events in ready:
                 page = sockets[descriptor]
-                if events & select.EPOLLOUT:
+                if events & select.POLLOUT:
                     page.flush()
-                if events & ~select.EPOLLOUT:
+                if events & ~select.POLLOUT:
                     page.read()
         return time.monotonic() - begin
 

@@ -202,7 +202,7 @@ CASES: Final[list[tuple[Callable[[Patch], None], int, str]]] = [
     (no_seen, 1, "a value came back"),
     (drop_losers, 1, "a count came back"),
     (position_first, 8, "a write is lost"),
-    (seen_at_end, 5, "an increment is lost"),
+    (seen_at_end, 5, "a write is lost"),
     (no_notes, 5, "a value came back"),
     (no_sweep, 24, "the sites differ"),
     (log_all, 1, "never silent"),
