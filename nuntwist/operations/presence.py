@@ -3,7 +3,8 @@
 The owner of an ephemeral key is a session on a node. That node knows whether the session is
 connected. If it is not for the grace time, the node asks the primary to remove the keys; a page
 that returns earlier, or to another node, writes them again under its new owner. The primary also
-ends the sessions of nodes that it cannot reach.
+ends the sessions of nodes that it cannot reach. A node without a primary therefore closes the
+connections that own ephemeral keys, so that their pages write those keys again, here or elsewhere.
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ NODE_SECONDS: Final = 10.0
 CROWD_SECONDS: Final = 120.0
 """What is added to it while many clients wait for their handshake."""
 SWEEP_SECONDS: Final = 1.0
+NO_PRIMARY: Final = b"this node has no primary, so it cannot keep ephemeral keys"
 SLICE: Final = 2_000
 END_COST: Final = 400
 """Owners that are checked in one step, and how many checks ending one owner counts for."""
@@ -40,6 +42,7 @@ class Presence:
     :param address: of this node.
     :param reachable: gives the addresses of the nodes that the primary reaches; None on a node that
         is not primary.
+    :param has_primary: tells whether this node is the primary or is connected to the primary.
     """
 
     def __init__(
@@ -49,13 +52,15 @@ class Presence:
         expiry: Expiry,
         address: bytes,
         reachable: Callable[[], set[bytes] | None],
+        has_primary: Callable[[], bool],
     ) -> None:
         self._pipeline = pipeline
         self._catalogue = catalogue
         self._expiry = expiry
         self._address = address
         self._grace = pipeline.limits.presence_grace
-        self._reachable = reachable
+        self._reachable, self._has_primary = reachable, has_primary
+        self._without_primary_since: float | None = None
         # The connected sessions, by the owner of their ephemeral keys.
         self._connected: dict[bytes, Session] = {}
         self._seen: dict[bytes, float] = {}
@@ -121,6 +126,7 @@ class Presence:
         """End the owners that have been gone for their grace time. This runs in slices, because
         thousands may have gone together."""
         now, reachable = self._pipeline.scheduler.seconds(), self._reachable()
+        yield from self._close_owners_without_primary(now)
         # The owner may be among those who wait to be let in; that delay is the node's own.
         own_grace = self._grace + CROWD_SECONDS * self._pipeline.scheduler.keeps_clients_waiting
         # Most owners are connected here, and a set difference finds the others quickly.
@@ -149,6 +155,20 @@ class Presence:
             if is_gone and self._catalogue.by_id.get(database.number) is database:
                 work += END_COST
                 self._end(database, owner)
+
+    def _close_owners_without_primary(self, now: float) -> Iterator[None]:
+        """Close the connections of owners before a primary elsewhere removes their keys."""
+        if self._has_primary():
+            self._without_primary_since = None
+        elif self._without_primary_since is None:
+            self._without_primary_since = now
+        elif now >= self._without_primary_since + NODE_SECONDS:
+            self._without_primary_since = None
+            for database in tuple(self._catalogue.by_id.values()):
+                for owner in sorted(database.lifetimes.by_owner.keys() & self._connected.keys()):
+                    if (session := self._connected.get(owner)) is not None:
+                        self._pipeline.connections.finish(session, NO_PRIMARY)
+                        yield None
 
     def _end(self, database: Database, owner: bytes) -> None:
         """Let the primary remove the keys of an owner."""

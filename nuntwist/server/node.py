@@ -185,7 +185,9 @@ class Node:
         self.rules = RuleOperations(catalogue, self.writer, self.orders, journal, scheduler)
         self.expiry = Expiry(state.feed, self.writer, journal, scheduler, catalogue, wall)
         address = self.info.address.encode()
-        self.presence = Presence(pipeline, catalogue, self.expiry, address, self._reachable)
+        self.presence = Presence(
+            pipeline, catalogue, self.expiry, address, self._reachable, self._has_primary
+        )
         self.login_throttle = LoginThrottle(limits.failed_logins, seconds)
         self.sampler, self.refusals = Sampler(pipeline, wall), Refusals(catalogue, wall)
         batches.error_listeners.append(self.refusals.note)
@@ -333,6 +335,9 @@ class Node:
         self.expiry.lead()
         self.rules.lead()
         self.presence.watch_all_owners()
+
+    def _has_primary(self) -> bool:
+        return self.info.role == "Primary" or self.replica_set.view().primary is not None
 
     def _reachable(self) -> set[bytes] | None:
         """The addresses of the nodes that this primary reaches; None if it is not primary."""

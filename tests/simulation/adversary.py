@@ -23,6 +23,7 @@ from nuntwist.cluster.shared_log.entries import CALL_SECONDS
 from nuntwist.errors import CommandError
 from nuntwist.testing import PASSWORD, USER
 from nuntwist.testing.engine import MemoryEngine, StoredLog
+from tests.simulation.acknowledged_writes import Violation
 from tests.simulation.clients.client import Request
 from tests.simulation.cluster import Cluster
 from tests.simulation.node import SimulatedNode
@@ -34,6 +35,8 @@ BETWEEN: Final = (0.5, 1.0, 2.0, 4.0)
 """The average time between two faults, in seconds; a run uses one of these."""
 ENGINE_DELAY: Final = (0.0005, 0.002)
 """The usual minimum and maximum delay between a node and the engine, in seconds."""
+PARTITION_SECONDS: Final = 7.0
+"""After this time, the larger side of a partition must serve in a set on an engine."""
 
 
 class Adversary:
@@ -370,6 +373,23 @@ class Adversary:
             self._engine.cut.add(primary.place)
             yield from self.do_depose()
             self._engine.cut.discard(primary.place)
+
+    def do_only_engine(self) -> Steps:
+        """A node, often the primary, keeps the engine and loses all other nodes. These must soon
+        serve and go on serving, so a plan has this fault in turn and no other."""
+        cluster = self._cluster
+        primaries = [node for node in cluster.living if node.shared.appender is not None]
+        alone = self._chance.choice([*primaries, self._node()]).place
+        others = [node.node.replica_set for node in cluster.living if node.place != alone]
+        self._trace(f"{alone} has only the engine")
+        self._network.cut |= self._around(alone)
+        yield PARTITION_SECONDS
+        for _ in range(self._chance.randrange(1, 8)):
+            if reasons := [why for one in others if (why := one.not_serving())]:
+                raise Violation(f"the nodes that reach each other do not serve: {reasons[0]}")
+            yield 0.5
+        self._rejoin(self._around(alone))
+        yield self._up_to(3.0)
 
     def do_engine_loses(self) -> Steps:
         """Some calls, answers and notifications are lost."""

@@ -171,6 +171,10 @@ PLANS: Final[Mapping[str, Plan]] = {
         seconds=6.0,
         faults=(*ENGINE_FAULTS, "lose-all-disks", "snapshot", "crash-in-sync"),
     ),
+    # One node after the other keeps the engine and loses its peers.
+    "engine-partitions": replace(
+        _ENGINE, writers=1, pages=1, seconds=18.0, faults=("only-engine",), in_turn=True
+    ),
     # The engine is set back. From then on, the nodes only have to keep what they have seen.
     "engine-forgets": replace(_ENGINE, faults=(*ENGINE_FAULTS, *["engine-forgets"] * 8), writers=4),
 }
@@ -186,6 +190,7 @@ MIX: Final[Sequence[str]] = (
 """The plans that seeds use in turn."""
 ENGINE_MIX: Final[Sequence[str]] = (
     *("engine", "engine-pages", "engine-disk", "engine", "engine-failovers", "engine-forgets"),
+    "engine-partitions",
 )
 """The same for sets on an engine."""
 

@@ -33,6 +33,7 @@ from nuntwist.cluster.replica import Replica
 from nuntwist.cluster.shared_log.appender import Appender
 from nuntwist.cluster.shared_log.entries import Entry, checksum_of, decode
 from nuntwist.cluster.shared_log.follower import Follower
+from nuntwist.cluster.shared_log.partitions import Takeover
 from nuntwist.database.key_order import KeyOrder
 from nuntwist.database.queries import Selection
 from nuntwist.database.window import Window
@@ -499,6 +500,11 @@ def go_back_with_the_engine(patch: Patch) -> None:
     patch.setattr(Follower, "step", step)
 
 
+def leave_the_role_to_a_minority(patch: Patch) -> None:
+    """No node claims while the primary appends, however few nodes that primary reaches."""
+    patch.setattr(Takeover, "is_primary_in_minority", False)
+
+
 # -- the core of the Python client -----------------------------------------------------------------
 
 
@@ -587,6 +593,11 @@ CASES: Final[list[tuple[Callable[[Patch], None], str, Plan]]] = [
     ),
     (skip_a_hole, "has left its set", plan("engine-hole", base="engine", seconds=1.5)),
     (go_back_with_the_engine, "leads from", plan("engine-forgets", base="engine", seconds=1.0)),
+    (
+        leave_the_role_to_a_minority,
+        "do not serve",
+        plan("only-engine", base="engine-partitions", seconds=8.0),
+    ),
 ]
 """The fault, what the simulation says, and a plan that provokes it."""
 

@@ -25,5 +25,6 @@ Invariants:
 9. A node installs a checkpoint only while no client is served.
 
 Read ``entries`` first, then ``follower`` and ``appender`` (the two roles), ``member`` (which role a
-node has), ``checkpoints`` and ``status``. ``kinds`` finds the engine: ``nats`` or ``postgresql``.
+node has), ``partitions``, ``checkpoints`` and ``status``. ``kinds`` finds the engine: ``nats`` or
+``postgresql``.
 """

@@ -35,6 +35,8 @@ class Appender:
     :param clock: IReactorTime.
     :ivar heard_at: when the engine last showed that this node is primary.
     :ivar took: moving average of the time that a batch takes, in ms.
+    :ivar reach: what the next batch tells other nodes; see ``Entry.reach``.
+    :ivar appended_at: when the engine last accepted an entry of this epoch.
     """
 
     def __init__(
@@ -49,14 +51,16 @@ class Appender:
         self._log, self._follower, self._journal = log, follower, replica.journal
         self.epoch, self._claimant, self._clock = epoch, claimant, clock
         self.heard_at: float = clock.seconds()
-        self.took = 0.0
-        self._has_ended = False
+        self.took, self.reach, self.appended_at = 0.0, 0, self.heard_at
+        self._has_ended = self._is_heartbeat_due = False
         # Records with their last index, that are in no batch yet.
         self._waiting: deque[tuple[int, bytes]] = deque()
         self._size = 0
         # The batch in flight: what is left of it, where it ends, and the reads that it confirms.
         self._rest: memoryview | None = None
         self._is_begun = False
+        # A repeated append must have the same bytes, so a batch keeps the reach of its beginning.
+        self._batch_reach = 0
         self._end, self._began_at = follower.end, 0.0
         self._asking: list[Deferred[None]] = []
         self._confirming: list[Deferred[None]] = []
@@ -78,7 +82,12 @@ class Appender:
     @property
     def has_work(self) -> bool:
         """Whether there is something to append."""
-        return bool(self._waiting or self._asking) or self._rest is not None
+        is_due = bool(self._waiting or self._asking) or self._is_heartbeat_due
+        return is_due or self._rest is not None
+
+    def send_heartbeat(self) -> None:
+        """Append another batch soon, an empty one if nothing is written."""
+        self._is_heartbeat_due = True
 
     def confirm(self) -> Deferred[None]:
         """Fire when an append that begins after this call is accepted, empty if need be."""
@@ -120,13 +129,15 @@ class Appender:
         follower, rest = self._follower, self._gather() if self._rest is None else self._rest
         end = self._end if len(rest) <= PIECE else None
         piece = bytes(rest[:PIECE])
-        entry = follower.next_entry(self.epoch, self._claimant, piece, end, not self._is_begun)
+        entry = follower.next_entry(
+            self.epoch, self._claimant, piece, end, not self._is_begun, self._batch_reach
+        )
         data = encode(entry)
         if not await self._log.append(follower.number, data) or self._has_ended:
             follower.known = max(follower.known, follower.number + 1)
             return False
         self._rest, self._is_begun = rest[PIECE:] if end is None else None, end is None
-        self._size -= len(piece)
+        self._size, self.appended_at = self._size - len(piece), self._clock.seconds()
         if self._size <= MOST_WAITING // 2:
             self._journal.congestion = None
         follower.advance(entry, data)
@@ -148,5 +159,6 @@ class Appender:
         if parts:
             self._end = Position(self._journal.oplog.epoch_at(last) or NO_EPOCH, last)
         self._confirming, self._asking = self._asking, []
+        self._batch_reach, self._is_heartbeat_due = self.reach, False
         self._rest, self._began_at = memoryview(b"".join(parts)), self._clock.seconds()
         return self._rest

@@ -53,6 +53,8 @@ class Entry(Struct, frozen=True, array_like=True):
     :ivar is_last: whether it completes its batch.
     :ivar end: where the set's log ends with it. That moves only with the last piece of a batch.
     :ivar data: the pieces of a batch together are records, as in the file of a log.
+    :ivar reach: how many other nodes the primary hears from
+        (:mod:`nuntwist.cluster.shared_log.partitions`). Entries of 1.0.0 lack this field.
     """
 
     set_id: int
@@ -64,6 +66,7 @@ class Entry(Struct, frozen=True, array_like=True):
     is_last: bool
     end: Position
     data: bytes
+    reach: int = 0
 
 
 def encode(entry: Struct) -> bytes:

@@ -90,7 +90,13 @@ class Follower:
         self._is_located, self.lacks, self.is_divergent, self.common = False, None, False, None
 
     def next_entry(
-        self, epoch: int, claimant: Claimant, data: bytes, end: Position | None, is_first: bool
+        self,
+        epoch: int,
+        claimant: Claimant,
+        data: bytes,
+        end: Position | None,
+        is_first: bool,
+        reach: int = 0,
     ) -> Entry:
         """Make the entry that follows the last one.
 
@@ -99,7 +105,7 @@ class Follower:
         set_id = self._identity.new_id() if self.head is None else self.head.set_id
         piece = 0 if is_first else len(self._pieces)
         place = self._checksum, self.total, piece, end is not None, end or self.end
-        return Entry(set_id, epoch, claimant, *place, data)
+        return Entry(set_id, epoch, claimant, *place, data, reach)
 
     # -- reading -------------------------------------------------------------------------------
 

@@ -9,8 +9,8 @@
 
 One coroutine makes all calls on the engine's log, so there is never more than one append in flight.
 A follower dials the node that the newest entry names. It hears of that primary over this connection
-and through the engine, and either is enough. So a failover of the engine deposes no primary, and
-neither does a node that cannot reach it.
+and through the engine, and either is enough. So a failover of the engine deposes no primary.
+``partitions`` decides which node leads while nodes cannot reach each other.
 """
 
 from __future__ import annotations
@@ -36,6 +36,7 @@ from nuntwist.cluster.shared_log.appender import Appender
 from nuntwist.cluster.shared_log.checkpoints import Checkpoints
 from nuntwist.cluster.shared_log.entries import Claimant, Contradiction, TimedLog, encode
 from nuntwist.cluster.shared_log.follower import Follower
+from nuntwist.cluster.shared_log.partitions import SILENT_ROUNDS, Heartbeats, Takeover
 from nuntwist.cluster.transport.frames import Message
 from nuntwist.engine.journal import Currency
 from nuntwist.errors import (
@@ -62,13 +63,8 @@ DRAIN_SECONDS: Final = 3.0
 """How long a primary that stops waits for its last appends, and for another node to claim."""
 LAG_ROUNDS: Final = 3.0
 """For how many election timeouts a follower may be behind the engine, and still be in sync."""
-MOST_PATIENCE: Final = 32
-"""The most election timeouts that a node waits before it claims. Each time that it is deposed soon
-after a claim it waits twice as long, so that two nodes which cannot reach each other calm down.
-A connection to the primary ends that."""
 IN_FLIGHT_MS: Final = 500
 """How long a new session of a worker waits for the appends that are under way."""
-SHORT_EPOCH_SECONDS: Final = 60.0
 TRANSITIONS: Final = 100
 _log = Logger()
 
@@ -149,8 +145,9 @@ class SharedLogMember:
         self._told = Standing(0, 0, False, self.is_reader, 0, options.plugins)
         self._resigned = self._heard_number = self._last_followed = 0
         self._has_claimed = self._has_twin = False
-        self._patience, self._jitter = 1, 0.0
-        self._heard_at = self._told_at = self._claimed_at = self._not_before = clock.seconds()
+        self._takeover = Takeover(self._round, clock.seconds, chance)
+        self._heartbeats = Heartbeats(self._round, clock.seconds)
+        self._told_at = self._not_before = clock.seconds()
         self._at_end_at = self._polled_at = -math.inf
         self._ticks = LoopingCall(self._tick)
         self._ticks.clock = clock
@@ -286,8 +283,10 @@ class SharedLogMember:
         follower, appender = self.follower, self.appender
         self._polled_at = self._clock.seconds()
         if appender is not None:
-            if not await appender.step() and self.appender is appender:
-                self._deposed()
+            if gap := self._heartbeats.gap(self._takeover.full_reach):
+                await deferLater(self._clock, gap)
+            if self.appender is appender and not await appender.step():
+                self._end_epoch("another node has claimed")
             return
         await follower.step()
         self._disk_trouble = None if follower.is_at_end else self._disk_trouble
@@ -325,7 +324,7 @@ class SharedLogMember:
     def _engine_fails(self, why: str) -> None:
         self.follower.doubt()
         # A primary that had to give up gets the first chance, because it may have unsent records.
-        self._heard_at = self._clock.seconds()
+        self._takeover.wait_again()
         if self.engine_trouble is None:
             self.replica.counters.engine_failures += 1
             _log.warn(
@@ -358,10 +357,12 @@ class SharedLogMember:
         return claimant.address == self._me.address and not self.is_reader
 
     def _is_primary_gone(self) -> bool:
-        newest, now = self.follower.newest, self._clock.seconds()
+        newest = self.follower.newest
         if newest is None:
             return True
-        is_own = self._is_own(newest.claimant) and self._patience == 1
+        is_own = newest.claimant == self._me or (
+            self._is_own(newest.claimant) and not self._has_claimed
+        )
         standing = self.standings.get(newest.claimant.process)
         if is_own or (standing is not None and standing.resigned == newest.epoch):
             return True
@@ -369,12 +370,14 @@ class SharedLogMember:
         # primary that was followed refuses, another process has taken its address.
         claimant = newest.claimant
         if claimant.process != self._last_followed and self._is_refused(claimant.address):
-            self._heard_at = now
-        return bool(now >= self._heard_at + self._round * (self._patience + self._jitter))
+            self._takeover.wait_again()
+        return self._takeover.is_primary_silent
 
     def _is_due_to_claim(self) -> bool:
         is_able = self._may_lead and self.follower.is_at_end
-        return is_able and self._clock.seconds() >= self._not_before and self._is_primary_gone()
+        if not is_able or self._clock.seconds() < self._not_before:
+            return False
+        return self._is_primary_gone() or self._takeover.is_primary_in_minority
 
     async def _claim(self) -> None:
         follower = self.follower
@@ -389,7 +392,7 @@ class SharedLogMember:
         self._update()
         if not self._may_lead:
             return
-        self._has_claimed, self._claimed_at = True, self._clock.seconds()
+        self._has_claimed = True
         self.appender = Appender(
             self._entries, follower, self.replica, number, self._me, self._clock
         )
@@ -401,12 +404,6 @@ class SharedLogMember:
             return
         self._record(f"this node has claimed epoch {number}")
         self.peers.set_in_sync_with(self.peers.me)
-
-    def _deposed(self) -> None:
-        is_short = self._clock.seconds() < self._claimed_at + SHORT_EPOCH_SECONDS
-        self._patience = min(2 * self._patience, MOST_PATIENCE) if is_short else 2
-        self._heard_at = self._clock.seconds()
-        self._end_epoch("another node has claimed")
 
     def _resign(self, why: str) -> None:
         self._resigned = self.own_epoch() or 0
@@ -510,27 +507,48 @@ class SharedLogMember:
     def _tick(self) -> None:
         appender, oplog = self.appender, self.replica.journal.oplog
         if appender is not None and self._clock.seconds() > appender.heard_at + WRITE_SECONDS:
-            self._patience = 1
             self._end_epoch(f"the engine has not answered for {WRITE_SECONDS:g} s")
         elif appender and oplog.refusal and self.has_successor and not appender.has_work:
             self._resign(f"its log refuses writes: {oplog.refusal}")
+        elif appender is not None:
+            self._report_reach(appender)
         self._update()
         if self._sleep is not None and self._has_work():
             self._wake()
+
+    def _report_reach(self, appender: Appender) -> None:
+        """Tell the nodes that cannot reach this primary that it lives, and whom it hears from."""
+        now, links = self._clock.seconds(), self.peers.links.values()
+        since = now - SILENT_ROUNDS * self._round
+        heard = {link.peer.address for link in links if link.peer and link.heard >= since}
+        # Workers have the address of their main process, so a machine counts once.
+        heard.discard(self._me.address)
+        appender.reach = len(heard)
+        self._takeover.led(appender.reach)
+        appended_at = now if appender.has_work else appender.appended_at
+        if self._heartbeats.is_due(appender.epoch, heard, appended_at):
+            appender.send_heartbeat()
+
+    def _observe_primary(self) -> None:
+        peers, newest, takeover = self.peers, self.follower.newest, self._takeover
+        if self.follower.known != self._heard_number:
+            self._heard_number = self.follower.known
+            takeover.entry_appeared()
+        if peers.primary is not None:
+            takeover.heard_over_connection(peers.links[peers.primary].heard)
+        if newest is not None and newest.claimant != self._me:
+            takeover.observe(newest.epoch, newest.reach, peers.primary is not None)
+            if self._has_claimed or not self._is_own(newest.claimant):
+                self._heartbeats.note_candidate(newest.claimant.address)
 
     def _update(self) -> None:
         """Act on what has changed."""
         if not self.running:
             return
-        peers, newest, now = self.peers, self.follower.newest, self._clock.seconds()
+        newest, now = self.follower.newest, self._clock.seconds()
         self._update_primary()
         if self.appender is None:
-            if self.follower.known != self._heard_number:
-                self._heard_number, self._heard_at = self.follower.known, now
-                self._jitter = self._chance.random() / 4
-            if peers.primary is not None:
-                self._heard_at = max(self._heard_at, peers.links[peers.primary].heard)
-                self._patience = 1
+            self._observe_primary()
             self._update_in_sync()
         is_other = newest is not None and not self._is_own(newest.claimant)
         if newest is not None and not is_other:
@@ -548,8 +566,8 @@ class SharedLogMember:
         if self._has_claimed and claimant != self._me and not self._has_twin:
             self._has_twin = True
             _log.error(
-                "another node also has the address {address}, so the two cannot connect and depose"
-                " each other: give each node its own NUN_EXTERNAL_ADDR",
+                "another node also has the address {address}, so the two cannot connect, and only"
+                " one takes writes: give each node its own NUN_EXTERNAL_ADDR",
                 address=in_short(claimant.address),
             )
 
@@ -586,8 +604,23 @@ class SharedLogMember:
         if is_in_sync and (peers.in_sync_with is not None or follower.is_at_end):
             peers.set_in_sync_with(peers.primary)
             self.services.currency.caught_up()
+            return
+        peers.set_in_sync_with(None)
+        if self._is_current_by_engine():
+            self.services.currency.caught_up()
         else:
-            peers.set_in_sync_with(None)
+            self.services.currency.primary_lost()
+
+    def _is_current_by_engine(self) -> bool:
+        """Whether the engine alone keeps this node current. A node that is current outlasts a
+        failover of the engine, as a write does; any other node must be at the end now."""
+        follower, last = self.follower, self.replica.last.index
+        # An empty log says nothing, and records beyond the engine's may never be committed.
+        if follower.lacks is not None or not 0 < last <= follower.end.index:
+            return False
+        if self.replica.journal.currency is Currency.CURRENT:
+            return bool(self._clock.seconds() < self._at_end_at + WRITE_SECONDS)
+        return follower.is_at_end and self._clock.seconds() < self._at_end_at + POLL_SECONDS
 
     # -- connections ---------------------------------------------------------------------------
 
@@ -611,6 +644,8 @@ class SharedLogMember:
 
     def _standing_received(self, node: int, standing: Standing) -> None:
         self.standings[node] = standing
+        if not standing.is_reader:
+            self._heartbeats.note_candidate(self.peers.address_of(node))
         self.lags[node] = max(0, self.replica.journal.committed - standing.index)
 
     def linked(self, link: Link) -> None:
@@ -634,7 +669,7 @@ class SharedLogMember:
             return
         standing, newest = self.standings.pop(node, None), self.follower.newest
         if standing is not None and newest is not None and standing.resigned == newest.epoch:
-            self._heard_at = -math.inf
+            self._takeover.stop_waiting()
         del self.peers.links[node]
         self.lags.pop(node, None)
         self.services.lost(node)

@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 from twisted.logger import capturedLogs, formatEvent
 
-from nuntwist.cluster.shared_log.member import MOST_PATIENCE
 from nuntwist.server import replicas
 from nuntwist.server.replicas import _set_options
 from tests.simulation.clients.client import Request
@@ -66,7 +65,7 @@ def test_a_node_with_another_secret_deposes_no_primary_that_runs() -> None:
     nodes.start(1)
     nodes.until(nodes.is_formed)
     start_with(nodes, 2, key=b"x" * 32)
-    nodes.run(MOST_PATIENCE + 5.0)
+    nodes.run(40.0)
     assert nodes.nodes[1].shared.own_epoch() == 1
     # So the secret can be changed by a restart of one node after the other.
     nodes.nodes[1].crash()

@@ -1,0 +1,162 @@
+"""Keeps the role of primary on the larger side when nodes reach the engine but not each other.
+
+The engine is then the only channel between the sides. Each entry carries the *reach* of its
+primary, which is the number of other nodes that the primary hears from.
+
+- A primary appends an empty batch when its reach changes. While a node that may lead is missing, it
+  also appends such *heartbeats* at growing intervals, so that the missing node does not take it for
+  dead. The missing node tolerates growing silences in turn.
+- A node that cannot reach a live primary claims the role if that primary has lost more than half of
+  the set. The claim shows how many nodes are on its own side. If it is deposed again, it claims
+  only against a primary whose reach is smaller than its own was, so the role comes to rest.
+
+These rules affect only availability. Safety rests on the conditional append.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Set
+from typing import Final
+
+SILENT_ROUNDS: Final = 0.5
+"""After how many election timeouts of silence a node no longer counts for the reach."""
+FIRST_HEARTBEAT_ROUNDS: Final = 0.5
+LAST_HEARTBEAT_ROUNDS: Final = 8.0
+HEARTBEAT_GROWTH: Final = 1.5
+"""The shortest and the longest interval of heartbeats, in election timeouts, and its growth."""
+MOST_PATIENCE_ROUNDS: Final = 2 * LAST_HEARTBEAT_ROUNDS
+"""The longest silence that a node tolerates of a primary which it cannot reach."""
+MINORITY_ROUNDS: Final = 3.0
+"""How long a primary may reach only a minority. The followers of a new one connect in this time."""
+GAP_STARTS: Final = (4.0, 6.0, 8.0, 10.0)
+GAP_ROUNDS: Final = 0.25
+"""When a primary of a minority pauses its appends after its reach has changed, and for how long, in
+election timeouts. A claim cannot win the end of the log against appends that follow each other."""
+SETTLED_ROUNDS: Final = 10.0
+"""After how many election timeouts a smaller reach is taken for the new size of the set."""
+MOST_CANDIDATES: Final = 64
+"""How many addresses of other nodes that may lead are remembered."""
+
+
+class Takeover:
+    """Decides when a node that may lead stops waiting for the primary.
+
+    :param timeout: the election timeout, in seconds.
+    :param seconds: gives monotonic time, in seconds.
+    :ivar full_reach: the reach of a primary in the whole set, as far as this node knows. A node
+        that knows nothing yet assumes a set of three.
+    """
+
+    def __init__(self, timeout: float, seconds: Callable[[], float], chance: random.Random) -> None:
+        self._timeout, self._seconds, self._chance = timeout, seconds, chance
+        self.full_reach = 2
+        # This node claims against a live primary whose reach is below this number.
+        self._least_reach = 0.5
+        self._heard_at, self._jitter = seconds(), 0.0
+        # For how many seconds primaries have shown life in the engine, but not over a connection.
+        self._unreachable_for = 0.0
+        # The epoch, the reach and whether the primary is connected, and since when they are so.
+        self._situation, self._since = (0, 0, False), seconds()
+
+    @property
+    def _patience(self) -> float:
+        """The seconds of silence after which the primary counts as dead."""
+        longest = MOST_PATIENCE_ROUNDS * self._timeout
+        return min(max(self._timeout, 2 * self._unreachable_for), longest)
+
+    def entry_appeared(self) -> None:
+        """The engine has a new entry of another node."""
+        now = self._seconds()
+        # The limit keeps a pause of this process from counting as a long partition.
+        self._unreachable_for += min(now - self._heard_at, self._patience)
+        self._heard_at, self._jitter = now, self._chance.random() / 4
+
+    def heard_over_connection(self, at: float) -> None:
+        """The primary is connected, and its last data came at this time."""
+        self._heard_at, self._unreachable_for = max(self._heard_at, at), 0.0
+
+    def wait_again(self) -> None:
+        """The silence so far says nothing about the primary."""
+        self._heard_at = self._since = self._seconds()
+
+    def stop_waiting(self) -> None:
+        """The primary has given up its role."""
+        self._heard_at = self._seconds() - 2 * MOST_PATIENCE_ROUNDS * self._timeout
+
+    def observe(self, epoch: int, reach: int, is_connected: bool) -> None:
+        """Note the newest entry of another node, and whether that node is connected."""
+        now = self._seconds()
+        if (epoch, reach, is_connected) != self._situation:
+            self._situation, self._since = (epoch, reach, is_connected), now
+        is_settled = is_connected and now >= self._since + SETTLED_ROUNDS * self._timeout
+        self.full_reach = reach if is_settled else max(self.full_reach, reach)
+        half = (self.full_reach - 1) / 2
+        self._least_reach = half if is_connected else max(self._least_reach, min(reach, half))
+
+    def led(self, reach: int) -> None:
+        """This node is the primary, and so knows how many nodes are on its side."""
+        self.full_reach, self._least_reach = max(self.full_reach, reach), reach
+        self.wait_again()
+
+    @property
+    def is_primary_silent(self) -> bool:
+        """Whether the primary has shown no life for too long."""
+        return self._seconds() >= self._heard_at + self._patience + self._jitter * self._timeout
+
+    @property
+    def is_primary_in_minority(self) -> bool:
+        """Whether this node cannot reach the primary, and may have more nodes on its own side."""
+        _, reach, is_connected = self._situation
+        has_lasted = self._seconds() >= self._since + MINORITY_ROUNDS * self._timeout
+        return has_lasted and not is_connected and reach < self._least_reach
+
+
+class Heartbeats:
+    """Decides when the primary appends an empty batch, and when it lets another node claim.
+
+    :param timeout: the election timeout, in seconds.
+    :param seconds: gives monotonic time, in seconds.
+    """
+
+    def __init__(self, timeout: float, seconds: Callable[[], float]) -> None:
+        self._timeout, self._seconds = timeout, seconds
+        self._candidates: dict[str, None] = {}
+        self._epoch = self._reach = 0
+        self._misses_candidate = False
+        self._changed_at = self._interval = 0.0
+
+    def note_candidate(self, address: str) -> None:
+        """Remember the address of another node that may lead."""
+        self._candidates[address] = None
+        if len(self._candidates) > MOST_CANDIDATES:
+            del self._candidates[next(iter(self._candidates))]
+
+    def is_due(self, epoch: int, heard: Set[str], appended_at: float) -> bool:
+        """Note which nodes the primary hears from, and return whether it appends a heartbeat now.
+
+        :param heard: the addresses of those nodes.
+        :param appended_at: when the last append ended; the present time while one is under way.
+        """
+        now, has_changed = self._seconds(), len(heard) != self._reach
+        self._misses_candidate = not self._candidates.keys() <= heard
+        if has_changed or epoch != self._epoch:
+            self._epoch, self._reach, self._changed_at = epoch, len(heard), now
+            self._interval = FIRST_HEARTBEAT_ROUNDS * self._timeout
+            return has_changed
+        if not self._misses_candidate or now < appended_at + self._interval:
+            return False
+        longest = LAST_HEARTBEAT_ROUNDS * self._timeout
+        self._interval = min(self._interval * HEARTBEAT_GROWTH, longest)
+        return True
+
+    def gap(self, full_reach: int) -> float:
+        """Return the seconds for which the primary appends nothing now; usually 0.
+
+        :param full_reach: see :class:`Takeover`.
+        """
+        if not self._misses_candidate or 2 * self._reach + 1 >= full_reach:
+            return 0.0
+        rounds = (self._seconds() - self._changed_at) / self._timeout
+        left = (start + GAP_ROUNDS - rounds for start in GAP_STARTS if start <= rounds)
+        return max([0.0, *left]) * self._timeout
