@@ -7,12 +7,15 @@ import traceback
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
+from functools import partial
 from pathlib import Path
 from typing import Any
 
+import psycopg
 import pytest
 from twisted.internet import reactor
 from twisted.internet.defer import CancelledError, Deferred
+from twisted.logger import capturedLogs, formatEvent
 from twisted.python.failure import Failure
 
 from nuntwist.cluster.shared_log import postgresql
@@ -23,6 +26,10 @@ from nuntwist.testing.conformance.shared_log import SharedLogConformance
 from tests.support.certificates import Authority
 from tests.support.harness import wait_until
 from tests.support.postgresql import PASSWORD, WAITING, Postgres, url_of
+
+DISCONNECT = (
+    "SELECT pg_terminate_backend(pid, 9000) FROM pg_stat_activity WHERE usename = 'nuntwist'"
+)
 
 
 class Caller:
@@ -125,9 +132,7 @@ def test_a_setting_that_loses_entries_is_refused(
     caller.stack.callback(server.configure, name, "on")
     assert f"{name} is off" in refusal(server.url)
     # A running node finds it when it connects again.
-    server.sql(
-        "SELECT pg_terminate_backend(pid, 9000) FROM pg_stat_activity WHERE usename = 'nuntwist'"
-    )
+    server.sql(DISCONNECT)
     with pytest.raises(EngineUnavailable, match=f"{name} is off"):
         caller.result(log.append(0, b"a"))
 
@@ -153,14 +158,61 @@ def test_an_unlogged_table_is_refused(pair: tuple[Postgres, Postgres], caller: C
     assert "the table nuntwist_entries is unlogged" in refusal(pair[0].url)
 
 
-def test_a_standby_must_be_synchronous_and_is_not_used(
-    pair: tuple[Postgres, Postgres], caller: Caller
+def test_a_standby_in_the_url_must_be_synchronous_and_is_not_used(
+    pair: tuple[Postgres, Postgres], caller: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     primary, standby = pair
     assert "hot standby mode" in refusal(standby.url)
     primary.configure("synchronous_standby_names", "")
     caller.stack.callback(primary.configure, "synchronous_standby_names", "*")
-    assert "synchronous_standby_names is empty" in refusal(primary.url)
+    assert "synchronous_standby_names is empty" in refusal(url_of(primary.port, standby.port))
+    monkeypatch.setenv("PGHOST", "127.0.0.1,127.0.0.1")
+    monkeypatch.setenv("PGPORT", f"{primary.port},{standby.port}")
+    assert "synchronous_standby_names is empty" in refusal(url_of())
+
+
+def test_an_asynchronous_standby_of_a_single_host_only_causes_a_warning(
+    pair: tuple[Postgres, Postgres], caller: Caller
+) -> None:
+    primary, standby = pair
+    log = caller.open(primary.url).entries
+    of_both = caller.open(url_of(primary.port, standby.port)).entries
+    primary.configure("synchronous_standby_names", "")
+    caller.stack.callback(primary.configure, "synchronous_standby_names", "*")
+    with capturedLogs() as events:
+        for after in range(2):
+            primary.sql(DISCONNECT)
+            assert caller.result(log.append(after, b"a")) is True
+    (warning,) = caller.open(primary.url).warnings
+    assert "only an asynchronous standby" in warning
+    assert [formatEvent(event) for event in events] == [warning]
+    with pytest.raises(EngineUnavailable, match="names several hosts"):
+        caller.result(of_both.append(2, b"a"))
+
+
+@pytest.mark.parametrize("in_turn", [False, True])
+@pytest.mark.parametrize("mode", ["transaction", "statement"])
+def test_a_pooler_that_shares_sessions_is_refused(
+    server: Postgres, mode: str, in_turn: bool
+) -> None:
+    with server.pooler(f"pool_mode = {mode}", f"server_round_robin = {in_turn:d}") as url:
+        # Two transactions at once leave two sessions in the pool.
+        with ThreadPoolExecutor(2) as pool:
+            list(pool.map(partial(run_through, url), ["SELECT pg_sleep(0.2)"] * 2))
+        assert "PgBouncer in transaction or statement mode" in refusal(url)
+
+
+def run_through(url: str, statement: str) -> None:
+    with psycopg.connect(url, autocommit=True) as connection:
+        connection.execute(statement)
+
+
+def test_a_pooler_in_session_mode_works(pair: tuple[Postgres, Postgres], caller: Caller) -> None:
+    with pair[0].pooler("pool_mode = session") as url:
+        log, told = caller.open(url).entries, []
+        log.follow(lambda number, _: told.append(number))
+        assert caller.result(log.append(0, b"a")) is True
+        caller.until(lambda: told)
 
 
 def test_errors_show_no_password(server: Postgres, free_port: int) -> None:

@@ -5,9 +5,11 @@ from __future__ import annotations
 import os
 import shutil
 import signal
+import socket
 import subprocess
 import tempfile
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Self
 
@@ -33,6 +35,16 @@ _ACCESS = """
 host all postgres 127.0.0.1/32 trust
 host replication postgres 127.0.0.1/32 trust
 host all all 127.0.0.1/32 scram-sha-256
+"""
+_POOLER = """
+[databases]
+nuntwist = host=127.0.0.1 port={server}
+[pgbouncer]
+listen_addr = 127.0.0.1
+listen_port = {port}
+unix_socket_dir =
+auth_type = plain
+auth_file = pooler-users
 """
 # PostgreSQL refuses to run as root.
 _OWNER: dict[str, Any] = {"user": "nobody", "extra_groups": []} if os.getuid() == 0 else {}
@@ -184,3 +196,26 @@ class Postgres:
 
     def promote(self) -> None:
         assert self.sql("SELECT pg_promote()") == [(True,)]
+
+    @contextmanager
+    def pooler(self, *settings: str) -> Iterator[str]:
+        """Run PgBouncer in front of the server, and yield its URL. Skip the test without it."""
+        found = shutil.which("pgbouncer") or shutil.which("/usr/sbin/pgbouncer")
+        if found is None:
+            pytest.skip("PgBouncer is not installed")
+        (port,) = free_ports(1)
+        text = _POOLER.format(server=self.port, port=port) + "\n".join([*settings, ""])
+        for name, content in (("pooler.ini", text), ("pooler-users", f'"nuntwist" "{PASSWORD}"\n')):
+            (self.directory / name).write_text(content)
+            self._own(self.directory / name)
+
+        def listens() -> bool:
+            with socket.socket() as probe:
+                return probe.connect_ex(("127.0.0.1", port)) == 0
+
+        with subprocess.Popen([found, "-q", "pooler.ini"], cwd=self.directory, **_OWNER) as process:
+            try:
+                wait_until(listens, "PgBouncer")
+                yield url_of(port)
+            finally:
+                process.kill()

@@ -26,10 +26,13 @@ from collections.abc import Callable, Generator, Iterator
 from contextlib import closing, contextmanager, suppress
 from queue import SimpleQueue
 from typing import Any, Final, TypeVar
+from uuid import uuid4
 
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
+from psycopg.errors import DuplicatePreparedStatement, InvalidSqlStatementName
 from twisted.internet.defer import Deferred
+from twisted.logger import Logger
 from zope.interface import implementer
 
 from nuntwist.errors import EngineUnavailable, StartError
@@ -47,6 +50,15 @@ PROBE_SECONDS: Final = 1.0
 """How often a listener asks whether its server is still there."""
 CONFIRM_SECONDS: Final = 0.005
 """How long a reader leaves it to the appender to confirm an entry."""
+SHARED_SESSIONS: Final = (
+    "a connection does not keep its session, as behind PgBouncer in transaction or statement mode;"
+    " connect to the server itself, or set pool_mode = session"
+)
+ASYNCHRONOUS: Final = (
+    "{engine} has only an asynchronous standby, which may lack answered writes. Do not promote it"
+    " for this set; name it in synchronous_standby_names first."
+)
+_log = Logger()
 
 # The session fixes what the statements below rely on. With the keepalives the server releases the
 # locks of a node that has vanished.
@@ -55,6 +67,8 @@ SET default_transaction_isolation = 'read committed'; SET client_min_messages = 
 SET statement_timeout = 0; SET lock_timeout = '3s'; SET tcp_user_timeout = '10s';
 SET tcp_keepalives_idle = 5; SET tcp_keepalives_interval = 1; SET tcp_keepalives_count = 5
 """
+_MARK_SESSION: Final = "SELECT set_config('nuntwist.session', %s, false)"
+_SESSION_MARK: Final = "SELECT current_setting('nuntwist.session', true)"
 # Any role may see these columns. A sender without a database serves a standby or a backup.
 _SETTINGS: Final = """
 SELECT current_setting('fsync'), current_setting('full_page_writes'),
@@ -137,7 +151,8 @@ class _Connection:
         """A duplicate of the descriptor, which libpq cannot close under ``interrupt``."""
         self._lock = threading.Lock()
         self._wait_cancelled = False
-        self.has_standby = False
+        self._mark = uuid4().hex
+        self.has_standby = self.has_asynchronous_standby = False
 
     def connect(self) -> psycopg.Connection[Any]:
         """Connect unless connected. Settings are checked each time, as it may be another server."""
@@ -162,23 +177,49 @@ class _Connection:
 
     def _prepare(self, connection: psycopg.Connection[Any]) -> None:
         connection.execute(_SESSION)
+        connection.execute(_MARK_SESSION, [self._mark])
         ((fsync, full_pages, commit, synchronous, standbys, unlogged, created),) = (
             connection.execute(_SETTINGS)
         )
         # With remote_write a standby answers before it has flushed.
         safe_commit = commit in ("on", "remote_apply") or (commit != "off" and not synchronous)
+        # With a single host the node cannot move to the standby, so that makes no entry less safe.
+        may_fail_over = standbys and not synchronous and self._has_several_hosts(connection)
         faults = {
             "fsync is off": fsync != "on",
             "full_page_writes is off": full_pages != "on",
             f"synchronous_commit is {commit}": not safe_commit,
-            "it has a standby but synchronous_standby_names is empty": standbys and not synchronous,
+            "it has a standby, the URL names several hosts, and synchronous_standby_names is"
+            " empty": may_fail_over,
         } | {f"the table {name} is unlogged": True for name in unlogged}
         if found := [fault for fault, present in faults.items() if present]:
             raise EngineUnavailable(f"it can lose acknowledged entries: {'; '.join(found)}")
-        self.has_standby = synchronous
+        self.has_standby, self.has_asynchronous_standby = synchronous, standbys and not synchronous
         if not created:
             connection.execute(_CREATE)
         connection.execute(_ADD_HEAD, self._names)
+
+    def _has_several_hosts(self, connection: psycopg.Connection[Any]) -> bool:
+        """Whether the URL lists several hosts, or else the environment or a service file does."""
+        used = connection.info.get_parameters()
+        return any(
+            "," in self._parameters.get(key, os.environ.get(variable, "")) + used.get(key, "")
+            for key, variable in (("host", "PGHOST"), ("hostaddr", "PGHOSTADDR"))
+        )
+
+    def check_session(self) -> None:
+        """Check that the open connection still has the session that it has prepared.
+
+        A pooler gives an idle session to the next client, so call this after another connection
+        was opened. It asks twice, because a pooler may also use its sessions in turn.
+
+        :raise EngineUnavailable: if it has another session.
+        """
+        assert self._open is not None
+        with self.limited():
+            marks = {self._open.execute(_SESSION_MARK).fetchone() for _ in range(2)}
+        if marks != {(self._mark,)}:
+            raise EngineUnavailable(SHARED_SESSIONS)
 
     def _noticed(self, notice: psycopg.errors.Diagnostic) -> None:
         # The text of the warning depends on the language of the server, and it has no own code.
@@ -238,6 +279,8 @@ class _Connection:
 
     def explain(self, error: Exception) -> str:
         """Describe an error in one line, without passwords and without the content of rows."""
+        if isinstance(error, DuplicatePreparedStatement | InvalidSqlStatementName):
+            return SHARED_SESSIONS
         primary = error.diag.message_primary if isinstance(error, psycopg.Error) else None
         text = primary or str(error)
         for secret in ("password", "sslpassword"):
@@ -250,12 +293,15 @@ class _Connection:
 class PostgresLog:
     """One log. A thread does its calls in order, and another listens once it is followed."""
 
-    def __init__(self, parameters: dict[str, Any], name: str, reactor: Any) -> None:
+    def __init__(
+        self, parameters: dict[str, Any], name: str, reactor: Any, warn: Callable[[], None]
+    ) -> None:
         """Connect, check the settings, and create the log unless it exists.
 
+        :param warn: is called when a later connection finds a new asynchronous standby.
         :raise EngineUnavailable: if one of these fails.
         """
-        self._reactor = reactor
+        self._reactor, self._warn = reactor, warn
         self._connection = _Connection(parameters, name)
         self._listener = _Connection(parameters, name)
         self._calls: SimpleQueue[tuple[Callable[[], Any], Deferred[Any]] | None] = SimpleQueue()
@@ -263,13 +309,21 @@ class PostgresLog:
         """The number of an entry that is committed and still has to be confirmed, or 0."""
         self._followers: list[Callable[[int, bytes | None], None]] = []
         self._closed = threading.Event()
+        self._at_start(self._connection.connect)
+        self.has_standby = self._connection.has_standby
+        self.has_asynchronous_standby = self._connection.has_asynchronous_standby
+        threading.Thread(target=self._work, name="postgresql", daemon=True).start()
+
+    def _at_start(self, step: Callable[[], object]) -> None:
         try:
-            self._connection.connect()
+            step()
         except (psycopg.Error, OSError, EngineUnavailable) as error:
             self._connection.close()
             raise EngineUnavailable(self._connection.explain(error)) from None
-        self.has_standby = self._connection.has_standby
-        threading.Thread(target=self._work, name="postgresql", daemon=True).start()
+
+    def check_session(self) -> None:
+        """As :meth:`_Connection.check_session`. It blocks, and must precede all other calls."""
+        self._at_start(self._connection.check_session)
 
     def append(self, after: int, data: bytes) -> Deferred[bool]:
         def append() -> bool:
@@ -335,6 +389,7 @@ class PostgresLog:
             try:
                 if not self._closed.is_set():
                     connection.connect()
+                    self._note_standby(connection.has_asynchronous_standby)
                 if self._closed.is_set() or result.called:
                     raise EngineUnavailable("the connection is closed")
                 outcome = function()
@@ -350,6 +405,11 @@ class PostgresLog:
                 except (psycopg.Error, EngineUnavailable):
                     connection.close()
         connection.close()
+
+    def _note_standby(self, is_asynchronous: bool) -> None:
+        if is_asynchronous and not self.has_asynchronous_standby:
+            self._reactor.callFromThread(self._warn)
+        self.has_asynchronous_standby = is_asynchronous
 
     def _listen(self) -> None:
         while not self._closed.is_set():
@@ -397,17 +457,26 @@ class PostgresKind:
             for log in logs:
                 log.close()
 
+        def warn() -> None:
+            _log.warn(ASYNCHRONOUS, engine=description)
+
         try:
-            for kind in ("entries", "checkpoints"):
-                logs.append(PostgresLog(parameters, f"{set_name}/{kind}", reactor))
+            # Both logs are on the same server, so one of them warns.
+            logs.append(PostgresLog(parameters, f"{set_name}/entries", reactor, warn))
+            logs.append(PostgresLog(parameters, f"{set_name}/checkpoints", reactor, lambda: None))
+            for log in logs:
+                log.check_session()
         except EngineUnavailable as error:
             close()
             raise StartError(f"Cannot use {description}: {str(error).rstrip('.')}.") from None
-        alone = (
+        warning = (
             f"{description} has no synchronous standby. If its disk is lost, so are answered "
             "writes; use a single server for development only."
         )
-        return Engine(logs[0], logs[1], close, description, [] if logs[0].has_standby else [alone])
+        if logs[0].has_asynchronous_standby:
+            warning = ASYNCHRONOUS.format(engine=description)
+        warnings = [] if logs[0].has_standby else [warning]
+        return Engine(logs[0], logs[1], close, description, warnings)
 
 
 KIND: Final = PostgresKind()
