@@ -22,7 +22,14 @@ from itertools import chain, islice
 from typing import Any, TypeVar
 from zlib import crc32
 
-from twisted.internet.defer import Deferred, DeferredList, DeferredLock, inlineCallbacks, succeed
+from twisted.internet.defer import (
+    Deferred,
+    DeferredList,
+    DeferredLock,
+    fail,
+    inlineCallbacks,
+    succeed,
+)
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -33,6 +40,7 @@ from nuntwist.database.limits import Limits
 from nuntwist.engine.journal import Journal
 from nuntwist.engine.scheduler import Scheduler
 from nuntwist.errors import (
+    UNCOMMITTED,
     CommandError,
     StorageUnavailable,
     storage_unavailable,
@@ -98,6 +106,26 @@ class Snapshotter:
             be written (its previous snapshot stays).
         """
         return self._lock.run(self._round, databases, whole).addErrback(self._failed)
+
+    def take_for_client(self, databases: Sequence[Database], whole: bool) -> Deferred[None]:
+        """As :meth:`take`, but fail as soon as the log stalls. A round waits a minute for its
+        operations to be committed, which is longer than a client does; it goes on by itself.
+        """
+        journal = self._journal
+        if journal.is_stalled:
+            return fail(CommandError(UNCOMMITTED))
+        answer: Deferred[None] = Deferred()
+        stalled = journal.when(lambda: journal.is_stalled)
+
+        def finish(outcome: Failure | None) -> None:
+            if not answer.called:
+                (succeed(None) if outcome is None else fail(outcome)).chainDeferred(answer)
+                # The journal forgets a wait that was cancelled.
+                stalled.cancel()
+
+        stalled.addCallbacks(lambda _: finish(Failure(CommandError(UNCOMMITTED))), lambda _: None)
+        self.take(databases, whole).addBoth(finish)
+        return answer
 
     def take_changed(self) -> Deferred[None]:
         """Take a snapshot of every database that has changed since its last one, and of

@@ -89,15 +89,15 @@ class Databases:
         if not names:
             if client.database is None:
                 raise CommandError(b"No database selected")
-            return self.snapshots.take([client.database], reclaim == b"true")
-        return self.snapshots.take(all_named(self.catalogue, names), reclaim == b"true")
+            return self.snapshots.take_for_client([client.database], reclaim == b"true")
+        return self.snapshots.take_for_client(all_named(self.catalogue, names), reclaim == b"true")
 
     @operation(Needs.ADMIN, waits=True)
     def replicate_snapshot(self, client: Session, names: bytes, reclaim: bytes) -> Deferred[None]:
         """Write snapshots, with the arguments in the order in which NunDB's nodes send them."""
         if reclaim not in (b"true", b"false"):
             raise CommandError(b"replicate-snapshot takes true or false: " + shorten(reclaim))
-        return self.snapshots.take(all_named(self.catalogue, names), reclaim == b"true")
+        return self.snapshots.take_for_client(all_named(self.catalogue, names), reclaim == b"true")
 
     def _refuse_existing(self, name: bytes) -> None:
         if name in self.catalogue.by_name:

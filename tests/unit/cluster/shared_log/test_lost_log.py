@@ -1,0 +1,43 @@
+"""A node that holds an uncommitted write when the engine loses its log answers its operator."""
+
+from __future__ import annotations
+
+import pytest
+
+from nuntwist.cluster.shared_log.member import WRITE_SECONDS
+from nuntwist.testing import PASSWORD, USER
+from tests.simulation.clients.client import Request
+from tests.simulation.node import address_of
+from tests.support.engine_set import EngineSet
+
+
+@pytest.mark.parametrize("moment", ["at once", "after resigning", "after leaving"])
+@pytest.mark.parametrize(
+    ("command", "expected"),
+    [
+        ("backup-begin", "backup 1 "),
+        ("snapshot false d", "error unavailable"),
+        ("replicate-snapshot d false", "error unavailable"),
+    ],
+)
+def test_backups_and_snapshots_are_answered_within_three_election_timeouts(
+    command: str, expected: str, moment: str
+) -> None:
+    nodes, login = EngineSet(), f"auth {USER} {PASSWORD}"
+    nodes.start(1)
+    nodes.until(nodes.is_formed)
+    nodes.ask(1, "create-db d t")
+    nodes.entries.forget(nodes.entries.last)
+    Request(nodes.network, address_of(1), ["use-db d t", "set k v"])
+    nodes.run(WRITE_SECONDS + 5.0 if moment == "after resigning" else 0.2)
+    if moment == "after leaving":
+        nodes.start(2)
+        nodes.until(lambda: 2 in nodes.primaries())
+        nodes.ask(2, "create-db other t")
+        nodes.ask(2, "create-db third t")
+        nodes.until(lambda: nodes.nodes[1].shared.peers.failed)
+    journal = nodes.nodes[1].node.journal
+    assert journal.committed < journal.index
+    request = Request(nodes.network, address_of(1), [login, command])
+    nodes.run(3.0)
+    assert [answer[: len(expected)] for answer in request.answers[2:]] == [expected]
