@@ -259,8 +259,9 @@ def _check_engine(config: NodeConfig, sources: dict[str, str]) -> None:
                 f"{sources['role']} is 'reader' but no set is named: set NUN_REPLICATE_ADDR or"
                 " NUN_OPLOG."
             )
-        if "set_name" in sources:
-            raise ConfigError(f"{sources['set_name']} is set but no engine is: set NUN_OPLOG.")
+        for name in ("set_name", "previous_cluster_secret"):
+            if name in sources:
+                raise ConfigError(f"{sources[name]} is set but no engine is: set NUN_OPLOG.")
         return
     engine = sources["oplog_url"]
     # The URL may hold a password, so no message shows it.

@@ -360,6 +360,11 @@ class Settings:
         "Secret with which the members authenticate each other (default: the admin's credentials)",
         secret=True,
     )
+    previous_cluster_secret: str = setting(
+        "NUN_PREVIOUS_CLUSTER_SECRET", str, "",
+        "To change the secret of a set on an engine: the former secret, or `USER:PASSWORD`",
+        secret=True,
+    )
     peer_ca: str = setting(
         "NUN_PEER_CA", path, "",
         "Certificates of the authority that signs those of the nodes, a file or a directory",

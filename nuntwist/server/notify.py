@@ -22,7 +22,7 @@ _log = Logger()
 def notify(state: bytes, environment: Mapping[str, str]) -> None:
     """Notify systemd, if it has started this process.
 
-    :param state: ``READY`` or ``STOPPING``.
+    :param state: lines such as ``READY`` or ``STOPPING``.
     :param environment: as ``os.environ``.
     """
     name = environment.get(VARIABLE)

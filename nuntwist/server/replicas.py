@@ -22,6 +22,7 @@ from nuntwist.cluster.peers import CHECK_SECONDS, Peers, SetOptions, Timing
 from nuntwist.cluster.replica import Replica
 from nuntwist.cluster.services import Parts
 from nuntwist.cluster.shared_log.member import WRITE_SECONDS, SharedLogMember
+from nuntwist.cluster.shared_log.secret import SetSecret
 from nuntwist.cluster.shared_log.status import SharedLogStatus
 from nuntwist.cluster.transport.handshake import Peer, peer_key
 from nuntwist.config import NodeConfig
@@ -51,6 +52,8 @@ class World:
     :ivar key: makes the key from the secret of the set, which takes 50 ms and 16 MiB.
     :ivar in_thread: runs a function in a thread that writes files.
     :ivar check_every: seconds between two comparisons of the state.
+    :ivar log_n: the cost of scrypt for the verifier of the secret in an engine. Entries do not
+        name it, so all real nodes must have the same.
     """
 
     chance: random.Random
@@ -59,6 +62,7 @@ class World:
     key: Callable[[], bytes]
     in_thread: InThread
     check_every: float = CHECK_SECONDS
+    log_n: int = 14
 
 
 def real_world(config: NodeConfig, reactor: Any, in_thread: InThread) -> World:
@@ -119,6 +123,8 @@ class Replicas(ABC):
     :ivar accept_peer: makes the protocol for a connection from another node; None to refuse all.
     :ivar accept_worker: the same for the workers of a node alone; None for any other node.
     :ivar worker_key: the random key that those workers must prove; empty for any other node.
+    :ivar expelled: fires with a sentence for the operator if the node must stop, because it does
+        not belong to the set that it has found.
     """
 
     _log = Logger()
@@ -137,6 +143,7 @@ class Replicas(ABC):
         node.pipeline.batches.concerns.default = concern
         self._node, self._identity, self._world = node, identity, world
         self._parts = parts_of(node, files, world.in_thread)
+        self.expelled: Deferred[str] = Deferred()
 
     def _make_connections(self, handler: PeerHandler, peers: Peers, run: int) -> None:
         """Prepare the connections to other nodes.
@@ -294,12 +301,14 @@ class SharedLogReplicas(Replicas):
             self._parts,
             _set_options(config, node, world, is_alone=False),
             engine,
+            SetSecret(config.peer_secret, config.previous_cluster_secret.encode(), world.log_n),
             reactor,
             world.chance,
             lambda addresses: self._connections.set_addresses(addresses),
             lambda address: self._connections.is_refused(address),
         )
         node.replica_set = SharedLogStatus(member)
+        self.expelled = member.expelled
         # Each process has an id of its own, so none needs to be told from another.
         self._make_connections(member, member.peers, run=1)
 

@@ -36,7 +36,6 @@ from twisted.logger import Logger
 from twisted.python.threadpool import ThreadPool
 from zope.interface import implementer
 
-from nuntwist import __version__
 from nuntwist.access.secrets import ScryptSecrets
 from nuntwist.addresses import listening_name
 from nuntwist.client.connection import Connection, Settings
@@ -69,6 +68,7 @@ from nuntwist.server import notify
 from nuntwist.server.deleted_files import DeletedFiles
 from nuntwist.server.node import Node
 from nuntwist.server.plugins import find_plugins
+from nuntwist.server.readiness import Readiness
 from nuntwist.server.replicas import (
     WORKER_TIMEOUT_MS,
     BullyReplicas,
@@ -79,6 +79,7 @@ from nuntwist.server.replicas import (
 )
 from nuntwist.server.workers.fresh_sessions import FreshSessions
 from nuntwist.server.workers.relay import run_relayed
+from nuntwist.server.workers.same_history import summarize
 from nuntwist.server.workers.supervisor import Plan, Workers, reader_config, remove_worker_data
 from nuntwist.sessions.audit import Audit
 from nuntwist.snapshots.schedule import Schedule
@@ -284,9 +285,7 @@ class NodeService(Service):
             " {reason}",
             reason=reason,
         )
-        # Run the exit handlers, which write the queued log lines.
-        atexit._run_exitfuncs()
-        os._exit(1)
+        exit_with_failure()
 
     def _dial(self, settings: Settings) -> Connection:
         return new_connection(settings, self._reactor)
@@ -451,6 +450,7 @@ class NodeService(Service):
             Plan(theirs, node.info.address, self._replicas.worker_key),
             [share_port(one) for one in self._shared_ports],
             partial(run_relayed, node),
+            partial(summarize, node),
             self._monitoring.families,
             self._reactor,
             self._clock,
@@ -493,13 +493,27 @@ class NodeService(Service):
         self._sample_timer.start(SAMPLE_SECONDS, now=False)
         if self._workers is not None:
             self._reactor.callWhenRunning(self._workers.start)
+        self._readiness = Readiness(
+            node.replica_set.not_serving, self._notify, self._clock, self._log
+        )
         self._reactor.callWhenRunning(self._ready)
+        self._reactor.callWhenRunning(self._replicas.expelled.addCallback, self._expelled)
 
     def _start_plugin_listeners(self) -> None:
         self.node.start_listeners()
 
     def _ready(self) -> None:
-        self._log.info("nuntwist {version} is ready", version=__version__)
+        if self._started:
+            self._readiness.start()
+
+    def _notify(self, state: bytes) -> None:
+        """Do nothing, because only the owner of the process may notify systemd."""
+
+    def _expelled(self, sentence: str) -> Deferred[None]:
+        """Stop, because the set has another secret. The start cannot find that out itself: the
+        engine is read only while the reactor runs."""
+        self._log.critical("{sentence}", sentence=sentence)
+        return self.stopService()
 
     def reload_certificates(self) -> None:
         """Read the TLS keys and certificates of a running node again, for new connections."""
@@ -520,6 +534,7 @@ class NodeService(Service):
             return
         self._is_open = self._started = False
         self._monitoring.stopping = True
+        self._readiness.stop()
         self._log_timer.stop()
         self._sample_timer.stop()
         self._deleted_files.stop()
@@ -580,7 +595,7 @@ class NodeProgram(NodeService):
     def stopService(self) -> Deferred[None]:
         """Notify systemd, then stop the node."""
         if self._started:
-            notify.notify(notify.STOPPING, os.environ)
+            self._notify(notify.STOPPING)
         return super().stopService()
 
     def _ready(self) -> None:
@@ -590,7 +605,12 @@ class NodeProgram(NodeService):
             signal.signal(number, self._stop_on_signal)
         signal.signal(signal.SIGHUP, self._reload_on_signal)
         super()._ready()
-        notify.notify(notify.READY, os.environ)
+
+    def _notify(self, state: bytes) -> None:
+        notify.notify(state, os.environ)
+
+    def _expelled(self, sentence: str) -> Deferred[None]:
+        return super()._expelled(sentence).addBoth(lambda _: exit_with_failure())
 
     def _stop_on_signal(self, number: int, frame: object) -> None:
         self._reactor.callFromThread(self._stop_reactor, signal.Signals(number).name)
@@ -607,6 +627,13 @@ class NodeProgram(NodeService):
         self._log.info("stopping on {name}", name=name)
         if self._reactor.running:
             self._reactor.stop()
+
+
+def exit_with_failure() -> NoReturn:
+    """End the process at once, with status 1."""
+    # Run the exit handlers, which write the queued log lines.
+    atexit._run_exitfuncs()
+    os._exit(1)
 
 
 def _raise_file_limit(wanted: int) -> int:

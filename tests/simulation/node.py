@@ -270,6 +270,7 @@ class SimulatedNode:
             lambda: _KEY,
             self._in_thread,
             CHECK_SECONDS,
+            log_n=1,
         )
         parts = self._config, self.node, identity, self.disk, process, world
         if self.engine is None:

@@ -132,7 +132,7 @@ class Process(Launcher):
             print(f"--- the log of the node:\n{self.log[-4000:]}")
 
     def start(self) -> Self:
-        """Start it, and return when it says that it is ready."""
+        """Start it, and return when it listens."""
         self.launch()
         return self.wait_until_ready()
 
@@ -148,8 +148,8 @@ class Process(Launcher):
         self.child = fork_node(arguments, environment, self.directory, self.log_path, self.setup)
 
     def wait_until_ready(self) -> Self:
-        """Return when it says that it is ready."""
-        self.wait_for_start(lambda: "is ready" in self.log)
+        """Return when it says that it is ready, or that it listens and joins its set."""
+        self.wait_for_start(lambda: bool(re.search("is ready|joins its set", self.log)))
         return self
 
     def stop(self, number: int = signal.SIGTERM) -> int:

@@ -128,7 +128,8 @@ def test_every_setting_reaches_its_field() -> None:
     # An engine excludes the settings of a Bully set.
     engine = make_config({}, {"NUN_OPLOG": "nats://engine", "NUN_SET_NAME": "shop"})
     assert (engine.oplog_url, engine.set_name) == ("nats://engine", "shop")
-    settings = [s for s in SETTINGS if s.field not in ("oplog_url", "set_name")]
+    of_engines = "oplog_url", "set_name", "previous_cluster_secret"
+    settings = [s for s in SETTINGS if s.field not in of_engines]
     environment = {s.variable: texts.get(s.variable, f"text-{s.field}") for s in settings}
     config = make_config({}, environment)
     expected = {s.field: s.read(environment[s.variable]) for s in settings}

@@ -23,8 +23,9 @@ Invariants:
    lacks or contradicts what a node saw committed, the node stops, keeps its data and says so.
 8. Nothing is trimmed beyond a complete checkpoint of a committed state.
 9. A node installs a checkpoint only while no client is served.
+10. A node takes no entry, and never claims, if the newest entry was written with another secret.
 
 Read ``entries`` first, then ``follower`` and ``appender`` (the two roles), ``member`` (which role a
-node has), ``partitions``, ``checkpoints`` and ``status``. ``kinds`` finds the engine: ``nats`` or
-``postgresql``.
+node has), ``partitions``, ``checkpoints``, ``secret`` and ``status``. ``kinds`` finds the engine:
+``nats`` or ``postgresql``.
 """

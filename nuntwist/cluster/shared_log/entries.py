@@ -55,6 +55,7 @@ class Entry(Struct, frozen=True, array_like=True):
     :ivar data: the pieces of a batch together are records, as in the file of a log.
     :ivar reach: how many other nodes the primary hears from
         (:mod:`nuntwist.cluster.shared_log.partitions`). Entries of 1.0.0 lack this field.
+    :ivar verifier: of the secret of its primary (:mod:`nuntwist.cluster.shared_log.secret`).
     """
 
     set_id: int
@@ -67,6 +68,7 @@ class Entry(Struct, frozen=True, array_like=True):
     end: Position
     data: bytes
     reach: int = 0
+    verifier: bytes = b""
 
 
 def encode(entry: Struct) -> bytes:

@@ -22,6 +22,7 @@ from nuntwist.cluster.shared_log.entries import (
     checksum_of,
     decode,
 )
+from nuntwist.cluster.shared_log.secret import SetSecret
 from nuntwist.errors import CorruptData, EngineUnavailable, NeedsFullSync
 from nuntwist.oplog.record import split
 from nuntwist.values import INDEX, START, Position
@@ -44,8 +45,10 @@ class Follower:
     :ivar common: the last index at which the logs are known to be equal then.
     """
 
-    def __init__(self, log: TimedLog, replica: Replica, identity: Identity) -> None:
-        self._log, self._replica, self._identity = log, replica, identity
+    def __init__(
+        self, log: TimedLog, replica: Replica, identity: Identity, secret: SetSecret
+    ) -> None:
+        self._log, self._replica, self._identity, self._secret = log, replica, identity, secret
         self.number = self.known = 0
         self.head: Entry | None = None
         self.newest: Entry | None = None
@@ -105,7 +108,7 @@ class Follower:
         set_id = self._identity.new_id() if self.head is None else self.head.set_id
         piece = 0 if is_first else len(self._pieces)
         place = self._checksum, self.total, piece, end is not None, end or self.end
-        return Entry(set_id, epoch, claimant, *place, data, reach)
+        return Entry(set_id, epoch, claimant, *place, data, reach, self._secret.verifier(set_id))
 
     # -- reading -------------------------------------------------------------------------------
 
@@ -114,6 +117,7 @@ class Follower:
 
         :raise EngineUnavailable: if the engine is away, or lacks what this node has seen.
         :raise Contradiction: if it has another history.
+        :raise OtherSecret: if its newest entry was written with another secret.
         :raise StorageUnavailable: if the log here takes nothing new.
         :raise OSError: if the id of the set cannot be stored.
         """
@@ -227,6 +231,10 @@ class Follower:
 
     def _see(self, number: int, entry: Entry) -> None:
         """Note an entry as the newest, and check that it is of the set and history of this node."""
+        # A node that starts is refused whatever data it has. A running node looks for another
+        # history first, because it must then keep running: its data may be the only copy.
+        if self.newest is None:
+            self._secret.check(entry)
         if entry.set_id != self._identity.hard_state.shared:
             if self._replica.last.index:
                 raise Contradiction("this data directory has data of another set")
@@ -236,6 +244,7 @@ class Follower:
         if entry.epoch != epoch and epoch <= number and entry.epoch <= reached:
             raise Contradiction(f"its entry {number} is of epoch {entry.epoch}, and not of {epoch}")
         if number >= self._newest_number or self.lacks is not None or not self._is_located:
+            self._secret.check(entry)
             self._newest_number, self.newest = number, entry
 
     def _take(self, number: int, data: bytes) -> bool:

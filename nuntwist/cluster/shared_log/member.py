@@ -37,6 +37,7 @@ from nuntwist.cluster.shared_log.checkpoints import Checkpoints
 from nuntwist.cluster.shared_log.entries import Claimant, Contradiction, TimedLog, encode
 from nuntwist.cluster.shared_log.follower import Follower
 from nuntwist.cluster.shared_log.partitions import SILENT_ROUNDS, Heartbeats, Takeover
+from nuntwist.cluster.shared_log.secret import OtherSecret, SetSecret
 from nuntwist.cluster.transport.frames import Message
 from nuntwist.engine.journal import Currency
 from nuntwist.errors import (
@@ -97,6 +98,7 @@ class SharedLogMember:
     :ivar standings: the last one of each connected node.
     :ivar lags: by how many operations each of them was behind this node when that came.
     :ivar engine_trouble: why the last call of the engine has failed; None if it has not.
+    :ivar expelled: fires with a sentence for the operator if the set has another secret.
     :ivar transitions: the last changes of role, for ``debug elections``.
     """
 
@@ -106,6 +108,7 @@ class SharedLogMember:
         parts: Parts,
         options: SetOptions,
         engine: Engine,
+        secret: SetSecret,
         clock: Any,
         chance: random.Random,
         dial: Callable[[Collection[str]], None],
@@ -118,7 +121,8 @@ class SharedLogMember:
         self.peers = peers = Peers(identity.new_id(), options, clock, self._in_sync_changed)
         self._me = Claimant(peers.me, options.address)
         self._entries = log = TimedLog(engine.entries, clock)
-        self.follower = follower = Follower(log, parts.replica, identity)
+        self.follower = follower = Follower(log, parts.replica, identity, secret)
+        self.expelled: Deferred[str] = Deferred()
         self._checkpoints = Checkpoints(TimedLog(engine.checkpoints, clock), log, follower, parts)
         self.services = Services(
             parts, peers, self, syncs_committed=True, answered=self._answered_index
@@ -263,6 +267,9 @@ class SharedLogMember:
             except EngineUnavailable as error:
                 self._engine_fails(str(error))
                 pause = RETRY_SECONDS
+            except OtherSecret as error:
+                self._leave("the set has another secret")
+                self.expelled.callback(str(error))
             except Contradiction as error:
                 self._leave(
                     f"the log in the engine is not the one of this node ({error}). See"

@@ -17,4 +17,5 @@ first. A worker accepts none until it has caught up.
 - ``channel`` carries the calls between the two; ``relay`` runs the commands of operators in the
   main process.
 - ``fresh_sessions`` lets a new session see the writes that other processes have answered.
+- ``same_history`` lets a worker serve only while its log agrees with that of the main process.
 """

@@ -207,6 +207,7 @@ class Workers:
     :param plan: the configuration of all, with the data directory and the address of the node.
     :param sockets: the descriptors of the listening sockets that they share.
     :param run_operation: as :func:`nuntwist.server.workers.relay.run_relayed`, without the node.
+    :param summarize: as that of :mod:`nuntwist.server.workers.same_history`, without the node.
     :param own_metrics: gives the metrics of the main process.
     """
 
@@ -216,13 +217,14 @@ class Workers:
         plan: Plan,
         sockets: Sequence[int],
         run_operation: Callable[..., Deferred[Any]],
+        summarize: Callable[[int], object],
         own_metrics: Callable[[], list[Metric]],
         reactor: Any,
         clock: Any,
     ) -> None:
         self._own_metrics, self._clock = own_metrics, clock
         self._dbs_dir = plan.config.dbs_dir
-        handlers = {"operation": run_operation, "metrics": self.metrics}
+        handlers = {"operation": run_operation, "metrics": self.metrics, "summarize": summarize}
         self._processes = []
         for number in range(1, count + 1):
             directory = os.path.join(self._dbs_dir, DIRECTORY, str(number))

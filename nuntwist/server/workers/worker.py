@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 from functools import partial
 from itertools import count
-from typing import Any, Final
+from typing import Any
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger, globalLogBeginner
@@ -17,15 +17,13 @@ from twisted.logger import Logger, globalLogBeginner
 from nuntwist.errors import StartError
 from nuntwist.logs import LineWriter, make_observer, renderer, write_unbuffered
 from nuntwist.server.replicas import World
-from nuntwist.server.service import NodeService
+from nuntwist.server.service import NodeService, exit_with_failure
 from nuntwist.server.workers.channel import Channel
 from nuntwist.server.workers.fresh_sessions import FreshSessions
 from nuntwist.server.workers.relay import relay_operations
+from nuntwist.server.workers.same_history import SameHistory
 from nuntwist.server.workers.supervisor import CHANNEL, Plan
 from nuntwist.values import tune_heap
-
-CHECK_SECONDS: Final = 0.05
-"""How often a worker that starts checks whether it has caught up."""
 
 
 class WorkerService(NodeService):
@@ -62,13 +60,16 @@ class WorkerService(NodeService):
         FreshSessions(self.node.pipeline, self.node.info)
         for port in self._shared_ports:
             port.stopReading()
-        self._accept_when_current(channel)
+        ask_main, accept = partial(channel.call, "summarize"), partial(self._accept, channel)
+        history = SameHistory(self.node, ask_main, accept, exit_with_failure, self._clock)
+        Deferred.fromCoroutine(history.run())
 
-    def _accept_when_current(self, channel: Channel) -> None:
+    def _expelled(self, sentence: str) -> Deferred[None]:
+        self._log.critical("{sentence}", sentence=sentence)
+        exit_with_failure()
+
+    def _accept(self, channel: Channel) -> None:
         if not self.running:
-            return
-        if self.node.replica_set.not_serving() is not None:
-            self._clock.callLater(CHECK_SECONDS, self._accept_when_current, channel)
             return
         for port in self._shared_ports:
             port.startReading()

@@ -1,0 +1,67 @@
+"""Keeps a node with another secret out of a set.
+
+Nodes prove the secret to each other when they connect, but a node that has the URL of the engine
+needs no connection to copy the log, or to claim while the primary is down. So each entry carries a
+*verifier* of the secret of its primary, and a node compares that of the newest entry with its own.
+
+The verifier is a scrypt hash, salted with the random id of the set. The secret may be the password
+of the admin, and a guess costs as much as one at a stored token. This protects against a wrong
+configuration, not against an attacker: whoever can write to the engine can write any verifier.
+
+An entry of release 1.0.0 has no verifier and admits every node; the next claim adds one.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from nuntwist.access.secrets import derive
+from nuntwist.cluster.shared_log.entries import Entry
+from nuntwist.errors import StartError
+
+VERIFIER_BYTES: Final = 8
+"""Enough to tell two secrets apart; each entry has these bytes."""
+OTHER_SECRET: Final = (
+    "The set in the engine has another secret than this node, which therefore stops. If the node"
+    " belongs to another installation, give it its own NUN_OPLOG or NUN_SET_NAME. Otherwise give it"
+    " the NUN_CLUSTER_SECRET of the set, or the same NUN_USER and NUN_PWD where that is not set;"
+    " docs/operations/engines.md says how to change the secret."
+)
+
+
+class OtherSecret(StartError):
+    """The newest entry of the log was written with a secret that this node does not have."""
+
+
+class SetSecret:
+    """The secret of one node.
+
+    :param previous: a secret that the log may still have, while it is being changed; empty if none.
+    :param log_n: the cost of scrypt; tests lower it.
+    """
+
+    def __init__(self, secret: bytes, previous: bytes, log_n: int) -> None:
+        self._secrets = (secret, previous) if previous else (secret,)
+        self._log_n = log_n
+        self._set_id: int | None = None
+        self._verifiers: list[bytes] = []
+
+    def _verifiers_of(self, set_id: int) -> list[bytes]:
+        # This blocks for some 50 ms, but only once, before the node has joined its set.
+        if set_id != self._set_id:
+            salt = b"nuntwist set %016x" % set_id
+            hashes = [derive(secret, salt, self._log_n) for secret in self._secrets]
+            self._set_id, self._verifiers = set_id, [one[:VERIFIER_BYTES] for one in hashes]
+        return self._verifiers
+
+    def verifier(self, set_id: int) -> bytes:
+        """Return the verifier for the entries that this node appends to the log of a set."""
+        return self._verifiers_of(set_id)[0]
+
+    def check(self, entry: Entry) -> None:
+        """Check the newest entry of the log.
+
+        :raise OtherSecret: if its primary had another secret.
+        """
+        if entry.verifier and entry.verifier not in self._verifiers_of(entry.set_id):
+            raise OtherSecret(OTHER_SECRET)

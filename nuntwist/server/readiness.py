@@ -1,0 +1,74 @@
+"""Announces that a node is ready, in the log and to the service manager, once it serves clients.
+
+A node alone is ready when it listens. A node of a set is ready when it has first caught up, which
+may need nodes that are not started yet. So the service manager is kept waiting for a limited time
+only; otherwise a script that starts one node after the other would never reach the second.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from twisted.internet.task import LoopingCall
+from twisted.logger import Logger
+
+from nuntwist import __version__
+from nuntwist.server.notify import READY
+
+CHECK_SECONDS: Final = 0.05
+"""How often a node that starts checks whether it has joined its set."""
+JOIN_SECONDS: Final = 30.0
+"""How long the service manager waits for that."""
+
+
+class Readiness:
+    """Waits until a node serves.
+
+    :param not_serving: as :meth:`nuntwist.engine.replica_set.ReplicaSet.not_serving`.
+    :param notify: sends a state to the service manager.
+    :param clock: IReactorTime.
+    :param log: the logger of the node's service.
+    """
+
+    def __init__(
+        self,
+        not_serving: Callable[[], str | None],
+        notify: Callable[[bytes], None],
+        clock: Any,
+        log: Logger,
+    ) -> None:
+        self._not_serving, self._notify, self._clock, self._log = not_serving, notify, clock, log
+        self._deadline = 0.0
+        self._is_late = False
+        self._checks = LoopingCall(self._check)
+        self._checks.clock = clock
+
+    def start(self) -> None:
+        """The node listens, and the reactor runs."""
+        self._deadline = self._clock.seconds() + JOIN_SECONDS
+        self._checks.start(CHECK_SECONDS, now=False)
+        self._check()
+        if self._checks.running:
+            self._log.info("nuntwist {version} has started, and joins its set", version=__version__)
+
+    def stop(self) -> None:
+        """Announce nothing more."""
+        if self._checks.running:
+            self._checks.stop()
+
+    def _check(self) -> None:
+        why = self._not_serving()
+        if why is None:
+            self.stop()
+            self._log.info("nuntwist {version} is ready", version=__version__)
+            self._notify(b"STATUS=" if self._is_late else READY)
+        elif not self._is_late and self._clock.seconds() >= self._deadline:
+            self._is_late = True
+            self._log.warn(
+                "this node has not joined its set within {seconds:g} s, and keeps trying; check the"
+                " other nodes with nun-db status: {why}",
+                seconds=JOIN_SECONDS,
+                why=why,
+            )
+            self._notify(READY + b"\nSTATUS=This node has not joined its set yet")

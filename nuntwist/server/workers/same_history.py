@@ -1,0 +1,144 @@
+"""Lets a worker serve only while it has the same history as its main process.
+
+A worker finds its set by itself, like any reader. If the engine was emptied or set back, or the
+other members have formed a new set, it may find another history than the main process keeps, and
+one port would answer from both.
+
+So a worker compares its committed log with that of the main process. An epoch has random bits, so
+two logs with the same epoch at one index are equal up to that index. The worker takes clients when
+both processes serve, and it has all that the main process had a moment ago. It goes on comparing,
+and ends if the logs part.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple
+
+from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+
+from nuntwist.errors import CommandError
+from nuntwist.server.node import Node
+from nuntwist.values import Epoch
+
+START_SECONDS: Final = 0.05
+"""The time between two comparisons while a worker starts."""
+SERVING_SECONDS: Final = 0.25
+"""The time between two comparisons while it serves."""
+_log = Logger()
+
+
+class LogSummary(NamedTuple):
+    """What one process tells of its committed log. An epoch is None if the log does not know it.
+
+    :ivar set_id: 0 if the process is in no set, or runs alone.
+    :ivar index: of the last operation; ``epoch`` is the epoch of that operation.
+    :ivar asked_epoch: the epoch at the index that the other process has named.
+    """
+
+    set_id: int
+    index: int
+    epoch: Epoch | None
+    asked_epoch: Epoch | None
+    is_serving: bool
+
+
+def summarize(node: Node, asked: int = 0) -> LogSummary:
+    """Describe the committed log of a process.
+
+    :param asked: the index whose epoch the other process wants to know.
+    """
+    journal, replica_set = node.journal, node.replica_set
+    # The set may still replace what is not committed, which is no sign of another history.
+    index = min(journal.committed, journal.index)
+    return LogSummary(
+        int(replica_set.view().set_id, 16),
+        index,
+        journal.oplog.epoch_at(index),
+        journal.oplog.epoch_at(asked) if asked <= index else None,
+        replica_set.not_serving() is None,
+    )
+
+
+def _differ(one: object, other: object) -> bool:
+    """Whether two ids or epochs are both known, and are not equal."""
+    return bool(one and other and one != other)
+
+
+class SameHistory:
+    """Compares the log of a worker with that of its main process.
+
+    :param ask_main: calls :func:`summarize` in the main process; fails with CommandError.
+    :param admit: is called once, when the worker may take clients.
+    :param end: is called when it must stop serving them at once.
+    :param clock: IReactorTime.
+    """
+
+    def __init__(
+        self,
+        node: Node,
+        ask_main: Callable[[int], Deferred[LogSummary]],
+        admit: Callable[[], None],
+        end: Callable[[], None],
+        clock: Any,
+    ) -> None:
+        self._node, self._ask_main, self._clock = node, ask_main, clock
+        self._admit, self._end = admit, end
+
+    async def run(self) -> None:
+        """Compare until the worker has to end, or the main process is gone."""
+        try:
+            await self._wait_for_main()
+            set_id = summarize(self._node).set_id
+            # A full sync from another set must not be served until the next comparison.
+            self._node.journal.reset_listeners.append(lambda: self._check_set(set_id))
+            self._admit()
+            while not (await self._compare())[1]:
+                await deferLater(self._clock, SERVING_SECONDS)
+        except CommandError:
+            # A worker ends with its main process anyway.
+            return
+        self._leave()
+
+    async def _compare(self) -> tuple[LogSummary, bool]:
+        """Return the summary of the main process, and whether it contradicts the log here."""
+        before = summarize(self._node)
+        main = await self._ask_main(before.index)
+        now = summarize(self._node, main.index)
+        pairs = (
+            (main.set_id, now.set_id),
+            (main.asked_epoch, before.epoch),
+            (main.epoch, now.asked_epoch),
+        )
+        return main, any(_differ(*pair) for pair in pairs)
+
+    async def _wait_for_main(self) -> None:
+        goal: LogSummary | None = None
+        has_warned = False
+        while True:
+            main, is_other = await self._compare()
+            # The goal stays until it is reached, because a busy main process is always ahead.
+            goal = goal or main
+            here = summarize(self._node, goal.index)
+            if here.index >= goal.index:
+                has_goal = goal.epoch in (None, here.asked_epoch)
+                if has_goal and here.is_serving and main.is_serving and not is_other:
+                    return
+                goal = None
+            if is_other and not has_warned:
+                has_warned = True
+                _log.warn(
+                    "this worker has found another history than its main process has, so it takes"
+                    " no clients; nun-db status shows the problem of the main process"
+                )
+            await deferLater(self._clock, START_SECONDS)
+
+    def _check_set(self, set_id: int) -> None:
+        if _differ(set_id, summarize(self._node).set_id):
+            self._leave()
+
+    def _leave(self) -> None:
+        _log.error("this worker no longer has the same history as its main process, so it ends")
+        self._end()

@@ -1,0 +1,58 @@
+"""A node says that it is ready only when it serves; systemd waits for a limited time."""
+
+from __future__ import annotations
+
+from twisted.internet.task import Clock
+from twisted.logger import Logger, formatEvent
+
+from nuntwist.server.readiness import JOIN_SECONDS, Readiness
+
+
+class Starting:
+    """A node that has just begun to listen."""
+
+    def __init__(self, why: str | None) -> None:
+        self.why, self.clock = why, Clock()
+        self.lines: list[str] = []
+        self.states: list[bytes] = []
+        log = Logger(observer=lambda event: self.lines.append(formatEvent(event)))  # type: ignore[arg-type]  # a function will do
+        self.readiness = Readiness(lambda: self.why, self.states.append, self.clock, log)
+        self.readiness.start()
+
+    def said_ready(self) -> int:
+        return sum("is ready" in line for line in self.lines)
+
+
+def test_a_node_alone_is_ready_at_once() -> None:
+    node = Starting(None)
+    assert (node.said_ready(), len(node.lines), node.states) == (1, 1, [b"READY=1"])
+    assert not node.clock.getDelayedCalls()
+
+
+def test_a_member_is_ready_when_it_has_joined() -> None:
+    node = Starting("no primary is known")
+    node.clock.advance(JOIN_SECONDS - 2)
+    assert (node.said_ready(), node.states) == (0, [])
+    assert "joins its set" in node.lines[0]
+    node.why = None
+    node.clock.pump([1, 1, 1])
+    assert (node.said_ready(), node.states) == (1, [b"READY=1"])
+
+
+def test_systemd_does_not_wait_for_ever_for_a_member() -> None:
+    node = Starting("no primary is known")
+    node.clock.pump([JOIN_SECONDS] * 3)
+    assert node.states == [b"READY=1\nSTATUS=This node has not joined its set yet"]
+    assert ["no primary is known" in line for line in node.lines] == [False, True]
+    assert not node.said_ready()
+    node.why = None
+    node.clock.advance(1)
+    assert (node.said_ready(), node.states[1:]) == (1, [b"STATUS="])
+
+
+def test_a_node_that_stops_announces_nothing() -> None:
+    node = Starting("no primary is known")
+    node.readiness.stop()
+    node.why = None
+    node.clock.advance(JOIN_SECONDS)
+    assert (node.said_ready(), node.states) == (0, [])

@@ -1,0 +1,152 @@
+"""A worker serves only while it has the history of its main process. A reader plays the worker."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
+
+from nuntwist.server.workers.same_history import LogSummary, SameHistory, summarize
+from tests.support.engine_set import EngineSet
+from tests.support.quiet_set import QuietSet
+
+MAIN, OTHER, WORKER = 1, 2, 3
+
+
+def start_worker(nodes: QuietSet) -> list[str]:
+    """Start the worker; the list gets ``admitted`` and ``ended``."""
+    nodes.start(WORKER)
+    main, worker, events = nodes.nodes[MAIN], nodes.nodes[WORKER], list[str]()
+
+    def ask_main(index: int) -> Deferred[LogSummary]:
+        return deferLater(main.process, 0.001, summarize, main.node, index)
+
+    def end() -> None:
+        events.append("ended")
+
+    history = SameHistory(
+        worker.node, ask_main, lambda: events.append("admitted"), end, worker.process
+    )
+    Deferred.fromCoroutine(history.run())
+    return events
+
+
+def write(nodes: QuietSet, place: int, count: int, value: str = "v") -> None:
+    for number in range(count):
+        assert nodes.ask(place, "use-db d t", f"set k{number} {value}")[-1] == "ok \n"
+
+
+def on_engine(replay: int | None = None) -> EngineSet:
+    nodes = EngineSet(2, 1, replay=replay)
+    nodes.start(MAIN)
+    nodes.until(nodes.is_formed)
+    nodes.ask(MAIN, "create-db d t")
+    write(nodes, MAIN, 3)
+    return nodes
+
+
+def test_a_worker_serves_through_checkpoints_and_the_lost_writes_of_a_deposed_main() -> None:
+    nodes = on_engine(replay=40_000)
+    for _ in range(4):
+        write(nodes, MAIN, 1, "v" * 30_000)
+        nodes.run(1.5)
+    nodes.start(OTHER)
+    events = start_worker(nodes)
+    nodes.until(lambda: events, 2.0)
+    nodes.engine.cut.add(MAIN)
+    nodes.ask(MAIN, "use-db d t", "set lost v")
+    nodes.until(lambda: nodes.primaries() == [OTHER])
+    write(nodes, OTHER, 3)
+    nodes.run(1.0)
+    nodes.engine.cut.clear()
+    nodes.until(nodes.is_formed)
+    nodes.run(1.0)
+    assert events == ["admitted"]
+
+
+@pytest.mark.parametrize("writes", [0, 10], ids=["behind", "ahead"])
+@pytest.mark.parametrize("is_emptied", [False, True], ids=["set back", "emptied"])
+@pytest.mark.parametrize("has_noticed", [False, True])
+def test_a_new_worker_takes_no_clients_after_the_engine_has_lost_entries(
+    is_emptied: bool, writes: int, has_noticed: bool
+) -> None:
+    nodes = on_engine()
+    if not has_noticed:
+        nodes.engine.cut.add(MAIN)
+        nodes.network.cut |= {(MAIN, OTHER), (OTHER, MAIN)}
+    nodes.entries.forget(nodes.entries.last if is_emptied else 2)
+    nodes.start(OTHER)
+    nodes.until(lambda: OTHER in nodes.primaries())
+    nodes.ask(OTHER, "create-db d t")
+    write(nodes, OTHER, writes, "other")
+    events = start_worker(nodes)
+    nodes.run(20.0)
+    assert nodes.nodes[WORKER].node.replica_set.not_serving() is None
+    assert events == []
+
+
+def test_a_new_worker_does_not_serve_the_older_state_of_an_engine_that_was_set_back() -> None:
+    nodes = on_engine()
+    nodes.entries.forget(2)
+    events = start_worker(nodes)
+    nodes.until(lambda: nodes.nodes[WORKER].node.replica_set.not_serving() is None)
+    nodes.run(20.0)
+    assert events == []
+
+
+def test_a_worker_ends_when_it_follows_a_history_that_its_main_process_cannot() -> None:
+    nodes = on_engine()
+    events = start_worker(nodes)
+    nodes.until(lambda: events)
+    nodes.engine.cut.add(WORKER)
+    write(nodes, MAIN, 1, "lost")
+    nodes.entries.forget(1)
+    nodes.start(OTHER)
+    nodes.until(lambda: OTHER in nodes.primaries())
+    nodes.engine.cut.clear()
+    nodes.until(lambda: "ended" in events, 5.0)
+
+
+def in_bully_set() -> QuietSet:
+    """The main process is the only member of a set, and has data."""
+    nodes = QuietSet(3)
+    main, other, worker = (nodes.nodes[place] for place in (MAIN, OTHER, WORKER))
+    for node in (main, other):
+        node._config = replace(node._config, replicate_addresses=(node.address,))
+    worker._config, worker.is_reader = replace(worker._config, role="reader"), True
+    nodes.start(MAIN)
+    nodes.until(lambda: main.node.replica_set.not_serving() is None)
+    nodes.ask(MAIN, "create-db d t")
+    return nodes
+
+
+def start_other_set(nodes: QuietSet) -> None:
+    nodes.start(OTHER)
+    nodes.until(lambda: nodes.nodes[OTHER].node.replica_set.not_serving() is None)
+    nodes.ask(OTHER, "create-db d t")
+    write(nodes, OTHER, 5, "other")
+
+
+def test_a_new_worker_that_has_joined_another_bully_set_takes_no_clients() -> None:
+    nodes = in_bully_set()
+    start_other_set(nodes)
+    nodes.network.cut |= {(MAIN, WORKER), (WORKER, MAIN)}
+    events = start_worker(nodes)
+    nodes.run(10.0)
+    assert nodes.nodes[WORKER].node.replica_set.not_serving() is None
+    assert events == []
+
+
+def test_a_worker_ends_before_it_serves_the_state_of_another_bully_set() -> None:
+    nodes = in_bully_set()
+    events = start_worker(nodes)
+    nodes.until(lambda: events)
+    # The main process is paused, so no comparison can tell the worker.
+    nodes.nodes[MAIN].process.pause()
+    nodes.run(5.0)
+    start_other_set(nodes)
+    worker = nodes.nodes[WORKER].node
+    nodes.until(lambda: worker.catalogue.by_name[b"d"].find(b"k0"))
+    assert events == ["admitted", "ended"]
