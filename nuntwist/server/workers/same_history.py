@@ -34,12 +34,12 @@ class LogSummary(NamedTuple):
     """What one process tells of its committed log. An epoch is None if the log does not know it.
 
     :ivar set_id: 0 if the process is in no set, or runs alone.
-    :ivar index: of the last operation; ``epoch`` is the epoch of that operation.
+    :ivar committed: the index of its last operation; ``epoch`` is the epoch of that operation.
     :ivar asked_epoch: the epoch at the index that the other process has named.
     """
 
     set_id: int
-    index: int
+    committed: int
     epoch: Epoch | None
     asked_epoch: Epoch | None
     is_serving: bool
@@ -105,8 +105,8 @@ class SameHistory:
     async def _compare(self) -> tuple[LogSummary, bool]:
         """Return the summary of the main process, and whether it contradicts the log here."""
         before = summarize(self._node)
-        main = await self._ask_main(before.index)
-        now = summarize(self._node, main.index)
+        main = await self._ask_main(before.committed)
+        now = summarize(self._node, main.committed)
         pairs = (
             (main.set_id, now.set_id),
             (main.asked_epoch, before.epoch),
@@ -121,8 +121,8 @@ class SameHistory:
             main, is_other = await self._compare()
             # The goal stays until it is reached, because a busy main process is always ahead.
             goal = goal or main
-            here = summarize(self._node, goal.index)
-            if here.index >= goal.index:
+            here = summarize(self._node, goal.committed)
+            if here.committed >= goal.committed:
                 has_goal = goal.epoch in (None, here.asked_epoch)
                 if has_goal and here.is_serving and main.is_serving and not is_other:
                     return

@@ -224,6 +224,7 @@ class Workers:
     ) -> None:
         self._own_metrics, self._clock = own_metrics, clock
         self._dbs_dir = plan.config.dbs_dir
+        handlers: dict[str, Callable[..., Any]]
         handlers = {"operation": run_operation, "metrics": self.metrics, "summarize": summarize}
         self._processes = []
         for number in range(1, count + 1):

@@ -9,6 +9,8 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from nuntwist.server.workers.same_history import LogSummary, SameHistory, summarize
+from tests.simulation.clients.client import Request
+from tests.simulation.node import address_of
 from tests.support.engine_set import EngineSet
 from tests.support.quiet_set import QuietSet
 
@@ -56,7 +58,7 @@ def test_a_worker_serves_through_checkpoints_and_the_lost_writes_of_a_deposed_ma
     events = start_worker(nodes)
     nodes.until(lambda: events, 2.0)
     nodes.engine.cut.add(MAIN)
-    nodes.ask(MAIN, "use-db d t", "set lost v")
+    Request(nodes.network, address_of(MAIN), ["use-db d t", "set lost v"])
     nodes.until(lambda: nodes.primaries() == [OTHER])
     write(nodes, OTHER, 3)
     nodes.run(1.0)

@@ -40,11 +40,15 @@ def start(nodes: EngineSet, place: int, secret: str, previous: str = "") -> list
 
 
 def assert_refused(nodes: EngineSet, place: int, expelled: list[str]) -> None:
-    node, last = nodes.nodes[place], nodes.entries.last
-    index = node.oplog.last.index
+    def epochs() -> set[int | None]:
+        entries = [decode(data, Entry) for data in nodes.entries.entries.values()]
+        return {entry and entry.epoch for entry in entries}
+
+    node = nodes.nodes[place]
+    before = node.oplog.last.index, epochs()
     nodes.run(40.0)
     assert ["another secret" in sentence for sentence in expelled] == [True]
-    assert (node.oplog.last.index, nodes.entries.last) == (index, last)
+    assert (node.oplog.last.index, epochs()) == before
     assert node.node.replica_set.not_serving() is not None
 
 
