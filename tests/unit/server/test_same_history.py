@@ -60,6 +60,7 @@ def test_a_worker_serves_through_checkpoints_and_the_lost_writes_of_a_deposed_ma
     nodes.engine.cut.add(MAIN)
     Request(nodes.network, address_of(MAIN), ["use-db d t", "set lost v"])
     nodes.until(lambda: nodes.primaries() == [OTHER])
+    nodes.run(1.0)
     write(nodes, OTHER, 3)
     nodes.run(1.0)
     nodes.engine.cut.clear()
