@@ -169,6 +169,11 @@ class EngineUnavailable(NuntwistError):
     """The engine of a shared log has not done a call, or has not said that it did."""
 
 
+class EngineRefuses(EngineUnavailable):
+    """The engine runs, but will not store an entry until its operator acts: it is full or
+    read-only, or the entry exceeds one of its limits."""
+
+
 class LogFailed(NuntwistError):
     """The log could not be written, although nothing may be refused any more. The process must end:
     only a restart finds out what is on the disk.

@@ -335,6 +335,8 @@ class ISharedLog(Interface):
 
         :return: fires with True when the engine cannot lose the entry any more; with False if the
             log ends elsewhere. After a failure or a cancellation it may be appended or not.
+            Fail with EngineRefuses if the engine is full or read-only: the primary then keeps its
+            role and refuses writes at once, since no other node would fare better.
         """
 
     def read(after: int, limit: int) -> Deferred[LogPage]:

@@ -42,18 +42,51 @@ tests:
 
   - interval: 1m
     input_series:
-      - series: 'nuntwist_log_failing{job="nuntwist", instance="a"}'
-        values: 0 1x20
-      - series: 'nuntwist_log_failing{job="nuntwist", instance="b"}'
-        values: 0x20
+      - series: 'nuntwist_takes_writes{job="nuntwist", instance="a"}'
+        values: 1 0x20
+      - series: 'nuntwist_takes_writes{job="nuntwist", instance="b"}'
+        values: 1x4 0 1x20
+      - series: 'nuntwist_takes_writes{job="nuntwist", instance="c", worker="0"}'
+        values: 1x20
+      - series: 'nuntwist_takes_writes{job="nuntwist", instance="c", worker="1"}'
+        values: 1 0x20
     alert_rule_test:
       - alertname: NuntwistWritesFail
         eval_time: 5m
         exp_alerts:
           - exp_labels: {job: nuntwist, instance: a, severity: critical}
             exp_annotations:
-              summary: "a cannot write its log."
-              description: "The disk is full or broken. The messages of the node say which."
+              summary: "a cannot take writes."
+              description: &writes >-
+                Run "nun-db status" against it for the reason: a disk, its primary or its engine.
+          - exp_labels: {job: nuntwist, instance: c, severity: critical}
+            exp_annotations:
+              summary: "c cannot take writes."
+              description: *writes
+
+  - interval: 1m
+    input_series:
+      - series: 'nuntwist_worker_up{job="nuntwist", instance="a", worker="1"}'
+        values: 1 0x20
+      - series: 'nuntwist_worker_restarts_total{job="nuntwist", instance="a", worker="2"}'
+        values: 0 0 1x20
+      - series: 'nuntwist_worker_up{job="nuntwist", instance="b", worker="1"}'
+        values: 1x4 0 1x20
+      - series: 'nuntwist_worker_restarts_total{job="nuntwist", instance="b", worker="1"}'
+        values: 1x20
+    alert_rule_test:
+      - alertname: NuntwistWorkerFails
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {job: nuntwist, instance: a, worker: "1", severity: warning}
+            exp_annotations:
+              summary: "Worker 1 of a is down or was replaced."
+              description: &worker >-
+                The other processes take its clients. The messages of the node give the reason.
+          - exp_labels: {job: nuntwist, instance: a, worker: "2", severity: warning}
+            exp_annotations:
+              summary: "Worker 2 of a is down or was replaced."
+              description: *worker
 
   - interval: 1m
     input_series:

@@ -26,13 +26,24 @@ groups:
             Check that a majority of the members runs, or that the engine can be reached.
 
       - alert: NuntwistWritesFail
-        expr: nuntwist_log_failing{worker=~"0|"} == 1
+        expr: min by (job, instance) (nuntwist_takes_writes) == 0
         for: 30s
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} cannot write its log."
-          description: "The disk is full or broken. The messages of the node say which."
+          summary: "{{ $labels.instance }} cannot take writes."
+          description: >-
+            Run "nun-db status" against it for the reason: a disk, its primary or its engine.
+
+      - alert: NuntwistWorkerFails
+        expr: nuntwist_worker_up == 0 or increase(nuntwist_worker_restarts_total[15m]) > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Worker {{ $labels.worker }} of {{ $labels.instance }} is down or was replaced."
+          description: >-
+            The other processes take its clients. The messages of the node give the reason.
 
       - alert: NuntwistDataDiffers
         expr: increase(nuntwist_state_mismatches_total[2h]) > 0

@@ -265,6 +265,19 @@ class SetView:
     replicas: Sequence[ReplicaView]
 
 
+class WorkerView(NamedTuple):
+    """The status of one worker, as its main process knows it.
+
+    :ivar address: its name in the set.
+    :ivar down: why it takes no clients; None if it does.
+    :ivar obstacle: why the writes of its clients fail; None if they do not.
+    """
+
+    address: str
+    down: str | None
+    obstacle: str | None
+
+
 class SetState(NamedTuple):
     """The status of the set, and the figures of this node.
 
@@ -274,6 +287,8 @@ class SetState(NamedTuple):
     :ivar log_failing: whether the disk is full or broken, so that writes fail.
     :ivar behind: committed operations that a secondary lacks; None on other nodes.
     :ivar not_serving: why the data here is not kept up to date; None if it is.
+    :ivar obstacle: why this node cannot take writes; None if it can.
+    :ivar workers: those of this node.
     """
 
     view: SetView
@@ -283,6 +298,8 @@ class SetState(NamedTuple):
     log_failing: bool
     behind: int | None
     not_serving: str | None
+    obstacle: str | None
+    workers: Sequence[WorkerView]
 
 
 class Metrics(NamedTuple):

@@ -42,6 +42,7 @@ LARGEST_RULES: Final = 1 << 19
 """Bytes that are read of a file of rules. The limit of a node is lower."""
 State: TypeAlias = dict[str, Any]
 """The answer of one node to ``cluster-state json``."""
+_COLUMNS: Final = ("node", "role", "index", "lag", "connections", "log_bytes", "problem")
 _ROLES: Final = {
     "Primary": "primary",
     "Secondary": "secondary",
@@ -200,7 +201,8 @@ def status(node: RemoteNode, as_json: bool) -> int:
     """Show the members of the replica set: their roles, lag, connections and log on disk.
 
     A node knows only its own connections and disk; name several in --host, separated by commas,
-    to see those of each. The status is 1 if no node answers, or none knows a primary.
+    to see those of each. The status is 1 if one of the named nodes cannot take writes, or does not
+    answer.
     """
 
     def ask(url: str) -> State | client.NuntwistError:
@@ -228,9 +230,20 @@ def status(node: RemoteNode, as_json: bool) -> int:
         remark(error)
     if not any(state["primary"] for state in states):
         raise CliError("There is no primary, so writes are refused.")
+    if failing := without_writes(states):
+        raise CliError(f"Writes fail on {printable(', '.join(failing))}.")
     if not as_json and not any(state["state"] == "primary" for state in states):
         remark("Only the primary knows the lag of all members: add its URL to --host or NUN_URL.")
-    return 0
+    return int(bool(errors))
+
+
+def without_writes(states: list[State]) -> list[str]:
+    """Return the addresses of those nodes that cannot take writes, and of such workers of them."""
+    found = [one for state in states for one in state.get("workers", ()) if one["obstacle"]]
+    for state in states:
+        if state.get("obstacle"):
+            found += [one for one in state["replicas"] if one["is_self"]]
+    return sorted({one["address"] for one in found})
 
 
 def _cells(row: dict[str, Any]) -> tuple[object, ...]:
@@ -252,7 +265,13 @@ def members(states: list[State]) -> list[dict[str, Any]]:
         for one in state["replicas"]
         if one["is_self"]
     }
-    return [_member(seen[address], own.get(address)) for address in sorted(seen)]
+    rows = {address: _member(one, own.get(address)) for address, one in seen.items()}
+    # A worker that is down has no connection, so only its main process knows of it.
+    for worker in (one for state in states for one in state.get("workers", ())):
+        address, role = worker["address"], None if worker["down"] else "reader"
+        row = rows.setdefault(address, dict.fromkeys(_COLUMNS) | {"node": address, "role": role})
+        row["problem"] = worker["down"] or worker["obstacle"] or row["problem"]
+    return [rows[address] for address in sorted(rows)]
 
 
 def _member(seen: dict[str, Any], own: tuple[dict[str, Any], State] | None) -> dict[str, Any]:
@@ -262,12 +281,13 @@ def _member(seen: dict[str, Any], own: tuple[dict[str, Any], State] | None) -> d
     # Only a primary follows the logs of others; a secondary knows them as of the last election.
     index = replica["index"] if own or lag is not None else None
     is_settled = seen["member"] or replica["role"] == "Reader"
+    trouble = state.get("stopped") or state.get("obstacle") or state.get("not_serving")
     problems = [
         not seen["connected"] and ("cut off from the others" if own else "not connected"),
         is_reached and not is_settled and "does not count as a member",
         seen["differs"] and "its data differs from that of the primary",
         state.get("log_failing") and "its disk is full or broken",
-        state.get("stopped") or state.get("not_serving"),
+        trouble,
     ]
     return {
         "node": replica["address"],

@@ -130,6 +130,8 @@ class Replica:
         self._apply(self.last.index)
         if journal.index != self.last.index:
             raise StorageUnavailable("the log is not written to the disk yet")
+        # The first entry must be logged even if much of the last epoch waits to be committed.
+        journal.congestion = None
         journal.refuse(None)
         self._on_lead(epoch)
         index = 0 if is_alone else journal.add(BEGIN_EPOCH, ADMIN_ID, b"", b"")[INDEX]

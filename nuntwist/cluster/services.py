@@ -17,9 +17,11 @@ from nuntwist.cluster.full_sync.sender import SyncSender
 from nuntwist.cluster.log import SetLog
 from nuntwist.cluster.peers import Peers
 from nuntwist.cluster.read_index import ReadIndex
+from nuntwist.cluster.readiness import Readiness
 from nuntwist.cluster.replica import Replica
 from nuntwist.engine.arbitration import Arbitration
 from nuntwist.engine.pipeline import Pipeline
+from nuntwist.engine.replica_set import Obstacle
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +48,9 @@ class Consensus(Protocol):
 
     def trouble(self) -> str | None:
         """Why the log here takes nothing new; None if it does."""
+
+    def log_obstacle(self) -> Obstacle | None:
+        """Why the log of the set is known to take no entries from this node; else None."""
 
 
 class Services:
@@ -88,6 +93,9 @@ class Services:
         peers.handlers |= {SyncRequest: sender.requested, SyncAck: sender.acknowledged}
         self.currency = CurrencyTracker(peers, parts.replica)
         self.forwarding = ForwardingService(peers, pipeline, catalogue, consensus.trouble)
+        self.readiness = Readiness(
+            peers, journal, self._stalls, self.forwarding, consensus.log_obstacle
+        )
         self._arbiters = ArbitersOfSet(peers, parts.arbitration)
         self._read_index = ReadIndex(
             peers, journal.oplog, consensus.confirm, answered or self._answered_index
@@ -125,12 +133,14 @@ class Services:
     def primary_changed(self) -> None:
         """End what was begun with the last primary, or as the primary."""
         self.sync_sender.end_all()
+        self.readiness.primary_changed()
         self._read_index.fail_all()
 
     def lost(self, node: int) -> None:
         """A node is disconnected, or no longer belongs to this set."""
         self.sync_sender.end(node)
         self._arbiters.lost(node)
+        self.readiness.lost(node)
         if node == self._peers.primary:
             self._read_index.fail_all()
 
@@ -138,4 +148,5 @@ class Services:
         """The node takes part in its set no longer."""
         self.currency.stop()
         self._stalls.stop()
+        self.readiness.stop()
         self.forwarding.forwarder.stop()

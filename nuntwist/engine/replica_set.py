@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Protocol
 
+from msgspec import Struct
 from twisted.internet.defer import Deferred
 
 from nuntwist.calls.call import Call, Operation
@@ -17,6 +18,24 @@ from nuntwist.calls.results import SetView
 from nuntwist.errors import Error
 from nuntwist.sessions.session import Session
 from nuntwist.values import Epoch, Op
+
+
+class Obstacle(Struct, frozen=True, array_like=True):
+    """Why a node cannot take writes. ``str()`` of it is the text for admins.
+
+    :ivar reason: for any caller, so it has no address, no path and no text of another program.
+    :ivar detail: for admins only.
+    :ivar is_ready: whether clients should use the node nevertheless, for reads and watches.
+    :ivar is_stalled: whether the primary would leave a forwarded write without an answer.
+    """
+
+    reason: str
+    detail: str = ""
+    is_ready: bool = False
+    is_stalled: bool = False
+
+    def __str__(self) -> str:
+        return f"{self.reason}: {self.detail}" if self.detail else self.reason
 
 
 class WriteForwarder(Protocol):
@@ -97,8 +116,14 @@ class ReplicaSet(Protocol):
         """The current status."""
 
     def not_serving(self) -> str | None:
-        """Why clients should use another node: the data here is not kept up to date. None
-        if it is."""
+        """Why the data here is not kept up to date, for admins; None if it is."""
+
+    def obstacle(self) -> Obstacle | None:
+        """Why this node cannot take writes; None if it can. Data that is not kept up to date is
+        one of the reasons."""
+
+    def impose(self, obstacle: Obstacle | None) -> None:
+        """Set a reason that the set cannot see, such as a stop of the node; None withdraws it."""
 
     def behind(self) -> int | None:
         """How many committed operations are missing here; None on the primary, and if no primary is

@@ -8,6 +8,9 @@ So when the commit index has not advanced for a while, the log counts as *stalle
 held read then fails with ``unavailable``, and a held write with ``outcome unknown``. Events stay
 held, because their operations may still be committed; answers that depend on nothing uncommitted
 overtake them. The pipelined calls of one batch are held as a whole, so they fail together.
+
+A stall that outlasts the timeout of a write is *overdue*: the node then reports that it cannot take
+writes.
 """
 
 from __future__ import annotations
@@ -41,6 +44,7 @@ class Stalls:
     :param cut_off: ends all watches of a session of the JSON dialect, and tells it so.
     :param call_later: IReactorTime.callLater.
     :ivar election_timeout: in seconds; the set of the node sets it.
+    :ivar is_overdue: whether the stall has outlasted the timeout of a write.
     """
 
     def __init__(
@@ -58,7 +62,9 @@ class Stalls:
         self._release_parked = release_parked
         self.election_timeout = 1.0
         self._timer: IDelayedCall | None = None
+        self._overdue_timer: IDelayedCall | None = None
         self._last_visible = 0
+        self.is_overdue = False
 
     # -- detection ---------------------------------------------------------------------------
 
@@ -79,10 +85,12 @@ class Stalls:
                 self.expect_commit()
 
     def stop(self) -> None:
-        """Cancel the timer."""
-        if self._timer is not None and self._timer.active():
-            self._timer.cancel()
-        self._timer = None
+        """Cancel the timers."""
+        for timer in (self._timer, self._overdue_timer):
+            if timer is not None and timer.active():
+                timer.cancel()
+        self._timer = self._overdue_timer = None
+        self.is_overdue = False
 
     def _check(self) -> None:
         journal = self._journal
@@ -100,10 +108,19 @@ class Stalls:
             index=journal.visible,
         )
         journal.is_stalled = True
+        self._overdue_timer = self._call_later(self._rest_of_timeout(), self._become_overdue)
         self._release_parked()
         self._commit()
         self.answer(self._delivery.holding())
         journal.update()
+
+    def _rest_of_timeout(self) -> float:
+        """The seconds that are left of the timeout of a write when a stall is found."""
+        milliseconds = self._concerns.default.milliseconds or TIMEOUT_MS
+        return max(0.0, milliseconds / 1000.0 - STALL_ROUNDS * self.election_timeout)
+
+    def _become_overdue(self) -> None:
+        self.is_overdue = True
 
     # -- held answers ------------------------------------------------------------------------
 
@@ -117,9 +134,7 @@ class Stalls:
             elif self._timer is None:
                 # A primary may only have a slow disk, and an unknown outcome is hard for a client
                 # to handle. So writes get the rest of the timeout of a write concern.
-                milliseconds = self._concerns.default.milliseconds or TIMEOUT_MS
-                seconds = milliseconds / 1000.0 - STALL_ROUNDS * self.election_timeout
-                self._timer = self._call_later(max(0.0, seconds), self._writes_timed_out)
+                self._timer = self._call_later(self._rest_of_timeout(), self._writes_timed_out)
 
     def _writes_timed_out(self) -> None:
         self._commit()

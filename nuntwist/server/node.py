@@ -19,6 +19,7 @@ from nuntwist.access.secrets import ScryptSecrets
 from nuntwist.access.signed_tokens import SigningKeys
 from nuntwist.archives.restore import Restore
 from nuntwist.archives.transfers import Transfers
+from nuntwist.calls.results import WorkerView
 from nuntwist.cluster.full_sync import state_file
 from nuntwist.counters import Counters, NodeInfo
 from nuntwist.database.catalogue import Catalogue
@@ -87,11 +88,13 @@ class Node:
     :param dial: makes the connections of links.
     :raise StartError: if a plugin is declared wrongly.
     :ivar replica_set: the set it is in; :mod:`nuntwist.server.replicas` sets it after the recovery.
+    :ivar workers: gives the status of its workers; the service sets it if there are any.
     :ivar arbitration: sends conflicts to arbiters.
     """
 
     _log = Logger()
     replica_set: ReplicaSet
+    workers: Callable[[], Sequence[WorkerView]] = tuple
 
     def __init__(
         self,
@@ -234,6 +237,9 @@ class Node:
         def replica_set() -> ReplicaSet:
             return self.replica_set
 
+        def workers() -> Sequence[WorkerView]:
+            return self.workers()
+
         self.registry.add(
             reads,
             writes,
@@ -249,7 +255,9 @@ class Node:
             Sessions(pipeline.connections, self.info, self.wall),
             self.refusals,
             self.sampler,
-            Status(replica_set, catalogue, journal, scheduler, snapshots, counters, self.info),
+            Status(
+                replica_set, catalogue, journal, scheduler, snapshots, counters, self.info, workers
+            ),
             Users(catalogue, writes, writer, hashing, signing_keys, orders, limits),
             Logins(
                 catalogue,

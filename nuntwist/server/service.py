@@ -46,6 +46,7 @@ from nuntwist.cluster.shared_log.kinds import open_engine
 from nuntwist.config import NodeConfig
 from nuntwist.counters import NodeInfo
 from nuntwist.database.limits import OUTPUT_LIMIT, Limits, Quota
+from nuntwist.engine.replica_set import Obstacle
 from nuntwist.errors import CommandError, CorruptData, StartError, counted, damaged_file
 from nuntwist.files import DiskFiles, InThread
 from nuntwist.interfaces import Engine
@@ -455,7 +456,7 @@ class NodeService(Service):
             self._reactor,
             self._clock,
         )
-        self._monitoring.gather = self._workers.metrics
+        self._monitoring.gather, node.workers = self._workers.metrics, self._workers.views
         FreshSessions(node.pipeline, node.info)
 
     def startService(self) -> None:
@@ -533,7 +534,7 @@ class NodeService(Service):
         if not self._started:
             return
         self._is_open = self._started = False
-        self._monitoring.stopping = True
+        self.node.replica_set.impose(Obstacle("this node is stopping"))
         self._readiness.stop()
         self._log_timer.stop()
         self._sample_timer.stop()

@@ -10,7 +10,7 @@ from typing import Any, Final, TypeVar
 from twisted.internet.defer import Deferred
 from zope.interface import implementer
 
-from nuntwist.errors import EngineUnavailable
+from nuntwist.errors import EngineRefuses, EngineUnavailable
 from nuntwist.interfaces import LARGEST_ENTRY, Engine, ISharedLog, LogPage
 
 PAGE_BYTES: Final = 1 << 20
@@ -71,6 +71,7 @@ class MemoryEngine:
     :ivar loss: the share of calls, of answers and of notifications that is lost.
     :ivar is_away: whether all of them are lost.
     :ivar cut: the names of the connections for which all are lost.
+    :ivar largest: the bytes of the largest entry that is stored; larger ones are refused.
     """
 
     def __init__(self, clock: Any, chance: random.Random) -> None:
@@ -78,6 +79,7 @@ class MemoryEngine:
         self.logs: dict[tuple[str, str], StoredLog] = {}
         self.delay, self.loss, self.is_away = (0.0005, 0.002), 0.0, False
         self.cut: set[object] = set()
+        self.largest = LARGEST_ENTRY
 
     def log(self, set_name: str, kind: str = "entries") -> StoredLog:
         """Return what the engine holds of the ``entries`` or the ``checkpoints`` of a set."""
@@ -133,6 +135,11 @@ class _Log:
         return done
 
     def append(self, after: int, data: bytes) -> Deferred[bool]:
+        def refuse(_: bool) -> bool:
+            raise EngineRefuses(f"it has no room for {len(data)} bytes")
+
+        if self.engine.largest < len(data) <= LARGEST_ENTRY:
+            return self._call(lambda: False).addCallback(refuse)
         return self._call(lambda: self.stored.append(after, data))
 
     def read(self, after: int, limit: int) -> Deferred[LogPage]:

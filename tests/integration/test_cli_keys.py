@@ -142,7 +142,7 @@ def test_publish_reaches_a_listener(run: Run, db: Database) -> None:
 
 def test_status_names_the_node_that_does_not_answer(run: Run, shared: Process) -> None:
     outcome = run("-h", f"http://127.0.0.1:1,{url(shared)}", "status", "--json")
-    assert (outcome.status, [row["role"] for row in lines(outcome)]) == (0, ["primary"])
+    assert (outcome.status, [row["role"] for row in lines(outcome)]) == (1, ["primary"])
     assert outcome.err.startswith("Cannot reach http://127.0.0.1:1")
 
 

@@ -12,7 +12,7 @@ import pytest
 import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
-from nuntwist.net.http.monitoring import merged_metrics
+from nuntwist.net.http.monitoring import merged_metrics, worker_metrics
 from nuntwist.testing import MemoryNode
 from tests.support.harness import ROOT
 from tests.support.memory_set import MemorySet
@@ -64,7 +64,10 @@ def scrape(nodes: list[MemoryNode], has_workers: bool) -> Series:
     for number, node in enumerate(nodes):
         target = {"job": "nuntwist", "instance": f"node-{number}"}
         families = node.monitoring.families()
-        text = merged_metrics({0: families, 1: families}) if has_workers else node.monitoring.text()
+        of_worker = [*families, *worker_metrics(True, 0)]
+        text = (
+            merged_metrics({0: families, 1: of_worker}) if has_workers else node.monitoring.text()
+        )
         series.append(("up", target))
         for family in text_string_to_metric_families(text.decode()):
             series += [(sample.name, sample.labels | target) for sample in family.samples]
@@ -92,6 +95,7 @@ def test_each_panel_and_each_selector_of_an_alert_finds_data(
 ) -> None:
     queries = [as_sent(target["expr"]) for target in TARGETS]
     queries += [found[0] for rule in GROUP["rules"] for found in SELECTOR.finditer(rule["expr"])]
+    queries = [one for one in queries if has_workers or not one.startswith("nuntwist_worker_")]
     inputs = []
     for name, labels in scrape(nodes, has_workers):
         pairs = ",".join(f"{label}={json.dumps(value)}" for label, value in labels.items())

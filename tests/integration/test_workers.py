@@ -13,7 +13,7 @@ from urllib.request import urlopen
 import psutil
 
 from tests.support.certificates import Authority
-from tests.support.command_line import nun_db, url
+from tests.support.command_line import CREDENTIALS, fetch, nun_db, url
 from tests.support.fixtures import Start
 from tests.support.harness import (
     LIMIT,
@@ -91,6 +91,27 @@ def test_a_killed_worker_returns_and_none_outlives_a_killed_node(start: Start) -
         return False
 
     wait_until(is_free, "the port")
+
+
+def test_each_process_notices_that_the_other_is_paused(start: Start) -> None:
+    setup = "import nuntwist.server.workers.supervisor as s; s.SILENT_SECONDS = 5.0"
+    node = start("--workers", "2", setup=setup)
+    worker = worker_of(node)
+    node.create("d")
+    with on_worker(node, "use-db d tok") as page, paused(node.pid):
+        assert b"the main process does not answer" in page.ask("set k 1")[0]
+        assert fetch(node, "/healthz") == (503, "the main process does not answer\n")
+        assert fetch(node, "/readyz") == (503, "not ready: the main process does not answer\n")
+        assert fetch(node, "/metrics")[0] == 503
+        assert nun_db("--host", url(node), *CREDENTIALS, "status").returncode == 1
+    healthy = 'nuntwist_takes_writes{worker="1"} 1.0'
+    wait_until(lambda: healthy in fetch(node, "/metrics")[1], "the recovery of the worker")
+
+    os.kill(worker, signal.SIGSTOP)
+    assert 'nuntwist_worker_up{worker="1"} 0.0' in fetch(node, "/metrics")[1]
+    assert worker_of(node, 2) != worker
+    assert "worker 1 has not answered for 5 s, and is killed" in node.log
+    assert 'nuntwist_worker_restarts_total{worker="1"} 1.0' in fetch(node, "/metrics")[1]
 
 
 def test_a_worker_speaks_tls_and_reloads_its_certificate(start: Start, tmp_path: Path) -> None:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from urllib.error import HTTPError
+from urllib.request import urlopen
 
 from tests.support.harness import (
     LIMIT,
@@ -33,6 +35,16 @@ def nun_db(*words: str, **variables: str) -> Ended:
 def url(node: Process, scheme: str = "http") -> str:
     host, port = node.address("HTTP")
     return f"{scheme}://{host}:{port}"
+
+
+def fetch(node: Process, path: str) -> tuple[int, str]:
+    """Return the status and the body of a GET, also of one that fails."""
+    try:
+        with urlopen(url(node) + path, timeout=LIMIT) as response:
+            return response.status, response.read().decode()
+    except HTTPError as error:
+        with error:
+            return error.code, error.read().decode()
 
 
 def is_refused(ended: Ended, part: str) -> None:

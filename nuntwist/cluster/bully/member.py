@@ -88,7 +88,7 @@ class Member:
         self.discovery = Discovery(voter, replica, primary, connector, self._change_set)
         self.hand_over = HandOver(voter, replica, primary)
         self.status = ClusterStatus(
-            voter, replica, primary, secondary, self.discovery, self.hand_over
+            voter, replica, primary, secondary, self.discovery, self.hand_over, services.readiness
         )
         self._waiting = WaitingMessages(voter, secondary, self.discovery)
         self._loop = LoopingCall(self._tick)
@@ -113,6 +113,9 @@ class Member:
 
     def trouble(self) -> str | None:
         return self.secondary.refusal()
+
+    def log_obstacle(self) -> None:
+        return None
 
     # -- life cycle --------------------------------------------------------------------------
 

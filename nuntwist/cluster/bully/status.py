@@ -18,8 +18,10 @@ from nuntwist.cluster.bully.membership.members import Hello, Invitation
 from nuntwist.cluster.bully.replication.primary import Primary
 from nuntwist.cluster.bully.replication.secondary import Secondary
 from nuntwist.cluster.bully.replication.sender import LogSender
+from nuntwist.cluster.readiness import Readiness
 from nuntwist.cluster.replica import Replica
 from nuntwist.engine.journal import Currency
+from nuntwist.engine.replica_set import Obstacle
 from nuntwist.errors import NO_PRIMARY, CommandError, Error, ErrorKind
 from nuntwist.values import DATABASE, INDEX, KEY, KIND, KIND_NAMES, REMOVE, STAMP, Op
 
@@ -43,6 +45,7 @@ class ClusterStatus:
     secondary: Secondary
     discovery: Discovery
     hand_over: HandOver
+    readiness: Readiness
 
     # -- what is shown -----------------------------------------------------------------------
 
@@ -74,6 +77,13 @@ class ClusterStatus:
         if self.replica.journal.currency is not Currency.CURRENT:
             return "this node has not caught up with its primary"
         return None
+
+    def obstacle(self) -> Obstacle | None:
+        stale = self.not_serving()
+        return self.readiness.obstacle(None if stale is None else Obstacle(stale))
+
+    def impose(self, obstacle: Obstacle | None) -> None:
+        self.readiness.impose(obstacle)
 
     def behind(self) -> int | None:
         if self.voter.peers.primary is None or self.primary.leads:

@@ -23,7 +23,7 @@ on this node.
 
 Without a primary all commands wait, up to a timeout after they came or after the primary was lost,
 whichever is later. Then commands that were never sent fail, and for the others the outcome is
-unknown.
+unknown. The same happens while forwarding is *held*, because the primary commits nothing.
 """
 
 from __future__ import annotations
@@ -61,6 +61,8 @@ OPEN_REQUESTS: Final = 16
 """Requests that may be open at the same time; further commands wait."""
 HEAVY_SESSIONS: Final = 32
 """Sessions in the request of heavy visitors. The primary returns those it has no time for."""
+HELD_SECONDS: Final = 1.0
+"""How long a command waits at most while forwarding is held."""
 OVERHEAD: Final = 200
 """Bytes of memory that a command needs beside its text, about."""
 
@@ -94,12 +96,15 @@ class _Open:
 
     :ivar outcome: the answer of the primary.
     :ivar timer: ends the wait until that is applied here.
+    :ivar due: when that wait ends. The first outcome sets it, so that a series of primaries which
+        commit nothing cannot keep the request open for ever.
     """
 
     entries: list[_Entry]
     is_heavy: bool
     outcome: Outcome | None = None
     timer: IDelayedCall | None = None
+    due: float | None = None
 
     def drop_outcome(self) -> None:
         """Discard the answer: it was delivered, or may be lost with its primary."""
@@ -140,7 +145,7 @@ class Forwarder(WriteForwarder):
         self._requests: dict[int, _Open] = {}
         self._session = self._last = 0
         self._opening: Outcome | None = None
-        self._is_opening = self._is_pausing = False
+        self._is_opening = self._is_pausing = self._is_held = False
         self.pending = self._size = 0
         self._without_room: dict[Session, None] = {}
 
@@ -254,13 +259,28 @@ class Forwarder(WriteForwarder):
 
     def lost(self) -> None:
         """There is no primary: answers that are not applied here yet may be lost."""
-        if self._send is not None:
+        if self._is_forwarding:
             self._lost_at = self._seconds()
         self._send = None
         self._address = b""
         for request in self._requests.values():
             request.drop_outcome()
         self._set_timer()
+
+    def hold(self, is_held: bool) -> None:
+        """Begin or end to treat commands as if there were no primary. The outcomes of open requests
+        still count."""
+        if is_held == self._is_held:
+            return
+        if self._is_forwarding:
+            self._lost_at = self._seconds()
+        self._is_held = is_held
+        self._clear_timer()
+        self.start()
+
+    @property
+    def _is_forwarding(self) -> bool:
+        return self._send is not None and not self._is_held
 
     def stop(self) -> None:
         """The node stops: answer waiting commands with what is known of them."""
@@ -271,7 +291,7 @@ class Forwarder(WriteForwarder):
 
     def start(self) -> None:
         """Send queued commands; called at the end of a turn."""
-        if self._send is None:
+        if self._send is None or self._is_held:
             self._set_timer()
         elif self._session == 0:
             if self._queue and not self._is_opening:
@@ -351,8 +371,10 @@ class Forwarder(WriteForwarder):
                 self._is_pausing = True
                 self._call_later(outcome.pause / 1e6, self._end_pause)
             milliseconds = self._pipeline.batches.concerns.time_of(request.entries[0].client)
+            now = self._seconds()
+            request.due = request.due or now + milliseconds / 1000.0
             request.timer = self._call_later(
-                milliseconds / 1000.0, self._expire, outcome.request, outcome, milliseconds
+                max(0.0, request.due - now), self._expire, outcome.request, outcome, milliseconds
             )
         self.on_visible()
 
@@ -461,7 +483,8 @@ class Forwarder(WriteForwarder):
     # -- without a primary -------------------------------------------------------------------
 
     def _due(self, entry: _Entry) -> float:
-        return max(entry.came, self._lost_at) + self._wait
+        wait = min(self._wait, HELD_SECONDS) if self._is_held else self._wait
+        return max(entry.came, self._lost_at) + wait
 
     def _give_up(self) -> None:
         """Answer commands that have waited too long for a primary."""
@@ -472,6 +495,7 @@ class Forwarder(WriteForwarder):
         for number, request in tuple(self._requests.items()):
             if now >= self._due(request.entries[-1]):
                 failed += [(entry, unknown) for entry in request.entries]
+                request.drop_outcome()
                 del self._requests[number]
         for client, entries in tuple(self._queue.items()):
             if now < self._due(entries[0]):
@@ -482,7 +506,7 @@ class Forwarder(WriteForwarder):
         self._set_timer()
 
     def _set_timer(self) -> None:
-        if self._timer is not None or self._send is not None:
+        if self._timer is not None or self._is_forwarding:
             return
         first = [request.entries[-1] for request in self._requests.values()]
         first += [entries[0] for entries in islice(self._queue.values(), 1)]

@@ -44,6 +44,7 @@ class ForwardingService:
         self._cipher = RequestCipher(peers.options.key)
         self._peers = peers
         self._trouble = trouble
+        self._held_by: Error | None = None
         self._scheduler = pipeline.scheduler
         self._executor = Executor(
             pipeline.dispatcher,
@@ -73,6 +74,14 @@ class ForwardingService:
 
         self.forwarder.found(peers.address_of(primary), send)
 
+    def hold(self, error: Error | None) -> None:
+        """Forward nothing, because the primary would not answer.
+
+        :param error: for the writes that wait in vain; None to forward again.
+        """
+        self._held_by = error
+        self.forwarder.hold(error is not None)
+
     def _obstacle(self) -> Error | None:
         """Why this node forwards nothing, although there may be a primary."""
         peers, trouble = self._peers, self._trouble()
@@ -80,7 +89,7 @@ class ForwardingService:
             return NO_PART
         if trouble is not None:
             return storage_unavailable(trouble)
-        return None
+        return self._held_by
 
     def _send(self, node: int, message: Forward | Outcome) -> None:
         peers = self._peers

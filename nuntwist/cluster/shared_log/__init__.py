@@ -26,6 +26,6 @@ Invariants:
 10. A node takes no entry, and never claims, if the newest entry was written with another secret.
 
 Read ``entries`` first, then ``follower`` and ``appender`` (the two roles), ``member`` (which role a
-node has), ``partitions``, ``checkpoints``, ``secret`` and ``status``. ``kinds`` finds the engine:
-``nats`` or ``postgresql``.
+node has), ``partitions``, ``checkpoints``, ``secret``, ``engine_health`` and ``status``. ``kinds``
+finds the engine: ``nats`` or ``postgresql``.
 """

@@ -23,6 +23,7 @@ BATCH: Final = 4 << 20
 MOST_WAITING: Final = 64 << 20
 """Bytes that may wait for the engine; above it new writes are refused."""
 CONGESTED: Final = f"over {MOST_WAITING} bytes wait for the engine, which is too slow or away"
+REFUSED: Final = "the engine refuses writes"
 
 
 class Appender:
@@ -99,6 +100,16 @@ class Appender:
         """This node is primary no longer. What is in flight is read like any other entry."""
         self._has_ended = True
         self._journal.oplog.written = self._journal.congestion = None
+        self._fail_confirmations()
+
+    def refused(self) -> None:
+        """The engine will not store the next piece: refuse new writes until it has."""
+        self.heard_at = self._clock.seconds()
+        self._journal.congestion = REFUSED
+        self._journal.update()
+        self._fail_confirmations()
+
+    def _fail_confirmations(self) -> None:
         waiting, self._asking, self._confirming = self._asking + self._confirming, [], []
         for done in waiting:
             done.errback(CommandError(NO_PRIMARY))

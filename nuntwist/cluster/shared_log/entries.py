@@ -17,7 +17,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.defer import TimeoutError as TimedOut
 from twisted.python.failure import Failure
 
-from nuntwist.errors import EngineUnavailable, NuntwistError
+from nuntwist.errors import EngineRefuses, EngineUnavailable, NuntwistError
 from nuntwist.interfaces import ISharedLog, LogPage
 from nuntwist.values import Position
 
@@ -115,13 +115,19 @@ class TimedLog:
         """Append an entry; return whether it is at that place now, or else another one is.
 
         :raise EngineUnavailable: if that is not known. Call again with the same bytes, or read on.
+        :raise EngineRefuses: if the engine will not store it, and the place is still free.
         """
-        if await self._timed(self._log.append(after, data)):
-            return True
+        failure = EngineUnavailable(f"it refuses entry {after + 1}, and shows none there")
+        try:
+            if await self._timed(self._log.append(after, data)):
+                return True
+        except EngineRefuses as refusal:
+            # An engine may check its limits before the end of the log, and so hide a claim.
+            failure = refusal
         # An earlier attempt may have put it there.
         page = await self.read(after, 1)
         if not page.entries:
-            raise EngineUnavailable(f"it refuses entry {after + 1}, and shows none there")
+            raise failure
         return page.entries[0] == (after + 1, data)
 
     async def last(self) -> tuple[int, bytes] | None:

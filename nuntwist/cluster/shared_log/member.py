@@ -34,16 +34,19 @@ from nuntwist.cluster.peers import Link, Peers, SetOptions
 from nuntwist.cluster.services import Parts, Services
 from nuntwist.cluster.shared_log.appender import Appender
 from nuntwist.cluster.shared_log.checkpoints import Checkpoints
+from nuntwist.cluster.shared_log.engine_health import EngineHealth
 from nuntwist.cluster.shared_log.entries import Claimant, Contradiction, TimedLog, encode
 from nuntwist.cluster.shared_log.follower import Follower
 from nuntwist.cluster.shared_log.partitions import SILENT_ROUNDS, Heartbeats, Takeover
 from nuntwist.cluster.shared_log.secret import OtherSecret, SetSecret
 from nuntwist.cluster.transport.frames import Message
 from nuntwist.engine.journal import Currency
+from nuntwist.engine.replica_set import Obstacle
 from nuntwist.errors import (
     NO_PRIMARY,
     CommandError,
     CorruptData,
+    EngineRefuses,
     EngineUnavailable,
     StorageUnavailable,
 )
@@ -58,6 +61,8 @@ POLL_SECONDS: Final = 0.5
 """How often an idle node reads the engine, in case that has not told of an entry."""
 RETRY_SECONDS: Final = 0.1
 """The pause after a call of the engine has failed."""
+REFUSED_SECONDS: Final = 0.5
+"""The pause after the engine has refused an entry."""
 TROUBLE_SECONDS: Final = 5.0
 """The pause after a checkpoint, or the disk of this node, has failed."""
 DRAIN_SECONDS: Final = 3.0
@@ -97,7 +102,7 @@ class SharedLogMember:
     :ivar appender: None unless this node is the primary.
     :ivar standings: the last one of each connected node.
     :ivar lags: by how many operations each of them was behind this node when that came.
-    :ivar engine_trouble: why the last call of the engine has failed; None if it has not.
+    :ivar engine_health: what the last calls of the engine have shown.
     :ivar expelled: fires with a sentence for the operator if the set has another secret.
     :ivar transitions: the last changes of role, for ``debug elections``.
     """
@@ -139,7 +144,7 @@ class SharedLogMember:
         self.standings: dict[int, Standing] = {}
         self.lags: dict[int, int] = {}
         peers.handlers[Standing] = self._standing_received
-        self.engine_trouble: str | None = None
+        self.engine_health = EngineHealth(engine.description, self.replica.counters, clock.seconds)
         self.transitions: deque[str] = deque(maxlen=TRANSITIONS)
         self.running = self._is_stopping = False
         self._tasks: list[Deferred[None]] = []
@@ -253,6 +258,9 @@ class SharedLogMember:
     def trouble(self) -> str | None:
         return self._disk_trouble
 
+    def log_obstacle(self) -> Obstacle | None:
+        return self.engine_health.obstacle(WRITE_SECONDS)
+
     def _in_sync_changed(self) -> None:
         self.services.in_sync_changed()
 
@@ -264,6 +272,12 @@ class SharedLogMember:
             try:
                 await self._step()
                 self._engine_answers()
+            except EngineRefuses as error:
+                self.engine_health.refuses(str(error), self.follower.number)
+                self._engine_answers()
+                if self.appender is not None:
+                    self.appender.refused()
+                pause = REFUSED_SECONDS
             except EngineUnavailable as error:
                 self._engine_fails(str(error))
                 pause = RETRY_SECONDS
@@ -277,7 +291,8 @@ class SharedLogMember:
                     " move its data directory away and start it again"
                 )
             except (StorageUnavailable, OSError) as error:
-                self._disk_fails(str(error))
+                # Clients are told the reason, so it must not have the path of a file.
+                self._disk_fails(getattr(error, "strerror", None) or str(error))
                 pause = 1.0
             self._update()
             if pause and self.running:
@@ -324,22 +339,13 @@ class SharedLogMember:
     def _engine_answers(self) -> None:
         if self.follower.is_at_end:
             self._at_end_at = self._clock.seconds()
-        if self.engine_trouble is not None:
-            self.engine_trouble = None
-            _log.info("the engine answers again")
+        self.engine_health.answers(self.follower.number)
 
     def _engine_fails(self, why: str) -> None:
         self.follower.doubt()
         # A primary that had to give up gets the first chance, because it may have unsent records.
         self._takeover.wait_again()
-        if self.engine_trouble is None:
-            self.replica.counters.engine_failures += 1
-            _log.warn(
-                "the engine ({engine}) is not available, and this node keeps trying: {why}",
-                engine=self._engine.description,
-                why=why,
-            )
-        self.engine_trouble = why
+        self.engine_health.fails(why)
 
     def _disk_fails(self, why: str) -> None:
         self.follower.start_again()

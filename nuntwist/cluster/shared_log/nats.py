@@ -33,7 +33,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorFromThreads
 from zope.interface import implementer
 
-from nuntwist.errors import EngineUnavailable, StartError
+from nuntwist.errors import EngineRefuses, EngineUnavailable, StartError
 from nuntwist.interfaces import LARGEST_ENTRY, Engine, ISharedLog, ISharedLogKind, LogPage
 
 T = TypeVar("T")
@@ -61,6 +61,9 @@ LEADER_LEASE: Final = 3.0
 _NO_STREAM: Final = 10059
 _WRONG_LAST_SEQUENCE: Final = 10071
 _NOT_CLUSTERED: Final = 10074
+_OVER_A_LIMIT: Final = frozenset((10002, 10023, 10047, 10054, 10077, 10109))
+"""The limits of the account, of the server (two codes), of a message and of the stream; and a
+sealed stream."""
 
 _REQUIRED: Final[Json] = {
     "storage": "file",
@@ -353,6 +356,12 @@ async def _request(
     return answer
 
 
+def _accepted(result: bool | EngineRefuses) -> bool:
+    if isinstance(result, EngineRefuses):
+        raise result
+    return result
+
+
 @implementer(ISharedLog)
 class _Stream:
     """One log. Its coroutines run in the thread of the connection, the rest in the reactor's."""
@@ -367,7 +376,7 @@ class _Stream:
         self._telling = False
 
     def append(self, after: int, data: bytes) -> Deferred[bool]:
-        return self._connection.call(partial(self._append, after, data))
+        return self._connection.call(partial(self._append, after, data)).addCallback(_accepted)
 
     def read(self, after: int, limit: int) -> Deferred[LogPage]:
         return self._connection.call(partial(self._read, after, limit))
@@ -388,7 +397,7 @@ class _Stream:
             client, f"$JS.API.STREAM.{verb}.{self.name}", json.dumps(body).encode()
         )
 
-    async def _append(self, after: int, data: bytes, client: Client) -> bool:
+    async def _append(self, after: int, data: bytes, client: Client) -> bool | EngineRefuses:
         # A stream keeps its sequence number when it is purged; that of a subject would be lost.
         condition = {"Nats-Expected-Last-Sequence": str(after)}
         try:
@@ -396,6 +405,9 @@ class _Stream:
         except _Refused as refusal:
             if refusal.code == _WRONG_LAST_SEQUENCE:
                 return False
+            if refusal.code in _OVER_A_LIMIT:
+                # This is no failure of the connection, which would be replaced after one.
+                return EngineRefuses(f"NATS: {refusal}")
             raise
         if answer["seq"] != after + 1:
             raise EngineUnavailable(f"entry {after + 1} was stored as {answer['seq']}")

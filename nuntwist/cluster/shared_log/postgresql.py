@@ -35,7 +35,7 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from zope.interface import implementer
 
-from nuntwist.errors import EngineUnavailable, StartError
+from nuntwist.errors import EngineRefuses, EngineUnavailable, StartError
 from nuntwist.interfaces import Engine, ISharedLog, ISharedLogKind, LogPage
 
 _T = TypeVar("_T")
@@ -59,6 +59,9 @@ ASYNCHRONOUS: Final = (
     " for this set; name it in synchronous_standby_names first."
 )
 _log = Logger()
+_REFUSALS: Final = ("25006", "42501", "53100", "54", "23", "P0")
+"""The beginnings of the SQLSTATEs of an append that a working server refuses: it is read-only, the
+role lacks a privilege, the disk is full, or a limit, a constraint or a trigger objects."""
 
 # The session fixes what the statements below rely on. With the keepalives the server releases the
 # locks of a node that has vanished.
@@ -327,7 +330,12 @@ class PostgresLog:
 
     def append(self, after: int, data: bytes) -> Deferred[bool]:
         def append() -> bool:
-            accepted = bool(self._connection.run(_APPEND, after=after, data=data))
+            try:
+                accepted = bool(self._connection.run(_APPEND, after=after, data=data))
+            except psycopg.Error as error:
+                if (error.sqlstate or "").startswith(_REFUSALS):
+                    raise EngineRefuses(f"PostgreSQL: {self._connection.explain(error)}") from None
+                raise
             if accepted:
                 self._appended = after + 1
             return accepted
@@ -393,6 +401,9 @@ class PostgresLog:
                 if self._closed.is_set() or result.called:
                     raise EngineUnavailable("the connection is closed")
                 outcome = function()
+            except EngineRefuses as refusal:
+                # The connection still serves reads, and a read-only server would prepare no other.
+                outcome = refusal
             except Exception as error:
                 outcome = EngineUnavailable(f"PostgreSQL: {connection.explain(error)}")
                 connection.close()

@@ -15,6 +15,7 @@ from twisted.internet.defer import Deferred
 from nuntwist.calls.results import ReplicaView, SetView
 from nuntwist.cluster.shared_log.member import SharedLogMember, Standing
 from nuntwist.engine.journal import Currency
+from nuntwist.engine.replica_set import Obstacle
 from nuntwist.errors import CommandError
 
 NO_MEMBERS: Final = b"a set on an engine has no list of members: start or stop that node"
@@ -55,8 +56,8 @@ class SharedLogStatus:
         )
 
     def _engine_trouble(self) -> str | None:
-        why = self.member.engine_trouble
-        return None if why is None else f"the engine is not available: {why}"
+        away = self.member.engine_health.away
+        return None if away is None else str(away)
 
     def _other(self, node: int, standing: Standing) -> ReplicaView:
         peers, oplog = self.member.peers, self.member.replica.journal.oplog
@@ -87,6 +88,17 @@ class SharedLogStatus:
         if member.replica.journal.currency is not Currency.CURRENT:
             return "this node has not caught up with its primary"
         return None
+
+    def obstacle(self) -> Obstacle | None:
+        member, why = self.member, self.not_serving()
+        stale = None if why is None else Obstacle(why)
+        if why == self._engine_trouble():
+            # The engine's own words are for admins, so they must stay apart from the reason.
+            stale = member.engine_health.away
+        return member.services.readiness.obstacle(stale)
+
+    def impose(self, obstacle: Obstacle | None) -> None:
+        self.member.services.readiness.impose(obstacle)
 
     def behind(self) -> int | None:
         member = self.member

@@ -117,6 +117,7 @@ def set_state(result: SetState, form: bytes) -> Messages:
         return (f"cluster-state {members}\n".encode(),)
     figures = result._asdict()
     state = dataclasses.asdict(figures.pop("view")) | figures
+    state["workers"] = [one._asdict() for one in result.workers]
     for replica in state["replicas"]:
         index, epoch = replica.pop("index"), replica.pop("epoch")
         replica["position"] = None if index is None else {"epoch": epoch, "index": index}

@@ -1,8 +1,8 @@
 """Monitoring over HTTP: ``/metrics``, ``/healthz`` and ``/readyz``.
 
 ======== ===================================================================================
-/healthz 200 while the process answers
-/readyz  200 while clients can use this node, else 503 with the reason in one line
+/healthz 200 while the process answers; on a worker, also its main process
+/readyz  200 while this node can take writes, else 503 with the reason in one line
 /metrics metrics in the text format of Prometheus
 ======== ===================================================================================
 
@@ -64,6 +64,7 @@ ELSEWHERE: Final = (
     b"/metrics is for this machine only: set NUN_METRICS_ADDR to another address, and ask there\n"
 )
 UNKNOWN: Final = b"nothing here: GET /metrics, /healthz or /readyz\n"
+MAIN_SILENT: Final = b"the main process does not answer\n"
 GET_ONLY: Final = b"this path takes GET and HEAD; POST commands to /\n"
 
 
@@ -73,7 +74,7 @@ class Monitoring(Resource):
     :param replica_set: gives the set of this node.
     :param lines: the factory of TCP connections; ``frames`` is that of WebSocket connections.
     :param links: describes the links of all linked databases.
-    :ivar stopping: the node has begun to stop.
+    :ivar is_main_silent: whether this is a worker whose main process does not answer.
     :ivar gather: fires with the metrics of all processes of a node with workers; else None.
     :ivar by_path: what answers each path on the HTTP port.
     """
@@ -92,7 +93,7 @@ class Monitoring(Resource):
         self.replica_set, self.catalogue = replica_set, catalogue
         self.lines, self.frames, self.links = lines, frames, links
         self.pipeline, self.policy = lines.pipeline, lines.policy
-        self.stopping = False
+        self.is_main_silent = False
         self.gather: Callable[[], Deferred[bytes]] | None = None
         self.by_path = dict.fromkeys(ROUTES, partial(self.render, only_local=True))
 
@@ -102,15 +103,16 @@ class Monitoring(Resource):
         if request.method not in (b"GET", b"HEAD"):
             request.setHeader(b"allow", b"GET, HEAD")
             return answer(request, 405, GET_ONLY)
+        if request.path == b"/healthz" and self.is_main_silent:
+            return answer(request, 503, MAIN_SILENT)
         if request.path == b"/healthz":
             return answer(request, 200, b"ok\n")
         if request.path == b"/readyz":
-            # A primary with a full or broken disk is still ready, because reads and watches go on.
-            reason = "this node is stopping" if self.stopping else self.replica_set().not_serving()
-            if reason is None:
+            obstacle = self.replica_set().obstacle()
+            if obstacle is None or obstacle.is_ready:
                 is_reader = _role(self.replica_set().view()) == "Reader"
                 return answer(request, 200, b"ready: reader\n" if is_reader else b"ready\n")
-            return answer(request, 503, f"not ready: {reason}\n".encode())
+            return answer(request, 503, f"not ready: {obstacle.reason}\n".encode())
         if only_local and not is_local_request(request, self.policy.trusted):
             return answer(request, 403, ELSEWHERE)
         headers = (*PLAIN_TEXT, (b"content-type", CONTENT_TYPE))
@@ -119,7 +121,7 @@ class Monitoring(Resource):
         gone = request.notifyFinish().addErrback(lambda _: None)
         self.gather().addCallbacks(
             lambda text: gone.called or answer(request, 200, text, headers),
-            lambda _: gone.called or answer(request, 503, b"the main process does not answer\n"),
+            lambda _: gone.called or answer(request, 503, MAIN_SILENT),
         )
         return NOT_DONE_YET
 
@@ -221,6 +223,8 @@ class Monitoring(Resource):
         took = counters.snapshot_seconds
         yield "snapshot_duration_seconds", "How long the last round of snapshots took.", took
 
+        takes_writes = self.replica_set().obstacle() is None
+        yield "takes_writes", "1 while this node can take writes.", takes_writes
         yield "is_primary", "1 where this node is the primary.", _role(view) == "Primary"
         yield "is_reader", "1 where this node never votes or leads.", _role(view) == "Reader"
         yield "has_primary", "1 where this node knows a primary.", view.primary is not None
@@ -234,6 +238,14 @@ class Monitoring(Resource):
 class _Merged(dict[str, Metric]):
     def collect(self) -> Iterable[Metric]:
         return self.values()
+
+
+def worker_metrics(is_up: bool, restarts: int) -> list[Metric]:
+    """The figures that the main process has of a worker, even of one that is down."""
+    return [
+        GaugeMetricFamily("nuntwist_worker_up", "1 while a worker takes clients.", is_up),
+        CounterMetricFamily("nuntwist_worker_restarts", "Times that a worker has ended.", restarts),
+    ]
 
 
 def merged_metrics(by_worker: Mapping[int, Iterable[Metric]]) -> bytes:

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred
 
 from nuntwist.calls.call import Needs, operation
-from nuntwist.calls.results import DatabaseState, LogState, Metrics, SetState
+from nuntwist.calls.results import DatabaseState, LogState, Metrics, SetState, WorkerView
 from nuntwist.counters import EVENTS, Counters, NodeInfo
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import MEMBERS_KEY, Database
@@ -31,6 +31,7 @@ class Status:
     """The operations that show the state of a node and its set.
 
     :param replica_set: gives the set of this node.
+    :param workers: gives the status of its workers.
     """
 
     replica_set: Callable[[], ReplicaSet]
@@ -40,6 +41,7 @@ class Status:
     snapshots: Snapshotter
     counters: Counters
     info: NodeInfo
+    workers: Callable[[], Sequence[WorkerView]]
 
     @operation(Needs.ADMIN)
     def cluster_state(self, client: Session, form: bytes) -> SetState:
@@ -48,6 +50,7 @@ class Status:
             raise CommandError(b"cluster-state takes json, or nothing: " + shorten(form))
         counters = {name: getattr(self.counters, name) for name in EVENTS}
         replica_set, oplog = self.replica_set(), self.journal.oplog
+        obstacle = replica_set.obstacle()
         return SetState(
             replica_set.view(),
             counters,
@@ -56,6 +59,8 @@ class Status:
             oplog.refusal is not None,
             replica_set.behind(),
             replica_set.not_serving(),
+            None if obstacle is None else str(obstacle),
+            self.workers(),
         )
 
     @operation(Needs.ADMIN)

@@ -9,13 +9,17 @@ first. A worker accepts none until it has caught up.
 
     main process ── standard input: the plan; its end ends the worker ──▶ worker
                  ◀─ standard error: the log, as JSON ────────────────────
-                 ◀─ a socket pair: metrics, and commands of operators ──▶
+                 ◀─ a socket pair: checks, metrics, admins' commands ───▶
                  ◀─ a peer connection, as of any reader ────────────────▶
+
+The main process checks each worker twice a second. It replaces a worker that stays silent, and a
+worker that misses the checks reports that the node is not healthy.
 
 - ``supervisor`` starts, restarts and stops the workers; ``worker`` is the node in one of them, and
   ``__main__`` its program.
 - ``channel`` carries the calls between the two; ``relay`` runs the commands of operators in the
   main process.
+- ``watchdog`` notices that the other process is silent.
 - ``fresh_sessions`` lets a new session see the writes that other processes have answered.
 - ``same_history`` lets a worker serve only while its log agrees with that of the main process.
 """

@@ -28,6 +28,7 @@ class Channel(Int32StringReceiver):
     """One end of the socket pair.
 
     :param handlers: the functions that the other end may call, by name. Each may return a Deferred.
+    :ivar is_silent: whether the other end is known not to answer, so that calls fail at once.
     """
 
     MAX_LENGTH = (1 << 32) - 1
@@ -35,6 +36,7 @@ class Channel(Int32StringReceiver):
     def __init__(self, handlers: Mapping[str, Callable[..., Any]]) -> None:
         self._handlers = handlers
         self._numbers = count()
+        self.is_silent = False
         self._waiting: dict[int, Deferred[Any]] = {}
 
     def open(self, reactor: Any, end: socket.socket) -> None:
@@ -50,7 +52,7 @@ class Channel(Int32StringReceiver):
 
         :return: fires with its result; fails with CommandError if it has failed, or cannot answer.
         """
-        if not self.connected or len(self._waiting) >= MOST_WAITING:
+        if not self.connected or self.is_silent or len(self._waiting) >= MOST_WAITING:
             return fail(CommandError(NO_ANSWER))
         number = next(self._numbers)
         # A cancelled call stays in the table, so that a process that hangs is sent no more.
@@ -66,13 +68,20 @@ class Channel(Int32StringReceiver):
         if name is not None:
             outcome = maybeDeferred(self._handlers[name], *content).addErrback(error_of)
             outcome.addCallback(lambda result: self._send(number, None, result))
+        elif (answer := self._waiting.pop(number, None)) is None or answer.called:
+            return
         elif isinstance(content, Error):
-            self._waiting.pop(number).errback(CommandError(content))
+            answer.errback(CommandError(content))
         else:
-            self._waiting.pop(number).callback(content)
+            answer.callback(content)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self.connected = False
+        self.give_up(NO_ANSWER)
+
+    def give_up(self, error: Error) -> None:
+        """Fail the unanswered calls; their answers are ignored if they still come."""
         waiting, self._waiting = self._waiting, {}
         for answer in waiting.values():
-            answer.errback(CommandError(NO_ANSWER))
+            if not answer.called:
+                answer.errback(CommandError(error))

@@ -1,4 +1,4 @@
-"""Starts the workers of a node, starts again those that end, and stops them."""
+"""Starts the workers of a node, replaces those that end or hang, and stops them."""
 
 from __future__ import annotations
 
@@ -22,9 +22,11 @@ from twisted.logger import Logger, LogLevel
 from twisted.python.failure import Failure
 
 from nuntwist.addresses import in_short
+from nuntwist.calls.results import WorkerView
 from nuntwist.config import NodeConfig
-from nuntwist.net.http.monitoring import merged_metrics
+from nuntwist.net.http.monitoring import merged_metrics, worker_metrics
 from nuntwist.server.workers.channel import Channel
+from nuntwist.server.workers.watchdog import TICK_SECONDS, Watchdog
 
 DIRECTORY: Final = "workers"
 """Holds the data directories of the workers, within that of the node."""
@@ -38,6 +40,10 @@ STOP_SECONDS: Final = 10.0
 """How long a worker may take to stop, before it is killed."""
 METRICS_SECONDS: Final = 2.0
 """How long a request for metrics waits for a worker."""
+SILENT_SECONDS: Final = 10.0
+"""How long a worker may leave a check unanswered, before it is killed and started again."""
+START_SECONDS: Final = 60.0
+"""The same for the first check, which waits for its imports and for the engine."""
 
 _log = Logger()
 
@@ -89,6 +95,7 @@ class WorkerProcess(ProcessProtocol):
     :param sockets: the descriptors of the listening sockets.
     :param handlers: what the worker may call.
     :ivar channel: leads to its latest process.
+    :ivar restarts: how often it has ended, or could not be started.
     """
 
     transport: Any
@@ -106,7 +113,10 @@ class WorkerProcess(ProcessProtocol):
         self._handlers = {**handlers, "ready": self._ready}
         self._reactor, self._clock = reactor, clock
         self.channel = Channel({})
-        self._is_running = False
+        self._is_running = self._takes_clients = False
+        self._watchdog = Watchdog(clock, self._kill_silent)
+        self._obstacle: str | None = None
+        self.restarts = 0
         self._started_at = self._delay = 0.0
         self._line = b""
         self._timer: IDelayedCall | None = None
@@ -135,8 +145,42 @@ class WorkerProcess(ProcessProtocol):
             self.channel.open(self._reactor, ours)
         plan = pickle.dumps(self._plan)
         self.transport.write(len(plan).to_bytes(4, "big") + plan)
+        self._watchdog.expect(START_SECONDS)
+        self._check()
+
+    @property
+    def view(self) -> WorkerView:
+        """Its status."""
+        down = None
+        if not self._is_running:
+            down = "this worker has ended, and is started again"
+        elif not self._takes_clients:
+            down = "this worker is starting"
+        elif self._watchdog.silence >= METRICS_SECONDS:
+            down = "this worker does not answer"
+        return WorkerView(self._plan.address, down, None if down else self._obstacle)
+
+    def _check(self) -> None:
+        # A check fails only when the process ends, which is handled there.
+        self.channel.call("check").addCallbacks(self._checked, lambda _: None)
+
+    def _checked(self, obstacle: str | None) -> None:
+        self._obstacle = obstacle
+        if self._is_running and self._stopped is None:
+            self._watchdog.expect(SILENT_SECONDS)
+            self._timer = self._clock.callLater(TICK_SECONDS, self._check)
+
+    def _kill_silent(self) -> None:
+        _log.error(
+            "worker {worker} has not answered for {seconds:g} s, and is killed",
+            worker=self.number,
+            seconds=self._watchdog.silence,
+        )
+        self._signal("KILL")
 
     def _ready(self) -> None:
+        # The last check may have found it still catching up.
+        self._takes_clients, self._obstacle = self._is_running, None
         _log.info(
             "worker {worker} takes clients, as process {pid}",
             worker=self.number,
@@ -159,9 +203,10 @@ class WorkerProcess(ProcessProtocol):
         logger.emit(level, "worker {worker}: {text}", worker=self.number, text=text)
 
     def processEnded(self, reason: Failure) -> None:
-        self._is_running = False
+        self._is_running = self._takes_clients = False
+        self._watchdog.stop()
+        self._cancel_timer()
         if self._stopped is not None:
-            self._cancel_timer()
             self._stopped.callback(None)
             return
         end: Any = reason.value
@@ -169,6 +214,7 @@ class WorkerProcess(ProcessProtocol):
         self._start_later(f"has ended {how}")
 
     def _start_later(self, what: str) -> None:
+        self.restarts += 1
         has_lasted = self._clock.seconds() - self._started_at >= LONGEST_DELAY
         self._delay = min(max(FIRST_DELAY, 0.0 if has_lasted else 2 * self._delay), LONGEST_DELAY)
         _log.error(
@@ -183,6 +229,7 @@ class WorkerProcess(ProcessProtocol):
     def stop(self) -> Deferred[None]:
         """Stop the worker in order; fires with None when its process has ended."""
         self._cancel_timer()
+        self._watchdog.stop()
         self._stopped = Deferred()
         if self._is_running:
             self._timer = self._clock.callLater(STOP_SECONDS, self._signal, "KILL")
@@ -243,6 +290,10 @@ class Workers:
         stopped: Deferred[Any] = DeferredList([process.stop() for process in self._processes])
         return stopped.addCallback(lambda _: remove_worker_data(self._dbs_dir))
 
+    def views(self) -> list[WorkerView]:
+        """Return the status of each."""
+        return [process.view for process in self._processes]
+
     def reload_certificates(self) -> None:
         """Let them read the TLS keys and certificates again."""
         for process in self._processes:
@@ -250,14 +301,20 @@ class Workers:
             process.channel.call("reload").addErrback(lambda _: None)
 
     def metrics(self) -> Deferred[bytes]:
-        """Fire with the metrics of all processes that answer, as text for Prometheus."""
+        """Fire with the metrics of all processes, as text for Prometheus. Of a worker that is down
+        there are only those that say so."""
+        serving = [process for process in self._processes if process.view.down is None]
         asked = [
             process.channel.call("metrics").addTimeout(METRICS_SECONDS, self._clock)
-            for process in self._processes
+            for process in serving
         ]
 
         def merge(answers: list[tuple[bool, Any]]) -> bytes:
-            theirs = {n: found for n, (has, found) in enumerate(answers, 1) if has}
+            found = {one: got for one, (has, got) in zip(serving, answers, strict=True) if has}
+            theirs = {
+                one.number: [*found.get(one, ()), *worker_metrics(one in found, one.restarts)]
+                for one in self._processes
+            }
             return merged_metrics({0: self._own_metrics(), **theirs})
 
         return DeferredList(asked, consumeErrors=True).addCallback(merge)

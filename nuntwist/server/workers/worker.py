@@ -9,12 +9,13 @@ from collections.abc import Iterable
 from dataclasses import replace
 from functools import partial
 from itertools import count
-from typing import Any
+from typing import Any, Final
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger, globalLogBeginner
 
-from nuntwist.errors import StartError
+from nuntwist.engine.replica_set import Obstacle
+from nuntwist.errors import StartError, outcome_unknown
 from nuntwist.logs import LineWriter, make_observer, renderer, write_unbuffered
 from nuntwist.server.replicas import World
 from nuntwist.server.service import NodeService, exit_with_failure
@@ -23,7 +24,13 @@ from nuntwist.server.workers.fresh_sessions import FreshSessions
 from nuntwist.server.workers.relay import relay_operations
 from nuntwist.server.workers.same_history import SameHistory
 from nuntwist.server.workers.supervisor import CHANNEL, Plan
+from nuntwist.server.workers.watchdog import Watchdog
 from nuntwist.values import tune_heap
+
+SILENT_SECONDS: Final = 3.0
+"""After this time without a check, the main process counts as paused or hung. A write that waits
+for it fails a second later, within the timeout of a write."""
+MAIN_SILENT: Final = "the main process does not answer"
 
 
 class WorkerService(NodeService):
@@ -53,7 +60,9 @@ class WorkerService(NodeService):
 
     def _ready(self) -> None:
         handlers = {"metrics": self._monitoring.families, "reload": self.reload_certificates}
-        channel = Channel(handlers)
+        channel = self._channel = Channel({**handlers, "check": self._checked})
+        self._watchdog = Watchdog(self._clock, self._main_is_silent)
+        self._watchdog.expect(SILENT_SECONDS)
         channel.open(self._reactor, socket.socket(fileno=CHANNEL))
         relay_operations(self.node.registry, channel)
         self._monitoring.gather = partial(channel.call, "metrics")
@@ -67,6 +76,30 @@ class WorkerService(NodeService):
     def _expelled(self, sentence: str) -> Deferred[None]:
         self._log.critical("{sentence}", sentence=sentence)
         exit_with_failure()
+
+    def _checked(self) -> str | None:
+        """Answer a check of the main process with the reason why writes fail here, if any."""
+        if self._channel.is_silent and self.running:
+            self._log.warn("the main process answers again")
+            self._channel.is_silent = self._monitoring.is_main_silent = False
+            self.node.replica_set.impose(None)
+        self._watchdog.expect(SILENT_SECONDS)
+        obstacle = self.node.replica_set.obstacle()
+        return None if obstacle is None else str(obstacle)
+
+    def _main_is_silent(self) -> None:
+        if not self.running:
+            return
+        self._log.warn(
+            "the main process has not answered for {seconds:g} s, so /healthz and /readyz fail;"
+            " restart the node if that lasts",
+            seconds=SILENT_SECONDS,
+        )
+        self._channel.is_silent = self._monitoring.is_main_silent = True
+        self._channel.give_up(outcome_unknown(MAIN_SILENT.encode()))
+        # In a set the primary may be another node, and an election replaces a silent one.
+        is_alone = bool(self._plan.key)
+        self.node.replica_set.impose(Obstacle(MAIN_SILENT, is_stalled=is_alone))
 
     def _accept(self, channel: Channel) -> None:
         if not self.running:

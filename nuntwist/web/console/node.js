@@ -13,6 +13,7 @@ import { badge, card, counted, heading, notice, number, size } from "./ui.js";
  *   index: number | null, lag: number | null, differs: boolean}} Member */
 /** @typedef {{replicas: Member[], primary: string | null, epoch: number, behind: number | null,
  *   log_bytes: number, log_failing: boolean, not_serving: string | null,
+ *   obstacle: string | null,
  *   stopped: string | null}} SetState */
 /** @typedef {{name: string, direction: string, user: string, connected: boolean, lag: number,
  *   last_contact: number | null, problem: string | null}} Link */
@@ -99,10 +100,11 @@ function linksCard({ link }, reports) {
 }
 
 /** @param {SetState} state */
-function troubles({ not_serving, stopped, log_failing }) {
+function troubles({ not_serving, obstacle, stopped, log_failing }) {
   const disk = "The disk is full or broken, so writes fail. See the log of the node.";
   return [
     not_serving && notice("bad", `The data here may be out of date: ${not_serving}.`),
+    obstacle && !not_serving && !log_failing && notice("bad", `Writes fail: ${obstacle}.`),
     stopped && notice("bad", `This node does not follow its set: ${stopped}`),
     log_failing && notice("bad", disk),
   ];

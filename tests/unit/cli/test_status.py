@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from nuntwist.cli.admin import members
+from nuntwist.calls.results import WorkerView
+from nuntwist.cli.admin import members, without_writes
 from tests.support.memory_set import MemorySet
 
 
@@ -18,9 +19,13 @@ def three() -> MemorySet:
     return nodes
 
 
-def rows(nodes: MemorySet, *asked: int) -> list[dict[str, Any]]:
+def states(nodes: MemorySet, *asked: int) -> list[dict[str, Any]]:
     answers = [nodes.nodes[one].admin().ask("cluster-state json") for one in asked]
-    return members([json.loads(one.splitlines()[0].partition(" ")[2]) for one in answers])
+    return [json.loads(one.splitlines()[0].partition(" ")[2]) for one in answers]
+
+
+def rows(nodes: MemorySet, *asked: int) -> list[dict[str, Any]]:
+    return members(states(nodes, *asked))
 
 
 def column(found: list[dict[str, Any]], name: str) -> list[Any]:
@@ -39,6 +44,15 @@ def test_each_node_adds_what_it_knows(three: MemorySet) -> None:
     assert column(of_both, "lag") == [None, 0, 0]
     assert [bool(one) for one in column(of_both, "connections")] == [True, True, False]
     assert column(of_both, "problem") == [None] * 3
+
+
+def test_workers_have_a_row_even_without_a_connection(three: MemorySet) -> None:
+    down, failing = WorkerView("w1", "it is silent", None), WorkerView("w2", None, "no primary")
+    three.nodes[2].node.workers = lambda: [down, failing]
+    first, *_, one, two = rows(three, 2)
+    assert one.keys() == first.keys()
+    assert column([one, two], "problem") == ["it is silent", "no primary"]
+    assert without_writes(states(three, 2)) == ["w2"]
 
 
 def test_members_that_are_down_and_a_missing_primary_are_problems(three: MemorySet) -> None:

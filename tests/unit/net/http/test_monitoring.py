@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 from twisted.internet.address import IPv4Address, IPv6Address, UNIXAddress
 
+from nuntwist.engine.replica_set import Obstacle
 from nuntwist.net.http.monitoring import ELSEWHERE
 from nuntwist.net.http.site import HttpSite
 from nuntwist.net.limits import PolicySettings
@@ -151,7 +152,7 @@ def test_monitoring_is_no_client() -> None:
 
 def test_a_node_that_stops_is_not_ready() -> None:
     node = MemoryNode()
-    node.monitoring.stopping = True
+    node.node.replica_set.impose(Obstacle("this node is stopping"))
     assert ask(node, "/readyz")[::2] == (503, "not ready: this node is stopping\n")
     assert ask(node, "/readyz", method="HEAD")[0] == 503
     assert ask(node, "/healthz")[0] == 200

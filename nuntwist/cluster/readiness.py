@@ -1,0 +1,129 @@
+"""Decides whether a node can take writes. ``/readyz``, ``nun-db status`` and the metric
+``nuntwist_takes_writes`` all show this one answer.
+
+A node cannot take writes if its own state or log is in trouble, if it has no primary, or if its
+primary cannot take writes. Only the primary knows the last case, so it sends ``PrimaryTrouble`` to
+all connected nodes for as long as that lasts. A healthy set sends no such message.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from twisted.internet.task import LoopingCall
+
+from nuntwist.cluster.forwarding.service import ForwardingService
+from nuntwist.cluster.peers import Peers
+from nuntwist.cluster.transport.frames import Message
+from nuntwist.engine.journal import Journal
+from nuntwist.engine.replica_set import Obstacle
+from nuntwist.engine.stalls import Stalls
+from nuntwist.errors import Error, ErrorKind
+
+CHECK_SECONDS: Final = 0.25
+"""How often a primary checks whether it can take writes."""
+DISK: Final = "the primary cannot write its log"
+OWN_DISK: Final = "this node cannot write its log"
+NOT_COMMITTED: Final = Obstacle("writes are not committed in time", is_stalled=True)
+NOT_IN_SYNC: Final = Obstacle("this node is not in sync with a primary")
+
+
+class PrimaryTrouble(Message):
+    """:ivar obstacle: why the sender, a primary, cannot take writes; None when it can again."""
+
+    obstacle: Obstacle | None
+
+
+class Readiness:
+    """Whether one node can take writes.
+
+    :param of_log: gives the reason why the log of the set takes no entries from this node.
+    """
+
+    def __init__(
+        self,
+        peers: Peers,
+        journal: Journal,
+        stalls: Stalls,
+        forwarding: ForwardingService,
+        of_log: Callable[[], Obstacle | None],
+    ) -> None:
+        self._peers, self._journal, self._stalls = peers, journal, stalls
+        self._forwarding, self._of_log = forwarding, of_log
+        self._imposed: Obstacle | None = None
+        self._reported: Obstacle | None = None
+        self._checks = LoopingCall(self._check)
+        self._checks.clock = peers.clock
+        peers.handlers[PrimaryTrouble] = self._received
+
+    def obstacle(self, stale: Obstacle | None) -> Obstacle | None:
+        """Return why this node cannot take writes; None if it can.
+
+        :param stale: why its data is not kept up to date, if so.
+        """
+        peers, refusal = self._peers, self._journal.oplog.refusal
+        if found := self._imposed or self._of_log() or stale:
+            return found
+        if peers.in_sync_with is None:
+            return NOT_IN_SYNC
+        if peers.in_sync_with == peers.me:
+            return self._as_primary()
+        return self._reported or (None if refusal is None else Obstacle(OWN_DISK, refusal))
+
+    def impose(self, obstacle: Obstacle | None) -> None:
+        """As :meth:`nuntwist.engine.replica_set.ReplicaSet.impose`."""
+        self._imposed = obstacle
+        self._hold_writes()
+        if obstacle is not None and obstacle.is_stalled:
+            # Reads and new sessions wait for a connected primary, and not for a missing one.
+            for link in tuple(self._peers.links.values()):
+                link.close()
+
+    def primary_changed(self) -> None:
+        """Forget what the last primary has reported, and report if this node is the next one."""
+        self.stop()
+        self._set_reported(None)
+        if self._peers.primary == self._peers.me and self._peers.is_followed:
+            self._checks.start(CHECK_SECONDS, now=False)
+
+    def lost(self, node: int) -> None:
+        """A node is disconnected. If it is the primary, the end of its trouble may be missed."""
+        if node == self._peers.primary:
+            self._set_reported(None)
+
+    def stop(self) -> None:
+        """Cancel the timer."""
+        if self._checks.running:
+            self._checks.stop()
+
+    def _as_primary(self) -> Obstacle | None:
+        journal = self._journal
+        if found := self._of_log():
+            return found
+        if journal.oplog.refusal is not None:
+            # No other node could serve the reads and watches of a node alone.
+            return Obstacle(DISK, journal.oplog.refusal, is_ready=self._peers.is_alone)
+        if self._stalls.is_overdue:
+            return NOT_COMMITTED
+        return None if journal.congestion is None else Obstacle(journal.congestion)
+
+    def _check(self) -> None:
+        obstacle = self._as_primary()
+        if obstacle is not None or self._reported is not None:
+            for link in tuple(self._peers.links.values()):
+                link.send(PrimaryTrouble(self._peers.number, obstacle))
+            self._set_reported(obstacle)
+
+    def _received(self, node: int, message: PrimaryTrouble) -> None:
+        if (node, message.number) == (self._peers.primary, self._peers.number):
+            self._set_reported(message.obstacle)
+
+    def _set_reported(self, obstacle: Obstacle | None) -> None:
+        self._reported = obstacle
+        self._hold_writes()
+
+    def _hold_writes(self) -> None:
+        reasons = [one.reason for one in (self._imposed, self._reported) if one and one.is_stalled]
+        error = Error(ErrorKind.UNAVAILABLE, reasons[0].encode(), retry=True) if reasons else None
+        self._forwarding.hold(error)

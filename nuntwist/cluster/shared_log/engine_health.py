@@ -1,0 +1,75 @@
+"""What the calls of one node have shown of its engine. Each change is logged once.
+
+An engine that is *away* does not answer. An engine that *refuses* answers reads, but stores no
+entry of this node, as when it is full or read-only.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from twisted.logger import Logger
+
+from nuntwist.cluster.shared_log.appender import REFUSED
+from nuntwist.counters import Counters
+from nuntwist.engine.replica_set import Obstacle
+
+_log = Logger()
+
+
+class EngineHealth:
+    """The health of an engine.
+
+    :param description: names the engine in messages.
+    :param seconds: monotonic time, in seconds.
+    :ivar away: why the last call has failed; None if the engine has answered it.
+    """
+
+    def __init__(self, description: str, counters: Counters, seconds: Callable[[], float]) -> None:
+        self._description, self._counters, self._seconds = description, counters, seconds
+        self.away: Obstacle | None = None
+        self._away_since = 0.0
+        self._refusal: Obstacle | None = None
+        self._refused_after = 0
+
+    def obstacle(self, patience: float) -> Obstacle | None:
+        """Return why this node cannot take writes; None if the engine is no reason.
+
+        :param patience: for how many seconds the engine may be away, as in its own failover.
+        """
+        is_gone = self.away is not None and self._seconds() >= self._away_since + patience
+        return self.away if is_gone else self._refusal
+
+    def fails(self, why: str) -> None:
+        """A call has failed."""
+        if self.away is None:
+            self._away_since = self._seconds()
+            self._counters.engine_failures += 1
+            _log.warn(
+                "the engine ({engine}) is not available, and this node keeps trying: {why}",
+                engine=self._description,
+                why=why,
+            )
+        self.away = Obstacle("the engine is not available", why, is_stalled=True)
+
+    def refuses(self, why: str, last: int) -> None:
+        """The engine will not store the entry after the one with the number ``last``."""
+        if self._refusal is None:
+            self._counters.engine_failures += 1
+            _log.error(
+                "the engine ({engine}) refuses writes. Give it room, raise its limits or make it"
+                " writable; nothing has to be restarted: {why}",
+                engine=self._description,
+                why=why,
+            )
+        self._refusal, self._refused_after = Obstacle(REFUSED, why, is_stalled=True), last
+
+    def answers(self, last: int) -> None:
+        """The engine has answered, and this node has its entries up to the number ``last``."""
+        if self.away is not None:
+            self.away = None
+            _log.info("the engine answers again")
+        # An entry of any node shows that the engine stores entries again.
+        if self._refusal is not None and last > self._refused_after:
+            self._refusal = None
+            _log.info("the engine takes writes again")

@@ -1,0 +1,257 @@
+"""A node that cannot take writes says so in every place, and its writes end in time."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+from twisted.logger import capturedLogs, formatEvent
+
+from nuntwist.cli.admin import without_writes
+from nuntwist.cluster.shared_log import appender
+from nuntwist.cluster.shared_log.member import WRITE_SECONDS
+from nuntwist.engine.replica_set import Obstacle
+from nuntwist.errors import EngineUnavailable
+from nuntwist.interfaces import LARGEST_ENTRY
+from nuntwist.testing import PASSWORD, USER, MemoryNode
+from nuntwist.testing import engine as memory_engine
+from tests.simulation.clients.client import Request
+from tests.simulation.node import address_of
+from tests.support.engine_set import EngineSet
+from tests.support.quiet_set import QuietSet
+
+OK = "ok \n"
+LARGE = "set large " + "x" * 2000
+REFUSES = "the engine refuses writes"
+
+
+def get(front: MemoryNode, path: bytes) -> tuple[bytes, str]:
+    head, body = front.request(b"GET", b"", path)
+    return head.split()[1], body.decode()
+
+
+def reason(nodes: QuietSet, place: int) -> str | None:
+    """Return what /readyz says, after checking that the metric and the status agree with it."""
+    front = MemoryNode()
+    front.monitoring.replica_set = lambda: nodes.nodes[place].node.replica_set
+    status, text = get(front, b"/readyz")
+    is_ready = status == b"200"
+    assert f"\nnuntwist_takes_writes {float(is_ready)}\n" in front.monitoring.text().decode()
+    state = json.loads(nodes.ask(place, "cluster-state json")[0].splitlines()[0].partition(" ")[2])
+    assert without_writes([state]) == ([] if is_ready else [address_of(place)])
+    return None if is_ready else text.removeprefix("not ready: ").strip()
+
+
+def reasons(nodes: QuietSet) -> set[str | None]:
+    return {reason(nodes, node.place) for node in nodes.running()}
+
+
+def begin(nodes: QuietSet, place: int, *commands: str) -> Callable[[], str]:
+    """Send commands; return a function that gives the last answer, or nothing before it comes."""
+    sent = (f"auth {USER} {PASSWORD}", "use-db d t", *commands)
+    request = Request(nodes.network, address_of(place), sent)
+    return lambda: request.answers[-1] if len(request.answers) > len(sent) else ""
+
+
+def assert_writes_fail(nodes: QuietSet, seconds: float) -> None:
+    answers = [begin(nodes, node.place, "set small 1") for node in nodes.running()]
+    nodes.run(seconds)
+    assert {answer()[:5] for answer in answers} == {"error"}
+
+
+def assert_recovers(nodes: QuietSet) -> None:
+    nodes.run(4.0)
+    assert reasons(nodes) == {None}
+    for node in nodes.running():
+        assert nodes.ask(node.place, "use-db d t", "set after 1")[-1] == OK
+
+
+def on_engine(size: int = 2) -> EngineSet:
+    nodes = EngineSet(size, readers=1)
+    nodes.form()
+    nodes.ask(1, "create-db d t")
+    nodes.run(1.0)
+    assert reasons(nodes) == {None}
+    return nodes
+
+
+def bully() -> QuietSet:
+    nodes = QuietSet()
+    assert nodes.form() == 1
+    nodes.ask(1, "create-db d t")
+    nodes.run(1.0)
+    assert reasons(nodes) == {None}
+    return nodes
+
+
+# -- on an engine ----------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("writer", [1, 2, 3])
+@pytest.mark.parametrize("largest", [0, 1000], ids=["read-only", "claims fit"])
+def test_an_engine_that_refuses_appends(writer: int, largest: int) -> None:
+    nodes = on_engine()
+    nodes.engine.largest = largest
+    with capturedLogs() as events:
+        first = begin(nodes, writer, LARGE)
+        for _ in range(8):
+            nodes.run(1.0)
+            assert reasons(nodes) == {REFUSES}
+            assert_writes_fail(nodes, 1.5)
+            nodes.run(2.0)
+    assert first().startswith("error")
+    assert sum("refuses writes" in formatEvent(one) for one in events) == 1
+    assert nodes.nodes[1].shared.own_epoch() == 1
+    assert "no room for" in str(nodes.nodes[3].node.replica_set.obstacle())
+    nodes.engine.largest = LARGEST_ENTRY
+    assert_recovers(nodes)
+    assert nodes.nodes[1].shared.own_epoch() == 1
+
+
+def test_no_command_hangs_while_the_engine_refuses() -> None:
+    nodes = on_engine()
+    nodes.engine.largest = 0
+    commands = [LARGE, "get large", "keys", "watch large", "create-db e t", "drop-db d"]
+    commands += ["create-user u t", "oplog-state", "backup-begin", "restore-begin new"]
+    asked = [(command,) for command in commands]
+    asked += [("read-concern linearizable", "get other"), ("write-concern majority", "set k 1")]
+    answers = {(place, one): begin(nodes, place, *one) for one in asked for place in nodes.places}
+    nodes.run(WRITE_SECONDS + 2.0)
+    assert {(place, one[-1][:20]) for (place, one), got in answers.items() if not got()} == set()
+
+
+def test_a_refused_claim_is_reported_and_repeated() -> None:
+    nodes = on_engine()
+    nodes.engine.largest = 0
+    nodes.nodes[1].crash()
+    nodes.run(5.0)
+    assert [reason(nodes, place) for place in (2, 3)] == [REFUSES, "no primary is known"]
+    assert_writes_fail(nodes, 1.5)
+    nodes.engine.largest = LARGEST_ENTRY
+    assert_recovers(nodes)
+
+
+def test_a_primary_that_is_refused_still_notices_a_claim() -> None:
+    nodes = on_engine()
+    nodes.engine.largest = 1000
+    begin(nodes, 1, LARGE)
+    nodes.run(1.0)
+    nodes.network.cut |= {(1, 2), (2, 1), (1, 3), (3, 1)}
+    nodes.until(lambda: nodes.primaries() == [2])
+    nodes.network.heal()
+    assert_recovers(nodes)
+
+
+@pytest.mark.parametrize("size", [1, 2])
+def test_an_engine_that_takes_claims_and_fails_larger_appends_without_a_reason(
+    size: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(memory_engine, "EngineRefuses", EngineUnavailable)
+    nodes = on_engine(size)
+    nodes.engine.largest = 1000
+    first = begin(nodes, size + 1, LARGE)
+    nodes.run(WRITE_SECONDS + 2.0)
+    assert first().startswith("error")
+    # A node that is alone claims again and again, and sends the same write each time.
+    for _ in range(12 if size == 1 else 0):
+        assert None not in reasons(nodes)
+        assert_writes_fail(nodes, WRITE_SECONDS + 0.5)
+    nodes.engine.largest = LARGEST_ENTRY
+    nodes.run(WRITE_SECONDS)
+    assert_recovers(nodes)
+
+
+def test_only_admins_learn_what_the_engine_has_said() -> None:
+    nodes = on_engine()
+    nodes.engine.is_away = True
+    nodes.run(WRITE_SECONDS + 3.0)
+    assert reasons(nodes) == {"the engine is not available"}
+    for node in nodes.running():
+        assert "the engine is not available: " in str(node.node.replica_set.obstacle())
+
+
+def test_an_idle_reader_without_the_engine_is_not_ready_after_the_timeout_of_a_write() -> None:
+    nodes = on_engine()
+    nodes.engine.cut.add(3)
+    nodes.run(WRITE_SECONDS + 3.0)
+    assert [reason(nodes, place) for place in (2, 3)] == [None, "the engine is not available"]
+
+
+def test_a_node_claims_again_although_too_much_waits_for_the_engine(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(appender, "MOST_WAITING", 1000)
+    nodes = on_engine(size=1)
+    nodes.engine.is_away = True
+    begin(nodes, 1, LARGE)
+    nodes.run(1.0)
+    assert reasons(nodes) == {appender.CONGESTED}
+    nodes.run(WRITE_SECONDS + 1.0)
+    nodes.engine.is_away = False
+    assert_recovers(nodes)
+
+
+# -- disks -----------------------------------------------------------------------------------------
+
+
+def fill_disk(nodes: QuietSet, place: int) -> None:
+    node = nodes.nodes[place]
+    node.disk.room = 0
+    for _ in range(200):
+        if node.oplog.refusal is None:
+            begin(nodes, 1, "set filler " + "x" * 50_000)
+            nodes.run(0.1)
+    assert node.oplog.refusal is not None
+
+
+def test_a_primary_with_a_full_disk_and_no_successor() -> None:
+    nodes = on_engine(size=1)
+    fill_disk(nodes, 1)
+    nodes.run(1.0)
+    assert reasons(nodes) == {"the primary cannot write its log"}
+    assert_writes_fail(nodes, 1.0)
+    nodes.nodes[1].disk.room = None
+    assert_recovers(nodes)
+
+
+def test_a_primary_whose_secondaries_answer_but_store_nothing() -> None:
+    nodes = bully()
+    for place in (2, 3):
+        nodes.nodes[place].disk.room = 0
+    for place in (2, 3):
+        fill_disk(nodes, place)
+    begin(nodes, 1, "set k 1")
+    nodes.run(7.0)
+    assert reason(nodes, 1) == "writes are not committed in time"
+    assert None not in reasons(nodes)
+    assert_writes_fail(nodes, 5.0)
+    for place in (2, 3):
+        nodes.nodes[place].disk.room = None
+    assert_recovers(nodes)
+
+
+def test_a_node_alone_with_a_broken_disk_stays_ready_and_takes_no_writes() -> None:
+    node = MemoryNode()
+    node.node.journal.oplog.refuse("it is broken")
+    assert get(node, b"/readyz") == (b"200", "ready\n")
+    assert "\nnuntwist_takes_writes 0.0\n" in node.monitoring.text().decode()
+    line = node.admin().ask("cluster-state json").splitlines()[0]
+    state: Any = json.loads(line.partition(" ")[2])
+    assert without_writes([state]) == [node.node.info.address]
+
+
+# -- reasons of the service ------------------------------------------------------------------------
+
+
+def test_an_imposed_stall_ends_forwarded_writes_until_it_is_withdrawn() -> None:
+    nodes = on_engine()
+    replica_set = nodes.nodes[3].node.replica_set
+    replica_set.impose(Obstacle("the main process does not answer", is_stalled=True))
+    answer = begin(nodes, 3, "set k 1")
+    nodes.run(1.5)
+    assert answer() == "error the main process does not answer \n"
+    assert reason(nodes, 3) == "the main process does not answer"
+    replica_set.impose(None)
+    assert_recovers(nodes)

@@ -1,0 +1,142 @@
+"""The main process replaces a silent worker, and shows it meanwhile."""
+
+from __future__ import annotations
+
+import socket
+from pathlib import Path
+from typing import Any
+
+import pytest
+from twisted.internet.error import ProcessTerminated
+from twisted.internet.task import Clock
+from twisted.internet.testing import StringTransport
+from twisted.python.failure import Failure
+
+from nuntwist.config import NodeConfig
+from nuntwist.errors import CommandError
+from nuntwist.server.workers.channel import NO_ANSWER, Channel
+from nuntwist.server.workers.supervisor import (
+    FIRST_DELAY,
+    SILENT_SECONDS,
+    START_SECONDS,
+    Plan,
+    WorkerProcess,
+    Workers,
+)
+
+
+class Child(StringTransport):
+    """Stands in for the reactor and for the process of the only worker."""
+
+    pid = 7
+
+    def __init__(self, directory: Path) -> None:
+        super().__init__()
+        self.clock, self.signals, self.starts = Clock(), list[str](), 0
+        self.is_paused = False
+        self.obstacle: str | None = None
+        plan = Plan(NodeConfig(dbs_dir=str(directory)), "node:3014", b"")
+        self.workers = Workers(1, plan, [], lambda: self.workers.metrics(), list, self, self.clock)
+        self.workers.start()
+
+    def spawnProcess(self, process: WorkerProcess, *_: object, **__: object) -> None:
+        self.process, process.transport = process, self
+        self.starts += 1
+
+    def adoptStreamConnection(self, file: int, family: int, factory: Any) -> None:
+        assert family == socket.AF_UNIX
+        self.channel = Channel({"check": lambda: self.obstacle, "metrics": list})
+        self.ends: list[Any] = [factory.buildProtocol(None), self.channel]
+        for end in self.ends:
+            end.makeConnection(StringTransport())
+
+    def signalProcess(self, name: str) -> None:
+        self.signals.append(name)
+
+    def end(self) -> None:
+        self.ends[0].connectionLost()
+        self.process.processEnded(Failure(ProcessTerminated(signal=9)))
+
+    def run(self, seconds: float) -> None:
+        for _ in range(round(seconds * 4)):
+            for sender, receiver in () if self.is_paused else (self.ends, self.ends[::-1]):
+                data = sender.transport.value()
+                sender.transport.clear()
+                receiver.dataReceived(data)
+            self.clock.advance(0.25)
+
+    def metrics(self) -> tuple[str, ...]:
+        """Return the values of ``worker_up`` and ``worker_restarts_total``."""
+        found: list[bytes] = []
+        self.workers.metrics().addCallback(found.append)
+        while not found:
+            self.run(0.25)
+        lines = found[0].decode().splitlines()
+        return tuple(line.split()[1] for line in lines if '{worker="1"}' in line)
+
+    def status(self) -> tuple[str | None, str | None]:
+        (view,) = self.workers.views()
+        assert view.address == "node:3014/worker-1"
+        return view.down, view.obstacle
+
+
+@pytest.fixture
+def child(tmp_path: Path) -> Child:
+    made = Child(tmp_path)
+    assert (made.status(), made.metrics()) == (("this worker is starting", None), ("0.0", "0.0"))
+    made.channel.call("ready")
+    made.run(2 * START_SECONDS)
+    assert (made.status(), made.metrics(), made.signals) == ((None, None), ("1.0", "0.0"), [])
+    return made
+
+
+def test_a_paused_worker_is_shown_and_then_replaced(child: Child) -> None:
+    child.is_paused = True
+    assert child.metrics() == ("0.0", "0.0")
+    child.run(1.0)
+    assert (child.status(), child.signals) == (("this worker does not answer", None), [])
+    child.run(SILENT_SECONDS)
+    assert child.signals == ["KILL"]
+    child.end()
+    assert child.status() == ("this worker has ended, and is started again", None)
+    child.is_paused = False
+    child.run(FIRST_DELAY)
+    child.channel.call("ready")
+    child.run(1.0)
+    assert (child.starts, child.status(), child.metrics()) == (2, (None, None), ("1.0", "1.0"))
+
+
+def test_a_worker_is_not_blamed_for_a_pause_of_the_main_process(child: Child) -> None:
+    child.clock.advance(10 * SILENT_SECONDS)
+    child.run(SILENT_SECONDS)
+    assert child.signals == []
+
+
+def test_a_worker_that_hangs_at_its_start_is_killed(tmp_path: Path) -> None:
+    child = Child(tmp_path)
+    child.is_paused = True
+    child.run(START_SECONDS - 1.0)
+    assert child.signals == []
+    child.run(2.0)
+    assert child.signals == ["KILL"]
+
+
+def test_the_status_says_why_the_writes_of_a_worker_fail(child: Child) -> None:
+    child.obstacle = "no primary is known"
+    child.run(1.0)
+    assert child.status() == (None, "no primary is known")
+
+
+def test_a_stop_leaves_no_timer(child: Child) -> None:
+    child.workers.stop()
+    child.run(1.0)
+    child.end()
+    assert (child.signals, child.clock.getDelayedCalls()) == (["TERM"], [])
+
+
+def test_the_late_answer_to_a_call_that_was_given_up_is_ignored(child: Child) -> None:
+    results: list[Any] = []
+    child.channel.call("ready").addBoth(results.append)
+    child.channel.give_up(NO_ANSWER)
+    child.run(1.0)
+    assert [one.type for one in results] == [CommandError]
