@@ -105,7 +105,8 @@ class DeletedFiles:
             self._refuse(f"something has deleted {count} in {self.directory} ({names}{more})")
 
     def _refuse(self, why: str) -> None:
-        self.oplog.refuse(why)
+        # Every client that writes is told this reason, so it names no path.
+        self.oplog.refuse("files of this node were deleted or replaced; see its log")
         self._log.critical(
             "{why}, so writes are refused; reads and watches go on. Only this process still has all"
             " of its data: save it with `nun-db backup FILE` before you stop the node",

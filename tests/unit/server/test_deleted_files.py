@@ -56,6 +56,19 @@ def running() -> Running:
     return Running()
 
 
+REFUSED = "error storage unavailable: files of this node were deleted or replaced; see its log \n"
+"""Any client may get this answer, so it names no path."""
+
+
+def alarm_after(running: Running, checks: int) -> str:
+    """Return the one critical message of some checks."""
+    with capturedLogs() as events:
+        for _ in range(checks):
+            running.wait()
+    (alarm,) = [formatEvent(one) for one in events if one["log_level"] is LogLevel.critical]
+    return str(alarm)
+
+
 @pytest.mark.parametrize("which", ["last segment", "first segment", "snapshots", "identity", "all"])
 def test_a_deleted_file_stops_writes_and_is_reported_once(running: Running, which: str) -> None:
     logs, names = running.log_files, running.files.names()
@@ -69,13 +82,11 @@ def test_a_deleted_file_stops_writes_and_is_reported_once(running: Running, whic
             "all": names,
         }[which]
     )
-    with capturedLogs() as events:
-        running.wait()
-        running.wait()
-    (alarm,) = [formatEvent(one) for one in events if one["log_level"] is LogLevel.critical]
+    alarm = alarm_after(running, 2)
+    assert "something has deleted " in alarm
     assert "nun-db backup FILE" in alarm
     client = using(running.node)
-    assert client.ask("set k 1").startswith("error storage unavailable: something has deleted ")
+    assert client.ask("set k 1") == REFUSED
     assert client.ask("get k1") == "value v\nok \n"
     assert running.node.admin().ask("backup-begin").startswith("backup 1 ")
 
@@ -85,9 +96,8 @@ def test_a_deleted_partition_is_noticed_by_the_slower_check(running: Running) ->
     snapshot(running.node)
     part = [name for name in running.files.names() if name.endswith(".part")][-1]
     running.delete(part)
-    for _ in range(SNAPSHOTS_EVERY):
-        running.wait()
-    assert f"deleted 1 file in dbs ({part})" in using(running.node).ask("set k 1")
+    assert f"deleted 1 file in dbs ({part})" in alarm_after(running, SNAPSHOTS_EVERY)
+    assert using(running.node).ask("set k 1") == REFUSED
 
 
 def test_files_that_the_node_removes_itself_are_no_alarm(running: Running) -> None:
@@ -103,16 +113,15 @@ def test_files_that_the_node_removes_itself_are_no_alarm(running: Running) -> No
 def test_a_deleted_lock_stops_writes(running: Running) -> None:
     """Another node could begin to write to the same log."""
     running.files.unlock()
-    running.wait()
-    assert "deleted 1 file" in using(running.node).ask("set k 1")
+    assert "deleted 1 file" in alarm_after(running, 1)
+    assert using(running.node).ask("set k 1") == REFUSED
 
 
 def test_without_its_directory_a_node_takes_no_writes(running: Running) -> None:
     running.files.there = False
-    running.wait()
+    assert "the data directory dbs was deleted or replaced" in alarm_after(running, 1)
     client = using(running.node)
-    told = "error storage unavailable: the data directory dbs was deleted or replaced \n"
-    assert client.ask("set k 1") == told
+    assert client.ask("set k 1") == REFUSED
     assert client.ask("get k1") == "value v\nok \n"
     # As the log advises.
     assert running.node.admin().ask("backup-begin").startswith("backup 1 ")
