@@ -114,9 +114,9 @@ def outcome_unknown(why: bytes) -> Error:
 NO_LONGER_PRIMARY: Final = outcome_unknown(b"this node is no longer primary")
 
 
-def storage_unavailable(why: object) -> Error:
+def storage_unavailable(why: object, retry: bool = False) -> Error:
     """Return the error for a request that needs a disk which is full or has failed."""
-    return Error(ErrorKind.UNAVAILABLE, f"storage unavailable: {why}".encode())
+    return Error(ErrorKind.UNAVAILABLE, f"storage unavailable: {why}".encode(), retry=retry)
 
 
 def wrong_parameters(why: str) -> CommandError:

@@ -131,7 +131,9 @@ class Journal:
         refusal = oplog.refusal or self.congestion
         self.refusal = self.not_primary
         if refusal is not None and self.refusal is None:
-            self.refusal = storage_unavailable(refusal)
+            # A client may be repeating a write that waits in the congested log and will still be
+            # committed. A final refusal would tell it that the write was not done.
+            self.refusal = storage_unavailable(refusal, retry=self.congestion is not None)
         reached = self.committed if self.majority else max(oplog.durable, self.committed)
         self.visible = max(self.visible, min(reached, self.index))
         if self._tombstones:

@@ -96,15 +96,12 @@ class _Open:
 
     :ivar outcome: the answer of the primary.
     :ivar timer: ends the wait until that is applied here.
-    :ivar due: when that wait ends. The first outcome sets it, so that a series of primaries which
-        commit nothing cannot keep the request open for ever.
     """
 
     entries: list[_Entry]
     is_heavy: bool
     outcome: Outcome | None = None
     timer: IDelayedCall | None = None
-    due: float | None = None
 
     def drop_outcome(self) -> None:
         """Discard the answer: it was delivered, or may be lost with its primary."""
@@ -371,10 +368,8 @@ class Forwarder(WriteForwarder):
                 self._is_pausing = True
                 self._call_later(outcome.pause / 1e6, self._end_pause)
             milliseconds = self._pipeline.batches.concerns.time_of(request.entries[0].client)
-            now = self._seconds()
-            request.due = request.due or now + milliseconds / 1000.0
             request.timer = self._call_later(
-                max(0.0, request.due - now), self._expire, outcome.request, outcome, milliseconds
+                milliseconds / 1000.0, self._expire, outcome.request, outcome, milliseconds
             )
         self.on_visible()
 

@@ -104,6 +104,9 @@ def test_an_engine_that_refuses_appends(writer: int, largest: int) -> None:
     assert first().startswith("error")
     assert sum("refuses writes" in formatEvent(one) for one in events) == 1
     assert nodes.nodes[1].shared.own_epoch() == 1
+    refusal = nodes.nodes[1].node.journal.refusal
+    assert refusal is not None
+    assert refusal.retry, "the first write may be repeated, and is not refused for good"
     assert "no room for" in str(nodes.nodes[3].node.replica_set.obstacle())
     nodes.engine.largest = LARGEST_ENTRY
     assert_recovers(nodes)

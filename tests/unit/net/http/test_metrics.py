@@ -15,6 +15,7 @@ from nuntwist.database.limits import Limits
 from nuntwist.files import MemoryFiles
 from nuntwist.net.http.monitoring import (
     Monitoring,
+    worker_metrics,
 )
 from nuntwist.net.websocket import WebSocketFactory
 from nuntwist.oplog.log import FileOplog
@@ -82,7 +83,8 @@ def test_the_documents_name_metrics_that_are() -> None:
     }
     named = set(re.findall(r"\b(?:nuntwist|process)_[a-z_]+[a-z]\b", page))
     assert len(named) > 15
-    assert named <= shown | appear_later
+    of_workers = {sample.name for one in worker_metrics(True, 0) for sample in one.samples}
+    assert named <= shown | appear_later | of_workers
 
 
 def test_figures_follow_what_clients_do() -> None:
