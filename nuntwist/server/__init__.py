@@ -15,7 +15,7 @@ Life cycle of a node (:class:`~nuntwist.server.service.NodeService`):
 6. Stop: hand over to another member, close the listeners, finish the answers, take a last
    snapshot, close the log.
 
-Whatever prevents a start is one sentence in a StartError. ``readiness`` announces when the node
+Whatever prevents a start is one sentence in a StartError. ``ready_notice`` announces when the node
 serves, and ``notify`` tells systemd that the node is ready or stops.
 
 ``plugins`` finds the plugins that are switched on, and checks them. ``workers/`` lets a node use

@@ -69,7 +69,7 @@ from nuntwist.server import notify
 from nuntwist.server.deleted_files import DeletedFiles
 from nuntwist.server.node import Node
 from nuntwist.server.plugins import find_plugins
-from nuntwist.server.readiness import Readiness
+from nuntwist.server.ready_notice import ReadyNotice
 from nuntwist.server.replicas import (
     WORKER_TIMEOUT_MS,
     BullyReplicas,
@@ -494,7 +494,7 @@ class NodeService(Service):
         self._sample_timer.start(SAMPLE_SECONDS, now=False)
         if self._workers is not None:
             self._reactor.callWhenRunning(self._workers.start)
-        self._readiness = Readiness(
+        self._ready_notice = ReadyNotice(
             node.replica_set.not_serving, self._notify, self._clock, self._log
         )
         self._reactor.callWhenRunning(self._ready)
@@ -505,7 +505,7 @@ class NodeService(Service):
 
     def _ready(self) -> None:
         if self._started:
-            self._readiness.start()
+            self._ready_notice.start()
 
     def _notify(self, state: bytes) -> None:
         """Do nothing, because only the owner of the process may notify systemd."""
@@ -535,7 +535,7 @@ class NodeService(Service):
             return
         self._is_open = self._started = False
         self.node.replica_set.impose(Obstacle("this node is stopping"))
-        self._readiness.stop()
+        self._ready_notice.stop()
         self._log_timer.stop()
         self._sample_timer.stop()
         self._deleted_files.stop()

@@ -379,8 +379,8 @@ class SharedLogMember:
         standing = self.standings.get(newest.claimant.process)
         if is_own or (standing is not None and standing.resigned == newest.epoch):
             return True
-        # A node with another secret would depose an idle primary again and again. But where a
-        # primary that was followed refuses, another process has taken its address.
+        # A primary that refuses this node, for its version or its certificate, is alive. But where
+        # a primary that was followed refuses, another process has taken its address.
         claimant = newest.claimant
         if claimant.process != self._last_followed and self._is_refused(claimant.address):
             self._takeover.wait_again()

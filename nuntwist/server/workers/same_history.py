@@ -88,24 +88,26 @@ class SameHistory:
         self._admit, self._end = admit, end
 
     async def run(self) -> None:
-        """Compare until the worker has to end, or the main process is gone."""
-        try:
-            await self._wait_for_main()
-            set_id = summarize(self._node).set_id
-            # A full sync from another set must not be served until the next comparison.
-            self._node.journal.reset_listeners.append(lambda: self._check_set(set_id))
-            self._admit()
-            while not (await self._compare())[1]:
-                await deferLater(self._clock, SERVING_SECONDS)
-        except CommandError:
-            # A worker ends with its main process anyway.
-            return
+        """Compare until the worker has to end."""
+        await self._wait_for_main()
+        set_id = summarize(self._node).set_id
+        # A full sync from another set must not be served until the next comparison.
+        self._node.journal.reset_listeners.append(lambda: self._check_set(set_id))
+        self._admit()
+        while not (await self._compare())[1]:
+            await deferLater(self._clock, SERVING_SECONDS)
         self._leave()
 
     async def _compare(self) -> tuple[LogSummary, bool]:
         """Return the summary of the main process, and whether it contradicts the log here."""
-        before = summarize(self._node)
-        main = await self._ask_main(before.committed)
+        while True:
+            before = summarize(self._node)
+            try:
+                main = await self._ask_main(before.committed)
+                break
+            except CommandError:
+                # The main process is paused. If it is gone instead, this worker ends with it.
+                await deferLater(self._clock, SERVING_SECONDS)
         now = summarize(self._node, main.committed)
         pairs = (
             (main.set_id, now.set_id),

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import count
 
 import pytest
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, fail
 from twisted.internet.task import deferLater
 
+from nuntwist.errors import CommandError
 from nuntwist.server.workers.same_history import LogSummary, SameHistory, summarize
 from tests.simulation.clients.client import Request
 from tests.simulation.node import address_of
@@ -17,12 +19,18 @@ from tests.support.quiet_set import QuietSet
 MAIN, OTHER, WORKER = 1, 2, 3
 
 
-def start_worker(nodes: QuietSet) -> list[str]:
-    """Start the worker; the list gets ``admitted`` and ``ended``."""
+def start_worker(nodes: QuietSet, unanswered: int = 0) -> list[str]:
+    """Start the worker; the list gets ``admitted`` and ``ended``.
+
+    :param unanswered: how many of its first calls of the main process fail.
+    """
+    calls = count()
     nodes.start(WORKER)
     main, worker, events = nodes.nodes[MAIN], nodes.nodes[WORKER], list[str]()
 
     def ask_main(index: int) -> Deferred[LogSummary]:
+        if next(calls) < unanswered:
+            return fail(CommandError(b"the main process does not answer"))
         return deferLater(main.process, 0.001, summarize, main.node, index)
 
     def end() -> None:
@@ -35,8 +43,8 @@ def start_worker(nodes: QuietSet) -> list[str]:
     return events
 
 
-def write(nodes: QuietSet, place: int, count: int, value: str = "v") -> None:
-    for number in range(count):
+def write(nodes: QuietSet, place: int, keys: int, value: str = "v") -> None:
+    for number in range(keys):
         assert nodes.ask(place, "use-db d t", f"set k{number} {value}")[-1] == "ok \n"
 
 
@@ -97,6 +105,12 @@ def test_a_new_worker_does_not_serve_the_older_state_of_an_engine_that_was_set_b
     nodes.until(lambda: nodes.nodes[WORKER].node.replica_set.not_serving() is None)
     nodes.run(20.0)
     assert events == []
+
+
+def test_a_worker_goes_on_comparing_after_its_main_process_was_silent() -> None:
+    nodes = on_engine()
+    events = start_worker(nodes, unanswered=3)
+    nodes.until(lambda: events == ["admitted"], 3.0)
 
 
 def test_a_worker_ends_when_it_follows_a_history_that_its_main_process_cannot() -> None:

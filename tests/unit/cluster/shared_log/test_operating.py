@@ -60,14 +60,14 @@ def start_with(nodes: EngineSet, place: int, **options: Any) -> None:
         nodes.start(place)
 
 
-def test_a_node_with_another_secret_deposes_no_primary_that_runs() -> None:
+def test_a_node_that_the_primary_refuses_does_not_depose_it() -> None:
+    """Only the key of the handshake differs here, as a version or a certificate might."""
     nodes = EngineSet()
     nodes.start(1)
     nodes.until(nodes.is_formed)
     start_with(nodes, 2, key=b"x" * 32)
     nodes.run(40.0)
     assert nodes.nodes[1].shared.own_epoch() == 1
-    # So the secret can be changed by a restart of one node after the other.
     nodes.nodes[1].crash()
     nodes.until(lambda: nodes.primaries() == [2], 15.0)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.internet.task import Clock
 from twisted.logger import Logger, formatEvent
 
-from nuntwist.server.readiness import JOIN_SECONDS, Readiness
+from nuntwist.server.ready_notice import JOIN_SECONDS, ReadyNotice
 
 
 class Starting:
@@ -16,8 +16,8 @@ class Starting:
         self.lines: list[str] = []
         self.states: list[bytes] = []
         log = Logger(observer=lambda event: self.lines.append(formatEvent(event)))  # type: ignore[arg-type]  # a function will do
-        self.readiness = Readiness(lambda: self.why, self.states.append, self.clock, log)
-        self.readiness.start()
+        self.notice = ReadyNotice(lambda: self.why, self.states.append, self.clock, log)
+        self.notice.start()
 
     def said_ready(self) -> int:
         return sum("is ready" in line for line in self.lines)
@@ -52,7 +52,7 @@ def test_systemd_does_not_wait_for_ever_for_a_member() -> None:
 
 def test_a_node_that_stops_announces_nothing() -> None:
     node = Starting("no primary is known")
-    node.readiness.stop()
+    node.notice.stop()
     node.why = None
     node.clock.advance(JOIN_SECONDS)
     assert (node.said_ready(), node.states) == (0, [])

@@ -22,7 +22,7 @@ JOIN_SECONDS: Final = 30.0
 """How long the service manager waits for that."""
 
 
-class Readiness:
+class ReadyNotice:
     """Waits until a node serves.
 
     :param not_serving: as :meth:`nuntwist.engine.replica_set.ReplicaSet.not_serving`.
