@@ -137,7 +137,8 @@ def _is_possible(op: Op) -> bool:
     index of its first operation, names and keys are texts, and there is a next stamp and version.
     """
     try:
-        (op[KEY] + (op[VALUE] or b"")).decode()
+        # The space keeps the two halves of one character from passing as a key and a value.
+        (op[KEY] + b" " + (op[VALUE] or b"")).decode()
     except UnicodeDecodeError:
         return False
     kind, value = op[KIND], op[VALUE] or b""

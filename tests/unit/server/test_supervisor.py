@@ -36,7 +36,9 @@ class Child(StringTransport):
         self.is_paused = False
         self.obstacle: str | None = None
         plan = Plan(NodeConfig(dbs_dir=str(directory)), "node:3014", b"")
-        self.workers = Workers(1, plan, [], lambda: self.workers.metrics(), list, self, self.clock)
+        self.workers = Workers(
+            1, plan, [], lambda: self.workers.metrics(), str, list, self, self.clock
+        )
         self.workers.start()
 
     def spawnProcess(self, process: WorkerProcess, *_: object, **__: object) -> None:
