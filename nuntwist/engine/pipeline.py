@@ -29,7 +29,7 @@ from nuntwist.engine.scheduler import NO_TURN, Scheduler
 from nuntwist.engine.state_machine import StateMachine
 from nuntwist.sessions.lifecycle import Connections
 from nuntwist.sessions.output import Delivery
-from nuntwist.sessions.session import Input, Session
+from nuntwist.sessions.session import Input, Inputs, Session
 from nuntwist.sessions.subscriptions import Subscriptions
 
 _SAMPLED: Final = 128
@@ -101,7 +101,7 @@ class Pipeline:
         journal.oplog.progressed = self._log_progressed
 
     def receive(
-        self, client: Session, chunk: tuple[list[Any], bool], is_admitted: bool = False
+        self, client: Session, chunk: tuple[Inputs, bool], is_admitted: bool = False
     ) -> None:
         """Run input of a session, or queue it behind what the session still waits for.
 
@@ -122,7 +122,11 @@ class Pipeline:
         is_ready = not (client.waiting or client.paused or client.backlog)
         # A single get or set is run even if the turn is over: to queue it would cost more.
         if not (
-            is_ready and plain and len(lines) == 1 and fast_path.run(self, client, lines, 0, 1)
+            is_ready
+            and plain
+            and len(lines) == 1
+            and isinstance(lines, list)
+            and fast_path.run(self, client, lines, 0, 1)
         ):
             if not is_ready or scheduler.seconds() > scheduler.deadline:
                 client.backlog.append((lines, 0, plain))
@@ -176,7 +180,7 @@ class Pipeline:
         if not (client.waiting or client.paused):
             self.scheduler.enqueue(client)
 
-    def _run(self, client: Session, lines: list[Any], at: int, plain: bool) -> bool:
+    def _run(self, client: Session, lines: Inputs, at: int, plain: bool) -> bool:
         """Run lines until the turn is over, or the session waits or has used up its output for now.
 
         :return: whether all were run.
@@ -186,10 +190,11 @@ class Pipeline:
             stop = at + self.limits.slice_commands
             if stop > len(lines):
                 stop = len(lines)
-            if plain:
-                at = fast_path.run(self, client, lines, at, stop)
-            elif client.audience is not None:
-                at = fast_path_json.run(self, client, lines, at, stop)
+            if isinstance(lines, list):
+                if plain:
+                    at = fast_path.run(self, client, lines, at, stop)
+                elif client.audience is not None:
+                    at = fast_path_json.run(self, client, lines, at, stop)
             # The time is checked after each call, because a listing takes milliseconds.
             if at < stop and client.room >= 0 and not client.waiting:
                 at += self._run_call(client, lines[at])

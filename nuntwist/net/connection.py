@@ -90,7 +90,7 @@ class ClientConnection:
     client: Session | None = None
     _policy: ConnectionPolicy
     _limiter: RateLimiter
-    _receive: Callable[[Any, Chunk], object]
+    _receive: Callable[[Session, Chunk], object]
     _json: JsonEncoding | None = None
     """The encoding of a session of the JSON dialect."""
     _has_partial = False

@@ -110,7 +110,7 @@ class TcpProtocol(ClientConnection, Protocol):
             if not data:
                 return
         chunk = self._framer.feed(data)
-        if chunk is not None:
+        if chunk is not None and self.client is not None:
             if self._json is not None:
                 chunk = self._messages(chunk[0])
             self._receive(self.client, chunk)

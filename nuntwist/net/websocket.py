@@ -395,6 +395,7 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
             self._receive(self.client, (texts, is_plain(whole)))
 
     def _run_split(self, texts: list[bytes]) -> None:
+        assert self.client is not None
         lines = [line for text in texts for line in split_commands(text)]
         if lines:
             # Check the commands after their line ends were removed. Before that, a line end could

@@ -44,13 +44,13 @@ class LocalSession:
     def __init__(self, pipeline: Pipeline, peer: str, notify: Notify = _no_bytes) -> None:
         self.pipeline, self.notify = pipeline, notify
         self.client = Session(self, self, peer, audience=Audience(notify))
-        self.receive: Callable[[Session, tuple[list[Any], bool]], None] = pipeline.receive
+        self.receive: Callable[[Session, tuple[tuple[Call, ...], bool]], None] = pipeline.receive
         self._unsent: deque[tuple[Call, Any]] = deque()
         pipeline.connections.connect(self.client, self.is_own)
 
     def send(self, *calls: Call) -> None:
         """Make calls; they run in order."""
-        self.receive(self.client, (list(calls), False))
+        self.receive(self.client, (calls, False))
 
     def answered(self, call: Call, result: Any) -> None:
         """A call has a result or an Error. The pipeline is sending, and must not be called."""
@@ -134,7 +134,7 @@ class NodeSession(LocalSession):
             call.
         """
         self.unanswered.append(Deferred())
-        self.client.backlog.append(([call], 0, False))
+        self.client.backlog.append(((call,), 0, False))
         self.pipeline.scheduler.enqueue(self.client)
         return self.unanswered[-1]
 

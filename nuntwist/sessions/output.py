@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
-from typing import Any, Final
+from typing import Final
 
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
@@ -186,7 +186,7 @@ class Delivery:
         data = out[0] if len(out) == 1 else b"".join(out)
         if not self._fits(client, len(data)):
             return
-        marked: list[Any] = [part for part in out if type(part) in _MARKED]
+        marked = [part for part in out if isinstance(part, _MARKED)]
         client.held.append((client.needed, data, answers, marked))
         client.direct = False
         self._held[client] = None

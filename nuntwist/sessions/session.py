@@ -31,6 +31,10 @@ if TYPE_CHECKING:
 
 Input: TypeAlias = "bytes | Call"
 """A line or a message of a client; or a call, from a session inside the process."""
+Inputs: TypeAlias = "list[bytes] | tuple[Call, ...]"
+"""Input that arrived together: a list of texts, or a tuple of calls. Any session may have calls,
+because forwarded writes that the primary did not run return to the backlog already parsed. The
+container tells the two apart, so the fast paths, which take only texts, check once for a list."""
 NOBODY: Final = Principal()
 
 
@@ -254,7 +258,7 @@ class Session:
     held: deque[Held] = field(default_factory=deque)
     ready: list[bytes] = field(default_factory=list)
     answers: int = 0
-    backlog: deque[tuple[list[Any], int, bool]] = field(default_factory=deque)
+    backlog: deque[tuple[Inputs, int, bool]] = field(default_factory=deque)
     waiting: bool = False
     forwards: ForwardedCommands | None = None
     streaming: bool = False

@@ -50,7 +50,7 @@ from nuntwist.engine.dispatch import unmet_need
 from nuntwist.engine.pipeline import Pipeline
 from nuntwist.engine.replica_set import WriteForwarder
 from nuntwist.errors import NO_PRIMARY, NOT_PRIMARY, Error, ErrorKind, outcome_unknown
-from nuntwist.sessions.session import ForwardedCommands, Input, Session
+from nuntwist.sessions.session import ForwardedCommands, Inputs, Session
 
 NOT_KEPT: Final = outcome_unknown(b"the primary does not know this node any more")
 RESTORE_THERE: Final = (
@@ -190,9 +190,7 @@ class Forwarder(WriteForwarder):
         # At the end of the turn, so that commands of other sessions go with the same request.
         self._pipeline.scheduler.open_turn()
 
-    def _take(
-        self, client: Session, forwards: ForwardedCommands, lines: list[Input], at: int
-    ) -> int:
+    def _take(self, client: Session, forwards: ForwardedCommands, lines: Inputs, at: int) -> int:
         """Queue commands from a piece of input.
 
         :return: the position of the first command that was not queued.
@@ -422,7 +420,7 @@ class Forwarder(WriteForwarder):
         answers = list(zip(request.entries, results, strict=False))
         served = {entry.client for entry, _ in answers}
         first: dict[Session, list[_Entry]] = {}
-        returned: dict[Session, list[Input]] = {}
+        returned: dict[Session, list[Call]] = {}
         for entry in request.entries[len(answers) :]:
             if entry.client in served:
                 # It waits like input on the direct path: for its turn, and until its client reads.
@@ -432,7 +430,7 @@ class Forwarder(WriteForwarder):
                 first.setdefault(entry.client, []).append(entry)
         for client, calls in returned.items():
             if not (client.closed or client.revoked):
-                client.backlog.appendleft((calls, 0, False))
+                client.backlog.appendleft((tuple(calls), 0, False))
         if first:
             # Sessions that the primary has not reached keep their place, so that none starves.
             self._queue = first | self._queue

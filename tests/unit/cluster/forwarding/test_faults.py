@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import json
 import random
 
 import pytest
 
 from nuntwist.calls.requests import Concern
-from nuntwist.testing import LineConnection
+from nuntwist.database.limits import Limits
+from nuntwist.testing import LineConnection, client_frame
 from tests.support.cases import one_measured, sample, seeds
 from tests.support.forwarding_set import LateSet, at, formed, forwarder, rest, until_current
 from tests.support.held_threads import Threads
@@ -41,6 +43,20 @@ class Killed:
         self.left -= 1
         if self.left == -1:
             self.nodes.kill(1)
+
+
+def test_a_new_primary_runs_the_rest_of_its_own_forwarded_writes() -> None:
+    # A request has room for a few results, so the other calls return to the backlog, parsed.
+    nodes = formed(MemorySet(limits=Limits(output_high_water=50)))
+    pages = {me: nodes.nodes[me].page("d", "t") for me in (2, 3)}
+    nodes.kill(1)
+    nodes.run(0.3)
+    for me, page in pages.items():
+        calls = [{"id": n, "method": "increment", "params": {"key": f"n{me}"}} for n in range(100)]
+        page.deliver(b"".join(client_frame(json.dumps(one).encode()) for one in calls))
+    nodes.run(3.0)
+    for page in pages.values():
+        assert [one["result"]["value"] for one in page.messages()] == list(range(1, 101))
 
 
 @pytest.mark.parametrize("after", one_measured(sample(range(40), 12)))
