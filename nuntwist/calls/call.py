@@ -36,6 +36,10 @@ class Operation:
         a Deferred of one if the operation ``waits``. It may raise CommandError instead.
     :ivar right: the right that is checked on the first argument, a key or a pattern. Operations
         that write keys declare none, because the writer checks each key.
+    :ivar reads: whether its answer depends on the replicated state, so that the read concern of a
+        session applies unless the operation ``writes``. It is true by default, because a forgotten
+        declaration must not give stale answers. Only operations about the connection or about this
+        node set it to False.
     :ivar writes: whether it can change data. A secondary forwards it then, unless it ``is_local``.
     :ivar waits: whether it may wait (for a hash, a disk) or changes the session. It is in no batch
         with other operations then.
@@ -51,6 +55,7 @@ class Operation:
     waits: bool = False
     is_local: bool = False
     only_reports: bool = False
+    reads: bool = True
 
 
 def operation(

@@ -15,10 +15,11 @@ from twisted.internet.defer import Deferred
 from nuntwist.calls.call import Call, Operation
 from nuntwist.database.listing import Listing
 from nuntwist.engine.batches import Batches
-from nuntwist.engine.dispatch import Dispatcher, error_of
+from nuntwist.engine.dispatch import Dispatcher, error_of, unmet_need
 from nuntwist.engine.journal import Journal
 from nuntwist.engine.long_answers import SENT, LongAnswers
 from nuntwist.engine.scheduler import Scheduler
+from nuntwist.errors import NO_DATABASE
 from nuntwist.sessions.session import Session
 
 
@@ -38,12 +39,15 @@ class BlockingCalls:
         concerns = self.batches.concerns
         # The answer to a write waits until all that was decided before it is visible.
         awaits_log = operation.writes and client.concern is None
-        if not operation.writes and concerns.holds(client, operation):
-            confirmed = concerns.when_linearizable()
-            outcome: Any = confirmed.addCallback(lambda _: self._start(client, call))
+        # A call that is refused in any state must not cost the primary a confirmation.
+        has_concern = concerns.holds(client, operation) and not unmet_need(client, operation, call)
+        if has_concern and not operation.writes:
+            # The wait ends while entries are being applied, so the read runs in a task of its own.
+            confirmed = self.scheduler.in_turn(client, concerns.when_linearizable())
+            outcome: Any = confirmed.addCallback(self._start_confirmed, client, call)
         else:
             outcome = self._start(client, call)
-            if concerns.holds(client, operation):
+            if has_concern:
                 outcome = concerns.outcome(client, outcome)
         if isinstance(outcome, Deferred):
             client.waiting = True
@@ -51,6 +55,13 @@ class BlockingCalls:
         else:
             self.batches.answer(client, call, outcome)
             self.batches.commit()
+
+    def _start_confirmed(self, _: None, client: Session, call: Call) -> Any:
+        # A watch or a login of a session that has ended meanwhile would never be cleaned up.
+        if client.closed or client.revoked:
+            return NO_DATABASE
+        self.batches.commit()
+        return self._start(client, call)
 
     def _start(self, client: Session, call: Call) -> Any:
         return self._send_listing(self.dispatcher.outcome(client, call), client)

@@ -8,7 +8,8 @@ answered by itself, when its concern is met or the timeout is over. A write whos
 met in time may still be kept, so the writer is told that the outcome is unknown.
 
 A *linearizable* read waits until the primary has confirmed, after the read arrived, that it is
-still the primary, and until all that it had logged by then is committed.
+still the primary, and until all that it had logged by then is committed. Every operation that does
+not write is a read, unless it declares otherwise (``Operation.reads``).
 """
 
 from __future__ import annotations
@@ -70,15 +71,16 @@ class WriteConcerns:
         """Whether an operation of this session waits for a concern of its own."""
         if operation.writes:
             return client.concern is not None
-        return client.linearizable and operation.right is not None
+        return client.linearizable and operation.reads
 
     # -- writes ------------------------------------------------------------------------------
 
     def outcome(self, client: Session, outcome: Any) -> Any:
-        """Delay the outcome of a write until its concern is met."""
+        """Delay the outcome of a write until its concern is met. A write that has logged nothing
+        waits too, because it may repeat one that has not met the concern yet."""
         if isinstance(outcome, Deferred):
             return outcome.addCallback(lambda result: self._after(client, result))
-        return self._after(client, outcome) if self._journal.ops else outcome
+        return self._after(client, outcome)
 
     def _after(self, client: Session, result: Any) -> Any:
         if isinstance(result, Error):

@@ -21,7 +21,7 @@ from nuntwist.engine.pipeline import Pipeline
 from nuntwist.net.fast import FastTransport
 from nuntwist.net.limits import ConnectionPolicy
 from nuntwist.net.timeouts import unsent_bytes
-from nuntwist.sessions.session import Audience, Session
+from nuntwist.sessions.session import Audience, Inputs, Session
 
 LINE_BYTES: Final = 50
 """The memory of a command that waits, beside its text."""
@@ -46,13 +46,13 @@ class RateLimiter:
         self._until = -math.inf
         self.is_waiting = False
 
-    def receiver(self, pipeline: Pipeline) -> Callable[[Session, Chunk], None]:
+    def receiver(self, pipeline: Pipeline) -> Callable[[Session, tuple[Inputs, bool]], None]:
         """The function that takes commands: without a limit it is that of the pipeline."""
         rate = self._policy.settings.rate
         if not rate:
             return pipeline.receive
 
-        def receive(client: Session, chunk: Chunk) -> None:
+        def receive(client: Session, chunk: tuple[Inputs, bool]) -> None:
             # Compute when the commands received so far will be within the rate.
             self._until = max(self._until, self._policy.seconds() - 1.0) + len(chunk[0]) / rate
             if not self.is_waiting and self._seconds_left() > SHORTEST_WAIT:

@@ -18,6 +18,7 @@ call, and must not have changed anything then. One that ``waits`` may return a D
 **To add an operation**, write its method in the class of its subject. Then give it a row in
 the table of each dialect that is to have it, with a function that lays out its result.
 
-``make docs`` then writes it into the reference. A command of your own needs none of this: a plugin
-can provide it (docs/extend.md).
+``make docs`` then writes it into the reference, and ``tests/unit/engine/test_declarations.py``
+checks what it declares. A command of your own needs none of this: a plugin can provide it
+(docs/extend.md).
 """

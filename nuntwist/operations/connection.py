@@ -25,11 +25,11 @@ class Connection:
     registry: Registry
     concerns: WriteConcerns
 
-    @operation(Needs.NOTHING)
+    @operation(Needs.NOTHING, reads=False)
     def ping(self, client: Session) -> None:
         """Do nothing, so that the answer shows that the connection works."""
 
-    @operation(Needs.NOTHING)
+    @operation(Needs.NOTHING, reads=False)
     def help(self, client: Session, word: bytes) -> list[str]:
         """Explain one command, or all, with one line each."""
         commands = self.registry.commands
@@ -37,12 +37,12 @@ class Connection:
             raise CommandError(b"unknown command: " + shorten(word))
         return list(dict.fromkeys(map(help_line, [commands[word]] if word else commands.values())))
 
-    @operation(Needs.ADMIN)
+    @operation(Needs.ADMIN, reads=False)
     def list_commands(self, client: Session) -> list[bytes]:
         """Return the words of all commands."""
         return list(self.registry.commands)
 
-    @operation(Needs.NOTHING, waits=True)
+    @operation(Needs.NOTHING, waits=True, reads=False)
     def write_concern(self, client: Session, text: bytes) -> Concern | None:
         """Set the write concern of this session; without an argument, return it."""
         if not text:
@@ -53,7 +53,7 @@ class Connection:
         client.set_concerns(concern, client.linearizable)
         return None
 
-    @operation(Needs.NOTHING, waits=True)
+    @operation(Needs.NOTHING, waits=True, reads=False)
     def read_concern(self, client: Session, word: bytes) -> None:
         """Set the read concern of this session."""
         if word not in (b"local", b"linearizable"):

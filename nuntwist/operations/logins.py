@@ -69,7 +69,7 @@ class Logins:
     counters: Counters
     _logged_at: float = -math.inf
 
-    @operation(Needs.NOTHING, waits=True)
+    @operation(Needs.NOTHING, waits=True, reads=False)
     def auth(self, client: Session, user: bytes, password: bytes) -> Deferred[Authenticated]:
         """Make this session an admin's. After a wrong password it keeps the rights it has."""
         return self._throttled(client, self._auth, (b"auth", user, password))

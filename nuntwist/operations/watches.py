@@ -189,7 +189,7 @@ class Watches:
             text = b"too many watches of all connections together: they may take %d bytes"
             raise CommandError(text % self.limits.watch_total, ErrorKind.TOO_LARGE)
 
-    @operation(Needs.DATABASE)
+    @operation(Needs.DATABASE, reads=False)
     def unwatch(self, client: Session, *patterns: bytes) -> None:
         """End subscriptions."""
         for pattern in patterns:
@@ -202,7 +202,7 @@ class Watches:
                 self.changes.notifications.end_watches(client)
             self.subscriptions.unsubscribe(client, selected(client), pattern)
 
-    @operation(Needs.DATABASE, waits=True)
+    @operation(Needs.DATABASE, waits=True, reads=False)
     def unwatch_all(self, client: Session) -> Deferred[Any] | None:
         """End all subscriptions of a session to the selected database; many of them in steps."""
         database = selected(client)

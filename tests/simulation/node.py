@@ -101,6 +101,7 @@ class SimulatedNode:
         first operation.
     :ivar on_log_failed: called when its log cannot be written, which ends the process.
     :ivar dial: makes the connections of its links.
+    :ivar plugins: those of its next start.
     :ivar said: its last line in the trace.
     """
 
@@ -132,6 +133,7 @@ class SimulatedNode:
         self.on_written: Callable[[int, bytes], None] = lambda first, data: None
         self.on_log_failed: Callable[[], None] = self.crash
         self.dial: Dial = no_network
+        self.plugins: tuple[object, ...] = ()
         self.is_reader = config.role == "reader"
         self._config = config
         self._boots = 1
@@ -257,6 +259,7 @@ class SimulatedNode:
             call_later=process.callLater,
             seconds=process.seconds,
             limits=self.limits,
+            plugins=self.plugins,
             dial=self.dial,
         )
         self.node.recover(self.disk)

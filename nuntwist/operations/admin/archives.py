@@ -65,7 +65,7 @@ class Archives:
 
         return backup.ready().addCallbacks(ready, failed)
 
-    @operation(Needs.ADMIN, waits=True)
+    @operation(Needs.ADMIN, waits=True, reads=False)
     def backup_read(self, client: Session, number: int) -> bytes:
         """Return the next piece of a backup; it is empty at the end."""
         piece = self.backups.find(number).read()
@@ -73,7 +73,7 @@ class Archives:
             self.backups.drop(number)
         return piece
 
-    @operation(Needs.ADMIN, waits=True)
+    @operation(Needs.ADMIN, waits=True, reads=False)
     def backup_drop(self, client: Session, number: int) -> None:
         """End a backup early."""
         self.backups.drop(number)
@@ -112,7 +112,7 @@ class Archives:
         committed.addErrback(self._drop_restore, number)
         return committed.addCallback(done)
 
-    @operation(Needs.ADMIN, waits=True)
+    @operation(Needs.ADMIN, waits=True, reads=False)
     def restore_drop(self, client: Session, number: int) -> None:
         """End a restore early."""
         self.restores.drop(number)

@@ -81,7 +81,7 @@ class Databases:
             raise CommandError(b"$admin cannot be dropped")
         self.state.decide(DROP_DATABASE, database.number, name)
 
-    @operation(Needs.ADMIN, waits=True)
+    @operation(Needs.ADMIN, waits=True, reads=False)
     def snapshot(self, client: Session, reclaim: bytes, names: bytes) -> Deferred[None]:
         """Write snapshots; answered when they are durable."""
         if reclaim not in (b"", b"true", b"false"):
@@ -92,7 +92,7 @@ class Databases:
             return self.snapshots.take_for_client([client.database], reclaim == b"true")
         return self.snapshots.take_for_client(all_named(self.catalogue, names), reclaim == b"true")
 
-    @operation(Needs.ADMIN, waits=True)
+    @operation(Needs.ADMIN, waits=True, reads=False)
     def replicate_snapshot(self, client: Session, names: bytes, reclaim: bytes) -> Deferred[None]:
         """Write snapshots, with the arguments in the order in which NunDB's nodes send them."""
         if reclaim not in (b"true", b"false"):

@@ -44,7 +44,7 @@ class Sampler:
         self._samples: deque[Sample] = deque(maxlen=KEPT)
         self._last = self._read()
 
-    @operation(Needs.ADMIN)
+    @operation(Needs.ADMIN, reads=False)
     def figures(self, client: Session, after: float) -> Figures:
         """Return the samples that were taken after a time, oldest first."""
         return Figures(SAMPLE_SECONDS, [one for one in self._samples if one.time > after])

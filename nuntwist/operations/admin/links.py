@@ -116,7 +116,7 @@ class LinkOperations:
             size += sum(len(one.value or b"") for one in values)
         return ConflictList(len(keys), found, None)
 
-    @operation(Needs.DATABASE)
+    @operation(Needs.DATABASE, reads=False)
     def link_frame(self, client: Session, text: str) -> None:
         """Take a frame of a site that has dialled in."""
         self.links.receive(client, selected(client), text)

@@ -54,7 +54,7 @@ class Refusals:
     # How often each refusal has happened, and when it did last; the latest comes last.
     _latest: dict[Refusal, tuple[int, float]] = field(default_factory=dict)
 
-    @operation(Needs.ADMIN)
+    @operation(Needs.ADMIN, reads=False)
     def refusals(self, client: Session) -> RefusalList:
         """Return the latest refusals in all databases, newest first."""
         latest = reversed(self._latest.items())

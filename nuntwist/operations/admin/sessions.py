@@ -43,7 +43,7 @@ class Sessions:
     def _closed(self, client: Session) -> None:
         self._open.pop(client, None)
 
-    @operation(Needs.ADMIN, waits=True)
+    @operation(Needs.ADMIN, waits=True, reads=False)
     def sessions(self, client: Session, wanted: SessionFilter) -> SessionList:
         """Return a page of the sessions, oldest first."""
         page: list[SessionReport] = []
@@ -54,7 +54,7 @@ class Sessions:
                 page.append(_report(session, number, since, session is client))
         return SessionList(len(self._open), page, None)
 
-    @operation(Needs.ADMIN, waits=True)
+    @operation(Needs.ADMIN, waits=True, reads=False)
     def disconnect(self, client: Session, number: int) -> None:
         """Close a session. Its client may connect again."""
         session = next((one for one, (own, _) in self._open.items() if own == number), None)

@@ -43,7 +43,7 @@ class Status:
     info: NodeInfo
     workers: Callable[[], Sequence[WorkerView]]
 
-    @operation(Needs.ADMIN)
+    @operation(Needs.ADMIN, reads=False)
     def cluster_state(self, client: Session, form: bytes) -> SetState:
         """Return the members of the set; on a node alone, the node itself."""
         if form not in (b"", b"json"):
@@ -63,7 +63,7 @@ class Status:
             self.workers(),
         )
 
-    @operation(Needs.ADMIN)
+    @operation(Needs.ADMIN, reads=False)
     def metrics_state(self, client: Session) -> Metrics:
         """Return the figures that the exporter of NunDB reads."""
         replica_set = self.replica_set()
@@ -91,7 +91,7 @@ class Status:
         return max(0, count - own)
 
     # It waits, so that earlier writes are in the log.
-    @operation(Needs.ADMIN, waits=True)
+    @operation(Needs.ADMIN, waits=True, reads=False)
     def oplog_state(self, client: Session) -> LogState:
         """Return what the log holds, and whether it takes writes."""
         oplog = self.journal.oplog
@@ -107,7 +107,7 @@ class Status:
             self.journal.refusal is None,
         )
 
-    @operation(Needs.ADMIN, waits=True)
+    @operation(Needs.ADMIN, waits=True, reads=False)
     def oplog_clean(self, client: Session, keep: int) -> Deferred[int]:
         """Drop the operations from the log that snapshots contain; fires with the freed bytes."""
         if keep < 0:

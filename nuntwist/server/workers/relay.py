@@ -14,6 +14,7 @@ from twisted.internet.defer import Deferred
 
 from nuntwist.access.policy import Principal
 from nuntwist.calls.call import Call
+from nuntwist.calls.requests import Concern
 from nuntwist.engine.registry import Registry
 from nuntwist.operations.admin.archives import Archives
 from nuntwist.operations.admin.cluster import Cluster
@@ -25,17 +26,21 @@ from nuntwist.sessions.session import Session
 
 
 def relay_operations(registry: Registry, channel: Channel) -> None:
-    """Let a worker pass these operations on. It still checks that its client is an admin."""
+    """Let a worker pass these operations on. It still checks that its client is an admin. The main
+    process applies the concerns of the session, because its state and its log are used."""
 
     def relay(name: str, client: Session, *arguments: object) -> Deferred[Any]:
         database = None if client.database is None else client.database.name
-        return channel.call("operation", name, database, arguments)
+        concerns = client.concern, client.linearizable
+        return channel.call("operation", name, database, arguments, *concerns)
 
     for name, operation in registry.operations.items():
         subject = getattr(operation.run, "__self__", None)
         if name == "snapshot" or isinstance(subject, Archives | Cluster | Status):
             run = partial(relay, name)
-            registry.operations[name] = replace(operation, run=run, writes=False, waits=True)
+            registry.operations[name] = replace(
+                operation, run=run, reads=False, writes=False, waits=True
+            )
 
 
 class _RelayedSession(LocalSession):
@@ -51,17 +56,24 @@ class _RelayedSession(LocalSession):
 
 
 def run_relayed(
-    node: Node, name: str, database: bytes | None, arguments: tuple[Any, ...]
+    node: Node,
+    name: str,
+    database: bytes | None,
+    arguments: tuple[Any, ...],
+    concern: Concern | None,
+    linearizable: bool,
 ) -> Deferred[Any]:
     """Run an operation that a worker has passed on, as an admin.
 
     :param database: the name of the database that the client has selected; None for none.
+    :param concern: the write concern of the client; ``linearizable`` is its read concern.
     :return: fires with the result or the Error.
     """
     session = _RelayedSession(node.pipeline, "a worker")
     session.outcome = Deferred()
     session.client.principal = Principal(admin=True)
     session.client.database = node.catalogue.by_name.get(database or b"")
+    session.client.set_concerns(concern, linearizable)
     session.send(Call(name, arguments, "relayed"))
     node.pipeline.connections.finish(session.client)
     return session.outcome

@@ -1,0 +1,124 @@
+"""Example requests for every operation of a registry, made from the tables of both dialects.
+
+The arguments are chosen by their names, so a new command or method has an example at once. An
+argument whose name is not known here gets a key. The operation may refuse that, but all that the
+dispatcher enforces comes first.
+"""
+
+from __future__ import annotations
+
+import inspect
+import json
+from dataclasses import dataclass
+from typing import Any, Final
+
+from nuntwist.calls.call import Call
+from nuntwist.dialects.classic import parser as classic
+from nuntwist.dialects.classic.commands import Command, Kind
+from nuntwist.dialects.jsonrpc import parser as jsonrpc
+from nuntwist.dialects.jsonrpc.methods import Method
+from nuntwist.engine.registry import Registry
+
+DATABASE: Final = "@database"
+"""Stands for the name of the database in the text of an example."""
+KEY: Final = "k/1"
+TOKEN: Final = "tok"
+USER: Final = "ann"
+
+_WORDS: Final = {
+    **{"DB": DATABASE, "DB|DB": DATABASE, "KEY": KEY, "NAME": USER, "VALUE": "5"},
+    **{"TOKEN": TOKEN, "USER_OR_TOKEN": TOKEN, "keep|close": "keep", "LIST": "r k/*"},
+    **{"KEYS": "s" * 32, "MODE": "new", "WHAT": "alive", "CONCERN": "local"},
+    **{"ADDRESS": "nowhere:3014", "URLS": "wss://nowhere", "LINK": "all"},
+}
+_PARAMETERS: Final[dict[str, Any]] = {
+    **{"database": DATABASE, "value": {"n": 1}, "action": "read", "id": 0},
+    **{"operations": [{"key": KEY, "value": 1}], "text": '[keys."k/{n}"]\nlist = "anyone"'},
+}
+_MORE_COMMANDS: Final = (
+    f"create-db {DATABASE}-new {TOKEN}",
+    "set $$secret 1",
+    "increment n",
+    "watch k/*",
+    "debug list-dbs json",
+    "no-such-command",
+)
+_MORE_METHODS: Final[tuple[tuple[str, dict[str, Any]], ...]] = (
+    ("login", {"database": DATABASE, "user": "nun", "token": "nun-pwd"}),
+    ("get", {"key": KEY}),
+    ("get", {"pattern": "k/*"}),
+    ("get", {"pattern": "k/*", "count": True}),
+    ("get", {"pattern": "k/*", "order_by": ".", "limit": 2}),
+    ("get", {"pattern": "*", "shallow": True}),
+    ("watch", {"patterns": ["k/*"]}),
+    ("watch", {"query": {"pattern": "k/*", "limit": 2}}),
+    ("unwatch", {"patterns": ["k/*"]}),
+    ("increment", {"key": "n"}),
+    ("remove", {"key": KEY}),
+    ("remove", {"pattern": "k/*"}),
+    ("set_rules", {"text": None}),
+    ("command", {"text": f"get {KEY}"}),
+    ("command", {"text": f"set {KEY} 5"}),
+)
+"""Requests whose optional arguments choose another operation, or another way through one."""
+
+
+@dataclass(frozen=True)
+class Example:
+    """One request.
+
+    :ivar operation: the name of the operation that it calls.
+    :ivar text: a classic command, or a message of the JSON dialect with the id 0.
+    :ivar arguments: those of an operation that only the node itself calls; None for the others.
+    """
+
+    operation: str
+    text: str
+    arguments: tuple[object, ...] | None = None
+
+    @property
+    def is_json(self) -> bool:
+        """Whether it needs a session of the JSON dialect."""
+        return self.text.startswith("{") or self.arguments is not None
+
+    def call(self) -> Call:
+        """Return the call of an example that no dialect has."""
+        return Call(self.operation, self.arguments or (), id=b"0")
+
+
+def examples_of(registry: Registry) -> list[Example]:
+    """Return at least one example of each operation, command and method."""
+    lines = [*map(_line, dict.fromkeys(registry.commands.values())), *_MORE_COMMANDS]
+    found = [
+        Example(classic.parse(line.encode(), registry.commands).operation, line) for line in lines
+    ]
+    requests = [(name, _parameters(method)) for name, method in registry.methods.items()]
+    # A numbered call of a plugin is another operation than one without a number.
+    requests += [
+        (name, {**given, "once": 1})
+        for name, given in requests
+        if "once" in registry.methods[name].params.__struct_fields__
+    ]
+    for name, given in (*requests, *_MORE_METHODS):
+        text = json.dumps({"id": 0, "method": name, "params": given})
+        call = jsonrpc.parse(text.encode(), registry.methods, registry.commands)
+        found.append(Example(call.operation, text))
+    for name in sorted(registry.operations.keys() - {one.operation for one in found}):
+        _, *parameters = inspect.signature(registry.operations[name].run).parameters.values()
+        arguments = tuple(1 if one.annotation == "int" else KEY.encode() for one in parameters)
+        found.append(Example(name, name, arguments))
+    return found
+
+
+def _line(command: Command) -> str:
+    words = [
+        "1" if one.kind in (Kind.NUMBER, Kind.VERSION) else _WORDS.get(one.name, KEY)
+        for one in command.arguments
+        if one.default is None or one.name == "VALUE"
+    ]
+    return " ".join([command.word, *words])
+
+
+def _parameters(method: Method) -> dict[str, Any]:
+    required = [name for name in method.takes.split() if not name.startswith("[")]
+    return {name: _PARAMETERS.get(name, KEY) for name in required}
