@@ -13,7 +13,7 @@ Read ``run`` first: the steps of a run. Then:
 
 - the set: ``cluster`` (all nodes), ``node``, ``network``;
 - the faults: ``plan`` (how many, which), ``adversary``;
-- ``clients``: writers, watchers, arbiters, pages, and the commands of an operator;
+- ``clients``: writers, watchers, arbiters, pages, readers of queries, and an operator;
 - the checks: ``invariants``, ``acknowledged_writes``, ``conflict_checks``, ``states``,
   ``engine_checks``;
 - ``sites``: runs of linked databases, which use the same nodes and network.

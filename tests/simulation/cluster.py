@@ -34,6 +34,8 @@ LONG_STEP = 0.01
 MOST_AHEAD = 0.05
 """The share of a node's steps that take time, their longest time, and by how many seconds that
 time may be ahead of the clock."""
+SHORT_RESULTS = 2
+"""The bytes of results after which a busy primary ends a forwarded request."""
 
 
 class Cluster:
@@ -149,6 +151,7 @@ class Cluster:
                 self._failed(node, f"node {node.place} does not start: {error}")
             else:
                 self._let_work_take_time(node)
+                self._shorten_requests(node)
                 if self.plan.visitors:
                     node.node.rules.scheduler = cast("Scheduler", SlowRecounts(node))
 
@@ -166,6 +169,14 @@ class Cluster:
             return now
 
         node.node.pipeline.scheduler.seconds = seconds
+
+    def _shorten_requests(self, node: SimulatedNode) -> None:
+        """Let some nodes run only a few calls of each forwarded request, as a busy primary does.
+        The other calls return to the backlogs of their sessions."""
+        if self.chance(f"requests {node.place} {node.lives}").random() < 0.5:
+            services = (node.member if self.engine is None else node.shared).services
+            limits = replace(node.limits, output_high_water=SHORT_RESULTS)
+            services.forwarding._executor._limits = limits
 
     def primary(self) -> SimulatedNode | None:
         """The node that serves as primary, if there is exactly one."""

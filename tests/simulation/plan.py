@@ -49,6 +49,7 @@ class Plan:
     :ivar pages: clients of the JSON dialect.
     :ivar crowd: further pages, in rooms.
     :ivar visitors: pages whose rights come from rules, which an admin changes now and then.
+    :ivar query_readers: clients of the JSON dialect that ask linearizable queries.
     :ivar replay: the bytes of a log after which a snapshot is due; None for the usual limit. On an
         engine, a checkpoint is due after a quarter of that.
     """
@@ -61,6 +62,7 @@ class Plan:
     pages: int = 0
     crowd: int = 0
     visitors: int = 0
+    query_readers: int = 0
     conflict_writers: int = 0
     arbiters: int = 0
     keys: int = 4
@@ -90,7 +92,7 @@ _DISK: Final = Plan(
     faults=(*USUAL_FAULTS, "disk-fails"),
 )
 _STARTS: Final = Plan(apart=(0.0, 1.5), start_faults=START_FAULTS, seconds=3.0)
-_PAGES: Final = Plan(writers=2, watchers=0, pages=4, faults=PAGE_FAULTS)
+_PAGES: Final = Plan(writers=2, watchers=0, pages=4, query_readers=1, faults=PAGE_FAULTS)
 _CROWD: Final = Plan(writers=1, watchers=0, pages=1, crowd=1_000, seconds=6.0, faults=CROWD_FAULTS)
 _ENGINE: Final = Plan(
     config=NodeConfig(write_concern="majority", oplog_url="memory://"),
@@ -134,7 +136,13 @@ PLANS: Final[Mapping[str, Plan]] = {
     "pages": _PAGES,
     "pages-primary": _lazy(_PAGES),
     # Visitors under rules that change; the primary is often lost.
-    "rules": Plan(writers=2, watchers=0, visitors=4, faults=(*PAGE_FAULTS, "depose", "depose")),
+    "rules": Plan(
+        writers=2,
+        watchers=0,
+        visitors=4,
+        query_readers=1,
+        faults=(*PAGE_FAULTS, "depose", "depose"),
+    ),
     # A thousand pages with 3,000 writes a second; a seed takes about a minute.
     "crowd": _CROWD,
     "crowd-primary": _lazy(_CROWD),
@@ -142,7 +150,11 @@ PLANS: Final[Mapping[str, Plan]] = {
     "arbiters": Plan(writers=1, watchers=0, conflict_writers=3, arbiters=3, seconds=8.0),
     # Clients also use two readers, while the members change and the primary is often lost.
     "readers": Plan(
-        readers=2, spare=1, pages=2, faults=(*PAGE_FAULTS, "join", "leave", "depose", "crash-ahead")
+        readers=2,
+        spare=1,
+        pages=2,
+        query_readers=2,
+        faults=(*PAGE_FAULTS, "join", "leave", "depose", "crash-ahead"),
     ),
     "readers-starts": _lazy(replace(_STARTS, readers=2)),
     # Logs drop their beginning, so that nodes need a full sync.
@@ -168,12 +180,23 @@ PLANS: Final[Mapping[str, Plan]] = {
         readers=2,
         writers=1,
         pages=2,
+        query_readers=2,
         seconds=6.0,
         faults=(*ENGINE_FAULTS, "lose-all-disks", "snapshot", "crash-in-sync"),
     ),
     # One node after the other keeps the engine and loses its peers.
     "engine-partitions": replace(
         _ENGINE, writers=1, pages=1, seconds=18.0, faults=("only-engine",), in_turn=True
+    ),
+    # Visitors under rules with counts and TTLs, also on a reader.
+    "engine-rules": replace(
+        _ENGINE,
+        readers=1,
+        writers=1,
+        watchers=0,
+        visitors=4,
+        query_readers=1,
+        faults=(*ENGINE_FAULTS, "cut-off-primary", "snapshot", "crash-in-sync"),
     ),
     # The engine is set back. From then on, the nodes only have to keep what they have seen.
     "engine-forgets": replace(_ENGINE, faults=(*ENGINE_FAULTS, *["engine-forgets"] * 8), writers=4),
@@ -191,6 +214,7 @@ MIX: Final[Sequence[str]] = (
 ENGINE_MIX: Final[Sequence[str]] = (
     *("engine", "engine-pages", "engine-disk", "engine", "engine-failovers", "engine-forgets"),
     "engine-partitions",
+    "engine-rules",
 )
 """The same for sets on an engine."""
 

@@ -35,6 +35,7 @@ from tests.simulation.adversary import FAULTS, Adversary
 from tests.simulation.clients.client import DATABASE, OPERATOR, TOKEN, Client, ask
 from tests.simulation.clients.conflicts import CONFLICT_DATABASE, Arbiter, ConflictWriter
 from tests.simulation.clients.pages import GUEST, Page, RoomPage
+from tests.simulation.clients.readers import QueryReader
 from tests.simulation.clients.visitors import RulesAdmin, Visitor
 from tests.simulation.clients.writers import Watcher, Writer
 from tests.simulation.cluster import Cluster
@@ -178,7 +179,7 @@ class Run:
         plan, cluster, numbers = self.plan, self.cluster, count(OPERATOR + 1)
         node, invariants = cluster.nodes[0], cluster.invariants
         invariants.promises.set_id = node.set_id
-        if plan.pages or plan.visitors:
+        if plan.pages or plan.visitors or plan.query_readers:
             invariants.states.database = node.node.catalogue.by_name[DATABASE.encode()].number
         self.classic: list[Client] = [
             *(Writer(cluster, next(numbers), self.history) for _ in range(plan.writers)),
@@ -192,6 +193,7 @@ class Run:
         if self.admins:
             self._until(self._has_rules, "the rules are not everywhere")
         self.pages += [Visitor(cluster, next(numbers)) for _ in range(plan.visitors)]
+        self.readers = [QueryReader(cluster, next(numbers)) for _ in range(plan.query_readers)]
 
     # -- conditions --------------------------------------------------------------------------
 
@@ -258,6 +260,8 @@ class Run:
             client.stop()
         for admin in self.admins:
             admin.stop()
+        for reader in self.readers:
+            reader.stop()
         for page in self.pages:
             page.is_writing = False
         for arbiter in self.arbiters:

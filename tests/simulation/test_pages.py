@@ -13,5 +13,6 @@ def test_pages_resume_and_their_pictures_are_compared() -> None:
     assert run.run().failure is None
     assert all(page.checked > 10 for page in run.pages)
     assert all(page.windows_checked > 10 for page in run.pages)
+    assert min(reader.checked for reader in run.readers) > 10
     assert any(view.resumed for page in run.pages for view in page.views)
     assert any(page.given_up for page in run.pages)

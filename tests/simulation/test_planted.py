@@ -16,6 +16,7 @@ import pytest
 from msgspec import structs
 from twisted.internet.defer import succeed
 
+from nuntwist.calls.call import Operation
 from nuntwist.client.requests import Requests
 from nuntwist.client.state import Watch
 from nuntwist.cluster.bully.election.bully import Bully
@@ -38,9 +39,11 @@ from nuntwist.database.key_order import KeyOrder
 from nuntwist.database.queries import Selection
 from nuntwist.database.window import Window
 from nuntwist.engine.arbitration import Arbitration
+from nuntwist.engine.concerns import WriteConcerns
 from nuntwist.engine.history import History
 from nuntwist.engine.journal import Journal
 from nuntwist.engine.notifications import Notifications
+from nuntwist.engine.pipeline import Pipeline
 from nuntwist.engine.recovery import Recovery
 from nuntwist.engine.retries import Kept
 from nuntwist.engine.state_machine import StateMachine
@@ -50,7 +53,7 @@ from nuntwist.interfaces import IOplog, Received
 from nuntwist.net.tcp import TcpProtocol
 from nuntwist.operations.writes.conflicts import Conflicts
 from nuntwist.oplog.segment import Segment
-from nuntwist.sessions.session import Audience
+from nuntwist.sessions.session import Audience, Session
 from nuntwist.testing.engine import StoredLog
 from nuntwist.values import KEY, NO_EPOCH, SET, VALUE, Epoch, Op, Position
 from tests.simulation.clients.pages import Page
@@ -441,6 +444,26 @@ def keep_removed_keys_in_order(patch: Patch) -> None:
     patch.setattr(KeyOrder, "note", note)
 
 
+def answer_queries_locally(patch: Patch) -> None:
+    """The read concern applies only to operations on one key."""
+    usual = WriteConcerns.holds
+
+    def holds(self: WriteConcerns, client: Session, operation: Operation) -> bool:
+        return usual(self, client, operation) and (operation.writes or operation.right is not None)
+
+    patch.setattr(WriteConcerns, "holds", holds)
+
+
+def take_calls_for_texts(patch: Patch) -> None:
+    """Forwarded calls that return to a backlog are given to the fast path."""
+    usual = Pipeline._run
+
+    def run(self: Pipeline, client: Session, lines: Any, at: int, plain: bool) -> bool:
+        return usual(self, client, list(lines), at, plain)
+
+    patch.setattr(Pipeline, "_run", run)
+
+
 def leave_a_timer(patch: Patch) -> None:
     """Something is scheduled, and never taken back."""
     usual = Run._read_all
@@ -582,6 +605,8 @@ CASES: Final[list[tuple[Callable[[Patch], None], str, Plan]]] = [
     (leave_a_window_short, "has a wrong window", PAGES),
     (overlook_the_last_of_a_window, "has a wrong window", PAGES),
     (keep_removed_keys_in_order, "keys are not in order", replace(QUIET, rest=3.0)),
+    (answer_queries_locally, "got a stale answer", plan("slow", base="pages", query_readers=3)),
+    (take_calls_for_texts, "'Call' is not iterable", replace(PAGES_DEPOSED, pages=10, writers=0)),
     (leave_a_timer, "delayed calls are left", QUIET),
     (number_a_repeated_write_anew, r"too often|after \d+ increments", replace(PAGES, pages=10)),
     (overlook_a_reset, "sees other values", plan("depose", base="pages-primary")),
@@ -591,6 +616,7 @@ CASES: Final[list[tuple[Callable[[Patch], None], str, Plan]]] = [
         "does not continue",
         plan("cut-off-primary", base="engine", seconds=2.0),
     ),
+    (answer_queries_locally, "got a stale answer", plan(base="engine-pages", seconds=1.0)),
     (skip_a_hole, "has left its set", plan("engine-hole", base="engine", seconds=1.5)),
     (go_back_with_the_engine, "leads from", plan("engine-forgets", base="engine", seconds=1.0)),
     (

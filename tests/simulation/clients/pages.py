@@ -43,6 +43,8 @@ READABLE: Final = ("pair/*", "count/*", "card/*")
 """What the guest may read."""
 BIG: Final = 9_000
 """Bytes of a big value: with a dozen of them a state takes more than one message."""
+BURST: Final = 12
+"""Increments that a page sometimes pipelines, so that a primary runs only a part of a request."""
 
 
 class Session:
@@ -84,6 +86,7 @@ class Page:
     writes_a_second = 10.0
     live_queries = 3
     slow_readers = 1
+    bursts = 0.05
 
     def __init__(self, cluster: Cluster, number: int) -> None:
         self.cluster, self.plan, self.number = cluster, cluster.plan, number
@@ -190,7 +193,8 @@ class Page:
             self._begin()
         elif self.is_writing:
             if len(self.session.writes) < 8:
-                chance.choice(self._kinds)(self)
+                is_burst = chance.random() < self.bursts
+                (Page._increment_often if is_burst else chance.choice(self._kinds))(self)
             for disturb in (self._host.cut, self._host.read_slowly, self._watch_anew):
                 if chance.random() < 0.02:
                     disturb()
@@ -237,6 +241,10 @@ class Page:
     def _increment(self) -> None:
         self.session.increments += 1
         self._write("increment", key=self.session.counter)
+
+    def _increment_often(self) -> None:
+        for _ in range(BURST):
+            self._increment()
 
     def _transact(self) -> None:
         operations: list[dict[str, Any]]
@@ -327,6 +335,7 @@ class RoomPage(Page):
     shows_presence = False
     writes_a_second = 3.0
     live_queries = slow_readers = 0
+    bursts = 0.0
     _kinds = (Page._transact,)
 
     def _choose_keys(self) -> tuple[list[str], list[str]]:

@@ -1,0 +1,91 @@
+"""Clients that ask linearizable queries, on one node after the other.
+
+The answer to a query has a position. That position must not be before anything that some node knew
+to be committed when the query was sent, and the answer must be that of the state there.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final, NoReturn
+
+from msgspec import json
+
+from nuntwist.client.errors import NuntwistError, Unavailable
+from nuntwist.client.values import Body
+from tests.simulation.acknowledged_writes import Violation
+from tests.simulation.clients.host import Host
+from tests.simulation.clients.windows import Answer, Query, answer_of
+from tests.simulation.cluster import Cluster
+
+QUERIES: Final[list[Query]] = [
+    {"pattern": "k*", "limit": 3},
+    {"pattern": "pair/*", "reverse": True, "limit": 3},
+    {"pattern": "count/*", "order_by": ".", "reverse": True, "limit": 2},
+    {"pattern": "posts/*", "order_by": "total", "reverse": True, "limit": 2},
+    {"pattern": "*", "count": True},
+]
+"""None lists keys with a TTL, because a node hides such a key before the log removes it."""
+QUERIES_A_SECOND: Final = 20.0
+
+
+class QueryReader:
+    """One session with the token of the database.
+
+    :param number: its place in the network.
+    :ivar checked: how many answers were compared.
+    """
+
+    def __init__(self, cluster: Cluster, number: int) -> None:
+        self._cluster, self._number = cluster, number
+        self._chance = cluster.chance(f"client {number}")
+        self._host = Host(cluster, number, self._chance, "", lambda _: None)
+        self.checked = 0
+        self._host.core.start()
+        self._act()
+
+    def stop(self) -> None:
+        """End the session."""
+        self._timer.cancel()
+        self._host.core.close()
+
+    def _act(self) -> None:
+        chance, core = self._chance, self._host.core
+        self._timer = self._host.process.callLater(chance.expovariate(QUERIES_A_SECOND), self._act)
+        if core.status != "online" or any(core.requests):
+            return
+        if chance.random() < 0.05:
+            self._host.cut()
+            return
+        # A concern belongs to a connection, so both requests are for this connection only.
+        query = chance.choice(QUERIES)
+        core.requests.ask("command", {"text": "read-concern linearizable"}, lambda _: None)
+        core.requests.ask("get", query, partial(self._answered, query, self._committed()))
+
+    def _committed(self) -> int:
+        """Return the highest index that a node of the set has applied as committed."""
+        set_id = self._cluster.invariants.promises.set_id
+        nodes = [node for node in self._cluster.nodes if node.running and node.set_id == set_id]
+        journals = [node.node.journal for node in nodes]
+        return max((min(one.committed, one.index) for one in journals), default=0)
+
+    def _answered(self, query: Query, committed: int, outcome: Body | NuntwistError) -> None:
+        invariants = self._cluster.invariants
+        if isinstance(outcome, Unavailable) or invariants.is_set_back:
+            return
+        if isinstance(outcome, NuntwistError):
+            self._fail(f"got an error for {query}: {outcome!r}")
+        if int(outcome.position.split("-")[1]) < committed:
+            self._fail(f"got a stale answer at {outcome.position}: {committed} was committed")
+        content = invariants.states.at(outcome.position)
+        if content is None:
+            self._fail(f"was told the position {outcome.position}, which no log has")
+        found: Answer = outcome.count
+        if not query.get("count"):
+            found = [(one.key, (one.version, json.decode(one.value))) for one in outcome.entries]
+        if found != (expected := answer_of(query, content)):
+            self._fail(f"got a wrong answer for {query}: {found!s:.400}, not {expected!s:.400}")
+        self.checked += 1
+
+    def _fail(self, what: str) -> NoReturn:
+        raise Violation(f"the linearizable reader {self._number}, node {self._host.place}, {what}")
