@@ -83,7 +83,7 @@ class Batches:
                 listener(client, call, result)
         if must_wait:
             client.parked.append(data)
-            client.waiting = True
+            client.parked_needed, client.waiting = journal.index, True
             return
         is_ahead = journal.majority and journal.visible < journal.index
         if is_ahead and not self._operations[call.operation].writes:

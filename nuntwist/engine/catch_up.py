@@ -192,8 +192,7 @@ class CatchUp:
     def _release_answers(self, client: Session) -> None:
         """Send the answers that have waited for the changes of a session, and let it go on."""
         if client.parked and not client.closed:
-            self._delivery.add_answers(client, client.parked)
-            client.parked.clear()
+            self._delivery.add_parked(client)
             if client.forwards is None:
                 client.waiting = False
             self._scheduler.enqueue(client)

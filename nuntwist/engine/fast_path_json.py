@@ -74,7 +74,7 @@ def run(pipeline: Core, client: Session, lines: list[bytes], at: int, stop: int)
     answers = list(map(encoding.wrap, map(_ANSWER.__mod__, zip(numbers, versions, strict=True))))
     if must_wait:
         client.parked += answers
-        client.waiting = True
+        client.parked_needed, client.waiting = journal.index, True
     else:
         pipeline.delivery.add_answers(client, answers)
     return at + len(numbers)

@@ -26,7 +26,7 @@ from nuntwist.engine.concerns import WriteConcerns
 from nuntwist.engine.journal import Journal
 from nuntwist.errors import NO_LONGER_PRIMARY, UNCOMMITTED, Error, outcome_unknown
 from nuntwist.sessions.output import Delivery
-from nuntwist.sessions.session import Event, ReadAnswers, Session
+from nuntwist.sessions.session import Event, ParkedAnswers, ReadAnswers, Session
 
 STALL_ROUNDS: Final = 1.25
 """Election timeouts between two checks of the commit index. A stall is found after one or two such
@@ -164,13 +164,16 @@ class Stalls:
             if count and needed <= visible and not errors:
                 parts.append(data)
                 continue
-            own = [error] * count
+            own, sent = [error] * count, 0
             for one in marked:
                 if isinstance(one, Event):
                     events.append(one)
-                else:
+                elif not isinstance(one, ParkedAnswers):
                     own[one.place : one.place + one.calls] = [UNCOMMITTED] * one.calls
-            errors += own
+                elif one.needed <= visible and one.place == sent and not errors:
+                    parts.append(one)
+                    sent += one.calls
+            errors += own[sent:]
         if errors:
             parts.append(client.encoding.again(errors))
         if ends_watches:

@@ -20,9 +20,9 @@ from twisted.logger import Logger
 from nuntwist.counters import Counters
 from nuntwist.database.limits import Limits
 from nuntwist.sessions.eviction import holder_of, victims
-from nuntwist.sessions.session import Event, Held, ReadAnswers, Session
+from nuntwist.sessions.session import Event, Held, ParkedAnswers, ReadAnswers, Session
 
-_MARKED: Final = (Event, ReadAnswers)
+_MARKED: Final = (Event, ReadAnswers, ParkedAnswers)
 
 
 class Delivery:
@@ -80,6 +80,15 @@ class Delivery:
         if not client.dirty:
             client.dirty = True
             self.dirty.append(client)
+
+    def add_parked(self, client: Session) -> None:
+        """Move the parked answers of a session to the batch. The caller opens a turn."""
+        answers = ParkedAnswers(b"".join(client.parked))
+        answers.place, answers.calls = client.answers, len(client.parked)
+        answers.needed = client.parked_needed
+        client.parked.clear()
+        self.add_answers(client, [answers])
+        client.answers = answers.place + answers.calls
 
     def send_event(self, clients: list[Session], data: bytes) -> list[Session]:
         """Send a message about visible operations at once, without a batch.

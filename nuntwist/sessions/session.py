@@ -67,7 +67,21 @@ class ReadAnswers(bytes):
         return marked
 
 
-Held: TypeAlias = tuple[int, bytes, int, list[Event | ReadAnswers]]
+class ParkedAnswers(bytes):
+    """The answers to some consecutive calls that have waited for the changes of their session.
+    Those changes may include later operations, on which the answers do not depend.
+
+    :ivar place: how many answers of the session's batch come before them.
+    :ivar calls: how many calls they answer.
+    :ivar needed: the index of the last operation on which they depend.
+    """
+
+    place: int
+    calls: int
+    needed: int
+
+
+Held: TypeAlias = tuple[int, bytes, int, list[Event | ReadAnswers | ParkedAnswers]]
 """Output of one batch that waits: the index that must be visible first, the bytes, how many
 commands they answer, and the parts that are treated differently if those answers are lost. It
 is a plain tuple, because with the durability ``disk`` every answer is one."""
@@ -204,6 +218,7 @@ class Session:
     :ivar known: the sequence number up to which it was sent the changes of its watches, or these
         were collected for it (:mod:`nuntwist.sessions.topics`).
     :ivar parked: encoded answers that wait until it was sent the changes that they caused.
+    :ivar parked_needed: the index of the last operation on which those answers depend.
     :ivar tokens: its signed tokens, by database.
     :ivar out: encoded replies and events of the current batch.
     :ivar needed: the index that must be visible before ``out`` is sent.
@@ -253,6 +268,7 @@ class Session:
     watched_bytes: int = 0
     known: int = 0
     parked: list[bytes] = field(default_factory=list)
+    parked_needed: int = 0
     out: list[bytes] = field(default_factory=list)
     needed: int = 0
     held: deque[Held] = field(default_factory=deque)

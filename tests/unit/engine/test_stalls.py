@@ -255,3 +255,28 @@ def test_by_default_a_set_grows_under_writes_and_a_set_of_two_needs_both() -> No
     nodes.nodes[2].crash()
     assert nodes.ask(1, "use-db d tok", "set k lost")[-1] == UNKNOWN
     assert nodes.ask(1, "use-db d tok", "get k")[-1] == UNAVAILABLE
+
+
+@pytest.mark.parametrize("method", ["set", "increment"], ids=["fast path", "general path"])
+@pytest.mark.parametrize("is_committed", [True, False])
+def test_an_answer_that_waits_for_the_changes_of_its_session_depends_on_its_own_write(
+    method: str, is_committed: bool
+) -> None:
+    nodes = formed()
+    node = nodes.nodes[1]
+    page, other = node.page("d", "tok"), user(node)
+    page.call("watch", patterns=["*"])
+    # The event of this write is held, so the page cannot catch up at once.
+    other.send("set a 2")
+    session = page.protocol.client
+    node.node.pipeline.changes.catch_up.fall_behind(session)
+    assert page.call(method, key="b", **({"value": 2} if method == "set" else {})) is None
+    assert session.parked
+    nodes.run(1.5 * nodes.delay * is_committed)
+    # The changes for the page will include this write, which no secondary gets.
+    nodes.cut |= {(1, 2), (1, 3)}
+    other.send("set a 3")
+    nodes.run(LIMIT)
+    answer = answer_of(page)
+    assert "version" in answer if is_committed else kind(answer) == "outcome_unknown"
+    assert 3 not in [change["value"] for change in page.changes()]
