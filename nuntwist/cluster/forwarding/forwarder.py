@@ -36,10 +36,12 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from twisted.internet.interfaces import IDelayedCall
 
 from nuntwist.calls.call import Call, Operation
+from nuntwist.calls.requests import Write
 from nuntwist.calls.results import WriteResult
 from nuntwist.cluster.forwarding.requests import (
     REQUEST_BYTES,
     REQUEST_ITEMS,
+    WITHDRAWN,
     ClientIdentity,
     Outcome,
     encode_call,
@@ -340,7 +342,7 @@ class Forwarder(WriteForwarder):
 
     def _send_request(self, number: int, request: _Open) -> None:
         if self._send is not None:
-            items = tuple((entry.identity, entry.data) for entry in request.entries)
+            items = tuple((entry.identity, _data_of(entry)) for entry in request.entries)
             self._send(self._session, number, next(iter(self._requests)), items, request.is_heavy)
 
     # -- outcomes ----------------------------------------------------------------------------
@@ -511,6 +513,17 @@ class Forwarder(WriteForwarder):
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
         self._timer = None
+
+
+def _data_of(entry: _Entry) -> bytes:
+    """Return what is sent for a call. The renewal of an ephemeral key is withdrawn when its
+    connection has closed: it has no number, so it could overtake the renewal of the session's next
+    connection, and this node would then own the key and remove it."""
+    if entry.client.closed:
+        writes = (one for one in entry.call.arguments if isinstance(one, Write))
+        if any(one.renew for one in writes) and entry.call.numbering is None:
+            return WITHDRAWN
+    return entry.data
 
 
 def _wants_majority(client: Session) -> bool:

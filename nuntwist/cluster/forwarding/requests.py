@@ -23,6 +23,9 @@ REQUEST_ITEMS: Final = 512
 """Calls in one request, at most: some milliseconds of the primary's time."""
 REQUEST_BYTES: Final = 256 << 10
 """Bytes of calls in one request, at most; a longer call is sent alone."""
+WITHDRAWN: Final = msgpack.encode(None)
+"""Takes the place of a call that must not run any more. The primary refuses it, and the results of
+the other calls keep their positions."""
 
 
 class ClientIdentity(Struct, frozen=True, array_like=True, gc=False):

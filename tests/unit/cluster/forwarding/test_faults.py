@@ -366,3 +366,26 @@ def test_every_increment_counts_once_or_is_known_not_to(seed: int, majority: boo
         if majority:
             # What a majority has stays; else what only the old primary had is gone with it.
             assert int(value or b"0") >= client.done
+
+
+@pytest.mark.parametrize("is_sent", [False, True], ids=["queued", "sent to the old primary"])
+def test_a_renewal_of_a_closed_connection_does_not_take_a_key_from_the_next_one(
+    three: MemorySet, is_sent: bool
+) -> None:
+    three.nodes[3].node.presence._address = b"node-3:3014"
+    old = three.nodes[3].page("d", "t", session="s" * 32)
+    old.call("set", key="here", value=1, ephemeral=True)
+    three.run(0.1)
+    forwarder(three, 3)._wait = 60.0
+    three.isolate(3)
+    three.run(0.0 if is_sent else 3.0)
+    assert old.call("set", key="here", value=1, ephemeral=True, renew=True) is None
+    old.close()
+    new = three.nodes[1].page("d", "t", session="s" * 32)
+    assert "version" in new.call("set", key="here", value=1, ephemeral=True, renew=True)
+    three.run(3.0)
+    until_current(three, 3)
+    three.run(1.0)
+    assert forwarder(three, 3).pending == 0
+    owners = three.nodes[1].node.catalogue.by_name[b"d"].lifetimes.by_owner
+    assert list(owners) == [new.protocol.client.owner]
