@@ -173,7 +173,7 @@ class Cluster:
     def _shorten_requests(self, node: SimulatedNode) -> None:
         """Let some nodes run only a few calls of each forwarded request, as a busy primary does.
         The other calls return to the backlogs of their sessions."""
-        if self.chance(f"requests {node.place} {node.lives}").random() < 0.5:
+        if self.plan.bursts and self.chance(f"requests {node.place} {node.lives}").random() < 0.5:
             services = (node.member if self.engine is None else node.shared).services
             limits = replace(node.limits, output_high_water=SHORT_RESULTS)
             services.forwarding._executor._limits = limits

@@ -50,6 +50,8 @@ class Plan:
     :ivar crowd: further pages, in rooms.
     :ivar visitors: pages whose rights come from rules, which an admin changes now and then.
     :ivar query_readers: clients of the JSON dialect that ask linearizable queries.
+    :ivar bursts: the share of a page's writes that begin a burst of pipelined increments. With any,
+        half of the nodes run only a few calls of each forwarded request, as a busy primary does.
     :ivar replay: the bytes of a log after which a snapshot is due; None for the usual limit. On an
         engine, a checkpoint is due after a quarter of that.
     """
@@ -63,6 +65,7 @@ class Plan:
     crowd: int = 0
     visitors: int = 0
     query_readers: int = 0
+    bursts: float = 0.0
     conflict_writers: int = 0
     arbiters: int = 0
     keys: int = 4
@@ -92,7 +95,7 @@ _DISK: Final = Plan(
     faults=(*USUAL_FAULTS, "disk-fails"),
 )
 _STARTS: Final = Plan(apart=(0.0, 1.5), start_faults=START_FAULTS, seconds=3.0)
-_PAGES: Final = Plan(writers=2, watchers=0, pages=4, query_readers=1, faults=PAGE_FAULTS)
+_PAGES: Final = Plan(writers=2, watchers=0, pages=4, faults=PAGE_FAULTS)
 _CROWD: Final = Plan(writers=1, watchers=0, pages=1, crowd=1_000, seconds=6.0, faults=CROWD_FAULTS)
 _ENGINE: Final = Plan(
     config=NodeConfig(write_concern="majority", oplog_url="memory://"),
@@ -135,6 +138,15 @@ PLANS: Final[Mapping[str, Plan]] = {
     # Clients of the JSON dialect; logs drop their beginning, or are cut.
     "pages": _PAGES,
     "pages-primary": _lazy(_PAGES),
+    # Pages pipeline their writes, and queries are linearizable, while the primary is often lost.
+    "bursts": replace(
+        _PAGES,
+        writers=1,
+        query_readers=1,
+        bursts=0.1,
+        faults=("depose", "crash-ahead"),
+        in_turn=True,
+    ),
     # Visitors under rules that change; the primary is often lost.
     "rules": Plan(
         writers=2,
@@ -181,6 +193,7 @@ PLANS: Final[Mapping[str, Plan]] = {
         writers=1,
         pages=2,
         query_readers=2,
+        bursts=0.05,
         seconds=6.0,
         faults=(*ENGINE_FAULTS, "lose-all-disks", "snapshot", "crash-in-sync"),
     ),
@@ -208,7 +221,7 @@ MIX: Final[Sequence[str]] = (
     *("full", "usual", "copies", "disk", "primary-disk"),
     *("members", "starts", "usual", "five", "starts-five", "arbiters", "restored"),
     *("pages", "pages-primary", "failovers", "rules"),
-    *("readers", "readers-starts"),
+    *("readers", "readers-starts", "bursts"),
 )
 """The plans that seeds use in turn."""
 ENGINE_MIX: Final[Sequence[str]] = (

@@ -9,7 +9,8 @@ from tests.simulation.run import Run
 
 
 def test_pages_resume_and_their_pictures_are_compared() -> None:
-    run = Run(1, replace(PLANS["pages"], seconds=4.0, watchers=1, conflict_writers=1, arbiters=1))
+    plan = replace(PLANS["pages"], seconds=4.0, watchers=1, conflict_writers=1, arbiters=1)
+    run = Run(1, replace(plan, query_readers=1))
     assert run.run().failure is None
     assert all(page.checked > 10 for page in run.pages)
     assert all(page.windows_checked > 10 for page in run.pages)

@@ -606,7 +606,11 @@ CASES: Final[list[tuple[Callable[[Patch], None], str, Plan]]] = [
     (overlook_the_last_of_a_window, "has a wrong window", PAGES),
     (keep_removed_keys_in_order, "keys are not in order", replace(QUIET, rest=3.0)),
     (answer_queries_locally, "got a stale answer", plan("slow", base="pages", query_readers=3)),
-    (take_calls_for_texts, "'Call' is not iterable", replace(PAGES_DEPOSED, pages=10, writers=0)),
+    (
+        take_calls_for_texts,
+        "'Call' is not iterable",
+        PLANS["bursts"],
+    ),
     (leave_a_timer, "delayed calls are left", QUIET),
     (number_a_repeated_write_anew, r"too often|after \d+ increments", replace(PAGES, pages=10)),
     (overlook_a_reset, "sees other values", plan("depose", base="pages-primary")),

@@ -20,7 +20,7 @@ from tests.simulation.run import Run, simulate
 pytestmark = pytest.mark.many_cases
 
 Patch = pytest.MonkeyPatch
-QUIET = replace(PLANS["rules"], faults=("drop",), seconds=4.0, writers=0)
+QUIET = replace(PLANS["rules"], faults=("drop",), seconds=4.0, writers=0, query_readers=0)
 DEPOSED = replace(QUIET, faults=("depose",), in_turn=True, seconds=10.0, rest=10.0)
 
 

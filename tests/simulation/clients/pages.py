@@ -86,7 +86,6 @@ class Page:
     writes_a_second = 10.0
     live_queries = 3
     slow_readers = 1
-    bursts = 0.05
 
     def __init__(self, cluster: Cluster, number: int) -> None:
         self.cluster, self.plan, self.number = cluster, cluster.plan, number
@@ -193,7 +192,7 @@ class Page:
             self._begin()
         elif self.is_writing:
             if len(self.session.writes) < 8:
-                is_burst = chance.random() < self.bursts
+                is_burst = self.plan.bursts > 0 and chance.random() < self.plan.bursts
                 (Page._increment_often if is_burst else chance.choice(self._kinds))(self)
             for disturb in (self._host.cut, self._host.read_slowly, self._watch_anew):
                 if chance.random() < 0.02:
@@ -335,7 +334,6 @@ class RoomPage(Page):
     shows_presence = False
     writes_a_second = 3.0
     live_queries = slow_readers = 0
-    bursts = 0.0
     _kinds = (Page._transact,)
 
     def _choose_keys(self) -> tuple[list[str], list[str]]:
