@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from collections import Counter
 from typing import ClassVar, Final
 
@@ -9,7 +10,18 @@ import pytest
 from msgspec import structs
 
 from nuntwist.links import entries as real
-from tests.simulation.sites.model import Entries, Entry, Seen, Site, Switch, join, ranked, shown
+from tests.simulation.sites.model import (
+    Entries,
+    Entry,
+    Seen,
+    Site,
+    Surroundings,
+    Switch,
+    join,
+    ranked,
+    shown,
+)
+from tests.simulation.sites.model_rounds import OrderedRun, OrderedSite, Round, Without
 from tests.simulation.sites.model_run import ModelRun, main
 
 pytestmark = pytest.mark.many_cases
@@ -46,6 +58,51 @@ def test_the_model_breaks_without_a_rule(switch: Switch) -> None:
     seed, failure = COUNTEREXAMPLES[switch]
     assert (ModelRun(seed, [switch]).run() or "").startswith(failure)
     assert ModelRun(seed).run() is None
+
+
+# -- rounds that resume, and send looked-up keys first ---------------------------------------------
+
+ROUND_COUNTEREXAMPLES: Final = {
+    Without.BOOKMARK: (0, "a line that keeps breaking makes no progress"),
+    Without.OLD_SEEN: (0, "a write is lost"),
+    Without.SEEN_CHECK: (1306, "a count came back"),
+    Without.EACH_PAGE: (69, "a value came early"),
+    Without.REMOVALS_FIRST: (561, "a value came early"),
+    Without.TOMBSTONES: (18, "a value came early"),
+}
+
+
+def test_the_model_of_rounds_holds() -> None:
+    assert [seed for seed in range(100) if OrderedRun(seed).run()] == []
+
+
+@pytest.mark.parametrize("rule", ROUND_COUNTEREXAMPLES, ids=lambda rule: rule.name.lower())
+def test_the_model_of_rounds_breaks_without_a_rule(rule: Without) -> None:
+    seed, failure = ROUND_COUNTEREXAMPLES[rule]
+    assert (OrderedRun(seed, rule).run() or "").startswith(failure)
+    assert OrderedRun(seed).run() is None
+
+
+@pytest.mark.parametrize("is_checked", [True, False])
+def test_a_round_does_not_resume_in_another_log_with_the_same_seen(is_checked: bool) -> None:
+    """Random histories hardly ever let a site regain all that it had lost, at other indexes."""
+    around = Surroundings(random.Random(0))
+    first, relay, last = (OrderedSite(name, around) for name in range(3))
+    relay.without = frozenset(() if is_checked else (Without.LOG_CHECK,))
+    first.write("a", 1)
+    list(Round(first, relay).steps())
+    list(Round(relay, last).steps())
+    length = len(relay.log)
+    first.write("c", 1)
+    first.write("e", 1)
+    list(Round(first, relay).steps())
+    next(Round(relay, last).steps())
+    relay.go_back(length)
+    for _ in range(5):
+        relay.write("a", 2)
+    list(Round(first, relay).steps())
+    list(Round(relay, last).steps())
+    assert bool(last.entries("e")) == is_checked
 
 
 # -- the real rules beside the model ---------------------------------------------------------------
