@@ -46,6 +46,7 @@ class Shape(bytes, Enum):
     CONFLICT = b"c"
     """A value, and other values that have lost against it."""
     REMOVED_COUNTER = b"r"
+    """The removal of a counter, or of a key that the rules look up."""
     NOTE = b"n"
     """Nothing but the number of a note."""
 

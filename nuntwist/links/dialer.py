@@ -21,6 +21,9 @@ LONGEST_DELAY: Final = 5.0
 """The bounds, in seconds, of the wait before the next attempt. It doubles each time."""
 LONGEST_AFTER_REFUSAL: Final = 60.0
 """The longest wait after a refusal, which only an admin of one of the sites can end."""
+STEADY_SECONDS: Final = 1.0
+"""After an exchange that has lasted so long, the wait is short again. On a line that keeps
+breaking, a long round needs many connections, and each wait is time that the round loses."""
 QUICK_ATTEMPTS: Final = 100
 """How often the wait stays short when the other site accepts the login but is not ready for the
 link. With workers or a load balancer, it is chance whether a connection reaches the primary."""
@@ -149,9 +152,10 @@ class Dialer:
         if self._has_stopped:
             return
         is_miss = exchange is not None and not self.status.is_connected and not reason.is_refusal
+        was_steady = exchange is not None and exchange.seconds_connected >= STEADY_SECONDS
         self.status.failed(str(reason))
         # Two connections that replace each other both work for a moment, and must still back off.
-        if self.status.successes > self._successes and not reason.is_refusal:
+        if (was_steady or self.status.successes > self._successes) and not reason.is_refusal:
             self._failures = self._misses = 0
         self._successes = self.status.successes
         longest = LONGEST_AFTER_REFUSAL if reason.is_refusal else LONGEST_DELAY

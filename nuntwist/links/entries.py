@@ -31,7 +31,7 @@ class Kind(IntEnum):
     SHARE = 1
     """The total of the increments of one origin."""
     REMOVAL = 2
-    """The removal of a counter. Other removals leave nothing."""
+    """The removal of a counter, or of a key that rules look up. Other removals leave nothing."""
 
 
 class Entry(Struct, frozen=True, array_like=True, gc=False):

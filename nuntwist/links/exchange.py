@@ -5,33 +5,33 @@ the pages that come. Both take one page a turn, so clients hardly wait for them.
 most ``WINDOW`` pieces on their way, so a slow line or a slow disk costs no memory.
 
 An exchange may end at any moment. The position and the seen of a round are logged only with its
-last page, so the next exchange repeats a round that was interrupted.
+last page, and a bookmark with each other page. The next exchange goes on from there.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Collection, Coroutine, Sequence
+from collections.abc import Callable, Collection, Coroutine
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
-from msgspec import msgpack
+from msgspec import msgpack, structs
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from nuntwist.archives.entries import printable
-from nuntwist.database.link_state import IDS_PREFIX, Seen
-from nuntwist.database.ranges import END, NEXT
-from nuntwist.engine.history import MOST_READ, History
+from nuntwist.database.link_state import Seen
+from nuntwist.database.ranges import NEXT
+from nuntwist.engine.history import History
 from nuntwist.engine.journal import Journal
 from nuntwist.engine.order_cache import OrderCache
 from nuntwist.engine.scheduler import Scheduler
 from nuntwist.errors import CommandError, StorageUnavailable
+from nuntwist.links import rounds
 from nuntwist.links.messages import (
     LONGEST_PAGE,
-    Finish,
     Hello,
     LinkEnded,
     Page,
@@ -44,12 +44,10 @@ from nuntwist.links.messages import (
     parse_frame,
     too_long,
 )
-from nuntwist.links.site import Peer, Site, Sites
+from nuntwist.links.site import Site, Sites
 from nuntwist.links.status import LinkStatus
+from nuntwist.links.transfers import SentPage
 
-PAGE_ROWS: Final = 100
-PAGE_BYTES: Final = 128 << 10
-"""Keys, and bytes of them and their values, after which a page ends: some milliseconds of work."""
 PIECE_BYTES: Final = 32 << 10
 """Bytes of a piece. A line of 16 kbit/s still carries one before it counts as silent."""
 WINDOW: Final = 16
@@ -113,17 +111,6 @@ def check_room(known: Collection[str], site: str) -> None:
         raise LinkEnded(why, is_refusal=True)
 
 
-class _ChangedKeys:
-    """Chooses from the log the keys that a round sends. A changed record stands for its key."""
-
-    exact: Final[dict[bytes, None]] = {}
-    prefixes: Final = (b"",)
-
-    def choose(self, keys: Sequence[bytes]) -> list[bytes]:
-        named = (key.removeprefix(IDS_PREFIX) for key in keys)
-        return list(dict.fromkeys(key for key in named if key[:1] != b"$"))
-
-
 class Exchange:
     """One connection of a link. It begins by sending hello.
 
@@ -141,12 +128,15 @@ class Exchange:
         self._call_later, self._seconds = parts.scheduler.call_later, parts.scheduler.seconds
         self._inbox: deque[tuple[str, bytes]] = deque()
         self._heard_at = self._seconds()
-        self._unacknowledged = 0
+        self._connected_at: float | None = None
+        # For each piece on its way, the id of the page that it completes, or an empty text.
+        self._unacknowledged: deque[str] = deque()
+        self._their_start: Start | None = None
         self._piece_bytes = PIECE_BYTES
         self._family = ""
         # The log index before the batch with the change that has ended a quiet time.
         self._quiet_until = 0
-        # What the other site has seen, by its last page.
+        # What the other site has seen, by its start or its last page.
         self._known: Seen = {}
         # The log entries after the first index, up to the second, repeat what the other site sent.
         self._copied = (0, 0)
@@ -154,6 +144,11 @@ class Exchange:
         # What the two flows are waiting for. Those that wait for news are woken by `_wake`.
         self._waits: dict[Deferred[Any], None] = {}
         self._sleepers: list[Deferred[None]] = []
+
+    @property
+    def seconds_connected(self) -> float:
+        """The time from the agreement of the two sites to the last frame of the other one."""
+        return 0.0 if self._connected_at is None else self._heard_at - self._connected_at
 
     def start(self) -> None:
         """Begin the exchange."""
@@ -170,7 +165,7 @@ class Exchange:
                 self.end(LinkEnded(printable(payload, 300).decode(), is_refusal=True), tell=False)
                 return
             if word == "ack" and self._unacknowledged:
-                self._unacknowledged -= 1
+                self.status.transfers.sent.pop(self._unacknowledged.popleft(), None)
             elif len(self._inbox) < WINDOW + 2 and len(payload) <= PIECE_BYTES:
                 self._inbox.append((word, payload))
             else:
@@ -274,8 +269,27 @@ class Exchange:
             raise malformed(f"{word[:20]!r} came in place of {expected[0]!r}")
         return word, payload
 
-    async def _greet(self) -> Position:
-        """Agree on the family, and return up to where the other site has the log of this one."""
+    async def _take_message(self, last: str) -> bytearray:
+        """Take the pieces of a message, and acknowledge all but the last one.
+
+        :param last: the word of the last piece.
+        """
+        data, words = bytearray(), ("piece", last, *["begin"] * (last == "end"))
+        while True:
+            word, payload = await self._take(*words)
+            if word == "begin":
+                data = self.status.transfers.receive(payload.decode("latin-1")[:16])
+            elif len(data) + len(payload) > LONGEST_PAGE:
+                self.status.transfers.receive("")
+                raise malformed(f"a page may have {LONGEST_PAGE} bytes")
+            else:
+                data += payload
+            if word == last:
+                return data
+            self._send(frame("ack"))
+
+    async def _greet(self) -> None:
+        """Agree on the family, and learn what the other site has of this one."""
         site, links, journal = self.site, self.site.links, self._journal
 
         def hello() -> Hello:
@@ -290,40 +304,34 @@ class Exchange:
         check_room(links.peers, theirs.site)
         self._piece_bytes = max(1, min(PIECE_BYTES, (theirs.limit - 100) * 3 // 4))
         site.set_family(self._family, links.is_open)
-        position = site.peer(theirs.site).position
-        site.set_peer(theirs.site, Peer(self._user, position))
+        peer = structs.replace(site.peer(theirs.site), user=self._user)
+        site.set_peer(theirs.site, peer)
         self.status.site = theirs.site
         await self._wait(journal.when_committed(journal.index))
-        self._send(frame("start", msgpack.encode(Start(self._family, position))))
-        start = decode((await self._take("start"))[1], Start)
+        partial = self.status.transfers.incoming, len(self.status.transfers.received)
+        mine = Start(self._family, peer.position, site.seen(), peer.bookmark, partial)
+        self._run(self._send_all(mine))
+        start = decode(await self._take_message("start"), Start)
         if start.family != self._family:
             raise LinkEnded("the other site has joined another family meanwhile")
         self.status.connected()
-        return start.position
+        self._their_start, self._known, self._connected_at = start, start.seen, self._seconds()
+        self._wake()
 
     async def _receive_all(self) -> None:
-        self._run(self._send_all(await self._greet()))
-        data, has_content = bytearray(), False
+        await self._greet()
         while True:
-            word, payload = await self._take("piece", "end")
-            data += payload
-            if len(data) > LONGEST_PAGE:
-                raise malformed(f"a page may have {LONGEST_PAGE} bytes")
-            if word == "end":
-                page, data = decode(data, Page), bytearray()
-                has_content = has_content or bool(page.rows or page.listed)
-                await self._merge(page, has_content)
-                await self._wait(self._journal.when_visible(self._journal.index))
-                if page.finish is not None:
-                    self._has_merged_round, has_content = True, False
-                    self._report()
+            data = await self._take_message("end")
+            self.status.transfers.receive("")
+            page = decode(data, Page)
+            await self._merge(page)
+            await self._wait(self._journal.when_visible(self._journal.index))
+            if page.finish is not None:
+                self._has_merged_round = True
+                self._report()
             self._send(frame("ack"))
 
-    async def _merge(self, page: Page, has_content: bool) -> None:
-        """Merge a page.
-
-        :param has_content: whether its round has had keys so far.
-        """
+    async def _merge(self, page: Page) -> None:
         site, self._known = self.site, page.seen
         await self._sleep()
         # A site that has seen nothing has removed nothing.
@@ -333,23 +341,31 @@ class Exchange:
         before = self._journal.index
         self._settle_family(page)
         is_copy = site.merge(page, page.rows, page.finish)
-        if page.finish is not None:
-            old, new = site.peer(self.status.site).position, page.finish.position
-            if has_content or new.index >= old.index + STRIDE:
-                site.set_peer(self.status.site, Peer(self._user, new))
+        self._store_progress(page)
         if is_copy:
             after, last = self._copied
             self._copied = (after if last == before else before, self._journal.index)
 
+    def _store_progress(self, page: Page) -> None:
+        """Log how far the other site has come, in the batch that has merged its page."""
+        name = self.status.site
+        old = self.site.peer(name)
+        if page.finish is not None:
+            new = page.finish.position
+            if page.rows or page.listed or old.bookmark or new.index >= old.position.index + STRIDE:
+                self.site.set_peer(name, structs.replace(old, position=new, bookmark=None))
+        elif page.bookmark is not None:
+            self.site.set_peer(name, structs.replace(old, bookmark=page.bookmark))
+
     async def _merge_unlisted(self, page: Page, low: bytes, high: bytes) -> None:
         """Merge as empty the keys in the range of a page that the other site does not hold."""
-        listed = {row.key for row in page.rows}
+        listed = {*page.others, *(row.key for row in page.rows)}
         while True:
             await self._until_writable()
             await self._until_sorted()
-            keys = self.site.keys_from(low, high, PAGE_ROWS)
+            keys = self.site.keys_from(low, high, rounds.PAGE_ROWS)
             self.site.merge(page, [Row(key) for key in keys if key not in listed])
-            if len(keys) < PAGE_ROWS:
+            if len(keys) < rounds.PAGE_ROWS:
                 return
             low = keys[-1] + NEXT
             await self._sleep()
@@ -364,14 +380,18 @@ class Exchange:
 
     # -- sending ---------------------------------------------------------------------------------
 
-    async def _send_all(self, position: Position) -> None:
+    async def _send_all(self, mine: Start) -> None:
         site, status = self.site, self.status
+        await self._send_pieces(msgpack.encode(mine), "start")
+        await self._until(lambda: self._their_start)
+        assert self._their_start is not None
+        position = await self._resume(self._their_start)
         while True:
             # The round begins in a turn of its own, when the last batch is complete.
             await self._sleep()
             status.round_began()
             site.on_change[status.changed] = None
-            position = await self._send_round(position)
+            position = await self._round().send(position)
             await self._until(lambda: not self._unacknowledged)
             status.round_confirmed()
             self._has_sent_round = True
@@ -399,60 +419,40 @@ class Exchange:
         epoch = self._journal.oplog.epoch_at(index)
         return Position() if epoch is None else Position(f"{epoch.origin:x}", index)
 
-    async def _send_round(self, since: Position) -> Position:
-        """Send the keys that have changed since a position, and return the new position."""
-        # Take seen before the keys are read. Later it would claim writes that the round lacks.
-        seen, until = self.site.seen(), self._journal.index
-        await self._wait(self._journal.when_visible(until))
-        finish = Finish(self._position(until), seen)
-        is_known = 0 < since.index <= until and self._position(since.index) == since
-        # To read much of the log would cost more than to list a small database.
-        is_near = until - since.index <= MOST_READ + 4 * self.site.database.key_count()
-        if not (is_known and is_near and await self._send_changed(since.index, until, finish)):
-            await self._send_all_keys(finish)
-        return finish.position
-
-    async def _send_changed(self, since: int, until: int, finish: Finish) -> bool:
-        """Send a round of changed keys; return False if the log does not tell all of them."""
-        # To send the other site its own keys back would change nothing there.
+    def _skip_copies(self, index: int) -> int:
         after, last = self._copied
-        since = last if after <= since < last else since
-        steps = self._parts.history.changes_since(self.site.database, _ChangedKeys(), since, until)
-        keys: list[bytes] = []
-        is_last = False
-        while not is_last:
-            try:
-                step = next(steps)
-            except StopIteration as stop:
-                if not stop.value:
-                    return False
-                is_last = True
-            else:
-                keys = list(dict.fromkeys([*keys, *step]))
-                if not step:
-                    await self._sleep()
-            while is_last or len(keys) > PAGE_ROWS:
-                page = self.site.page(keys[:PAGE_ROWS], self._known, PAGE_BYTES)
-                del keys[: len(page.rows)]
-                page.finish = finish if is_last and not keys else None
-                await self._send_page(page)
-                if page.finish is not None:
-                    break
-        return True
+        return last if after <= index < last else index
 
-    async def _send_all_keys(self, finish: Finish) -> None:
-        low = b""
-        while low != END:
-            await self._until_sorted()
-            keys = self.site.keys_from(low, END, PAGE_ROWS)
-            page = self.site.page(keys, self._known, PAGE_BYTES)
-            is_last = len(page.rows) == len(keys) < PAGE_ROWS
-            high = END if is_last else page.rows[-1].key + NEXT
-            page.listed, page.finish, low = (low, high), finish if is_last else None, high
-            await self._send_page(page)
+    def _round(self) -> rounds.Round:
+        outlet = rounds.Outlet(
+            self._position,
+            self._skip_copies,
+            lambda: self._known,
+            self._sleep,
+            lambda index: self._wait(self._journal.when_visible(index)),
+            self._until_sorted,
+            self._send_page,
+        )
+        return rounds.Round(self.site, self._journal, self._parts.history, outlet)
+
+    async def _resume(self, theirs: Start) -> Position:
+        """Complete the page and the round that the last exchange has left unfinished.
+
+        :return: the position from which the next round begins.
+        """
+        position, bookmark, transfers = theirs.position, theirs.bookmark, self.status.transfers
+        page_id, received = theirs.partial
+        page, transfers.sent = transfers.sent.get(page_id), {}
+        if page is not None and received < len(page.data):
+            await self._send_kept(page_id, page, received)
+            position, bookmark = page.finish.position if page.finish else position, page.bookmark
+        if bookmark is None:
+            return position
+        await self._sleep()
+        return await self._round().resume(bookmark) or position
 
     async def _send_page(self, page: Page) -> None:
-        data, size = msgpack.encode(page), self._piece_bytes
+        data = msgpack.encode(page)
         if len(data) > LONGEST_PAGE:
             raise too_long(page.rows[-1].key)
         self._settle_family(page)
@@ -460,10 +460,35 @@ class Exchange:
         # increment would count twice if the first one returned from another site.
         journal, index = self._journal, self._journal.index
         await self._wait(journal.when(lambda: index <= min(journal.visible, journal.committed)))
-        for start in range(0, len(data), size):
-            await self._until(lambda: self._unacknowledged < WINDOW)
-            self._unacknowledged += 1
-            word = "piece" if start + size < len(data) else "end"
-            self._send(frame(word, data[start : start + size]))
+        if len(data) <= self._piece_bytes:
+            await self._send_pieces(data, "end")
+        else:
+            kept = SentPage(data, page.bookmark, page.finish)
+            await self._send_kept(self._parts.sites.new_id(), kept, 0)
         if page.finish is None:
             await self._sleep()
+
+    async def _send_kept(self, page_id: str, page: SentPage, first: int) -> None:
+        """Send a page from one of its bytes on, and keep it until it is acknowledged."""
+        self.status.transfers.sent[page_id] = page
+        await self._send_piece("begin", page_id.encode())
+        await self._send_pieces(page.data[first:], "end", page_id)
+
+    async def _send_pieces(self, data: bytes, last: str, page_id: str = "") -> None:
+        """Send a message.
+
+        :param last: the word of its last piece.
+        """
+        size = self._piece_bytes
+        final = (len(data) - 1) // size * size
+        for start in range(0, final, size):
+            await self._send_piece("piece", data[start : start + size])
+        if last == "start":
+            self._send(frame(last, data[final:]))
+        else:
+            await self._send_piece(last, data[final:], page_id)
+
+    async def _send_piece(self, word: str, payload: bytes, completed: str = "") -> None:
+        await self._until(lambda: len(self._unacknowledged) < WINDOW)
+        self._unacknowledged.append(completed)
+        self._send(frame(word, payload))

@@ -6,9 +6,10 @@ method ``link``, and gets each as an ``event``.
 =========== =======================================================================================
 ``hello``   a :class:`Hello`; the site that has dialled goes first
 ``start``   a :class:`Start`; the other site then begins its rounds
-``piece``   a part of a :class:`Page`, because a page may be longer than a message may be
+``begin``   the id of a :class:`Page` of several pieces; those that the receiver has are left out
+``piece``   a part of a page or a start, because these may be longer than a message may be
 ``end``     the last part of a page
-``ack``     a piece was taken; for the last one, its page is merged and in the log
+``ack``     a ``begin`` or a piece was taken; after an ``end``, its page is merged and in the log
 ``refused`` why the sender ends the exchange, as text
 =========== =======================================================================================
 
@@ -31,6 +32,8 @@ VERSION: Final = 2
 """Of all messages. ``tests/unit/test_message_shapes.py`` pins their shapes."""
 MOST_ROWS: Final = 1_000
 """Keys of a page."""
+MOST_PASSES: Final = 4
+"""Passes of a round."""
 MOST_ENTRIES: Final = 100_000
 """Entries and origins of a page together."""
 LONGEST_PAGE: Final = 32 << 20
@@ -88,11 +91,45 @@ class Position(Struct, frozen=True, array_like=True):
     index: Count = 0
 
 
+class Cursor(Struct, frozen=True, array_like=True):
+    """How far a pass of a round has come.
+
+    :ivar until: the position up to which the pass sends changes.
+    :ivar index: the log index up to which it has sent them; 0 if the pass lists all its keys.
+    :ivar key: the next key, in the listing or in the block of the log that follows ``index``. It is
+        ``END`` when the pass is complete.
+    """
+
+    until: Position
+    index: Count = 0
+    key: bytes = b""
+
+
+class Bookmark(Struct, array_like=True):
+    """Where an unfinished round goes on. The receiver only stores it, and returns it.
+
+    :ivar passes: the digest of the passes, of which each has a cursor.
+    :ivar seen: what the sender had seen when the round began.
+    """
+
+    passes: Origin
+    seen: dict[Origin, Count]
+    cursors: Annotated[list[Cursor], Meta(max_length=MOST_PASSES)]
+
+
 class Start(Struct):
-    """The family that the sender has agreed on, and up to where it has the log of the other."""
+    """The family that the sender has agreed on, and what it has of the other site.
+
+    :ivar position: up to which it has the log of the other site.
+    :ivar bookmark: of the last page that it has merged, unless that page has ended a round.
+    :ivar partial: the id of a page of which it has only the beginning, and the bytes that it has.
+    """
 
     family: Origin
     position: Position
+    seen: dict[Origin, Count] = {}
+    bookmark: Bookmark | None = None
+    partial: tuple[str, Count] = ("", 0)
 
 
 class Row(Struct, array_like=True, gc=False):
@@ -119,7 +156,8 @@ class Page(Struct, omit_defaults=True):
     :ivar seen: what the site had seen at that moment.
     :ivar listed: in a full round, the range in which the site holds no other keys. The first bound
         belongs to it, and the second does not.
-    :ivar finish: is given in the last page of a round.
+    :ivar finish: is given in the last page of a round, and ``bookmark`` in all others.
+    :ivar others: the keys of the listed range that the site holds too, and sends in another pass.
     """
 
     seen: dict[Origin, Count]
@@ -127,6 +165,8 @@ class Page(Struct, omit_defaults=True):
     notes: Annotated[list[dict[Origin, Count]], Meta(max_length=MOST_ROWS)] = []
     listed: tuple[bytes, bytes] | None = None
     finish: Finish | None = None
+    bookmark: Bookmark | None = None
+    others: Annotated[list[bytes], Meta(max_length=MOST_ROWS)] = []
 
 
 def frame(word: str, payload: bytes = b"") -> str:
@@ -179,6 +219,7 @@ def _check_ids(*ids: str) -> None:
 
 def _check_page(page: Page) -> None:
     contexts = [page.seen, *page.notes, page.finish.seen if page.finish else {}]
+    contexts += [page.bookmark.seen] if page.bookmark else []
     entries = [entry for row in page.rows for entry in row.entries]
     # The receiver joins each note with the seen of the page, so that counts once for each note.
     origins = sum(map(len, contexts)) + len(page.notes) * len(page.seen)

@@ -140,6 +140,8 @@ class Links:
         for name in sorted(links.peers.keys() - linked.callers.keys()):
             linked.callers[name] = self._status(database, name, site.peer(name).user)
         now = self.parts.scheduler.seconds()
+        for status in (*linked.callers.values(), *(one.status for one in linked.dialers.values())):
+            status.transfers.review(now, status.is_connected)
         if database not in self._busy and now >= linked.horizon_due:
             linked.horizon_due = now + HORIZON_CHECK_SECONDS
             self._work(database, site.drop_removed_counters(self.wall()))
@@ -266,7 +268,7 @@ class Links:
     def _accept(self, client: Session, database: Database, text: str) -> None:
         site, mine = self.site_or_hello(database)
         word, payload = parse_frame(text)
-        if word in ("start", "piece", "end", "ack", "refused"):
+        if word in ("start", "begin", "piece", "end", "ack", "refused"):
             raise LinkEnded("the exchange has ended")
         if word != "hello":
             raise malformed("it is no frame of a link")

@@ -18,6 +18,7 @@ from typing import Final
 from msgspec import Struct, json, structs
 from twisted.logger import Logger
 
+from nuntwist.access.rules_file import rules_of
 from nuntwist.database.database import CONFLICT_PREFIX, Database
 from nuntwist.database.link_state import (
     FAMILY_KEY,
@@ -38,7 +39,17 @@ from nuntwist.engine.journal import Journal
 from nuntwist.engine.state_machine import StateMachine
 from nuntwist.links import entries as rules
 from nuntwist.links.entries import Entries, Entry, Kind
-from nuntwist.links.messages import LONGEST_PAGE, Finish, Page, Position, Row, malformed, too_long
+from nuntwist.links.messages import (
+    LONGEST_PAGE,
+    Bookmark,
+    Finish,
+    Page,
+    Position,
+    Row,
+    malformed,
+    too_long,
+)
+from nuntwist.links.passes import Passes
 from nuntwist.values import (
     IN_RESOLUTION,
     INDEX,
@@ -55,7 +66,7 @@ from nuntwist.values import (
 from nuntwist.values import Position as LogPosition
 
 HORIZON_SECONDS: Final = 30 * 86_400
-"""How long a removed counter is kept."""
+"""How long the removal of a counter, or of a key that the rules look up, is kept."""
 SHARED: Final = matched_by(b"*")
 """The keys that cross a link: all that do not begin with ``$``."""
 _MOST_EPHEMERAL: Final = 1_000
@@ -77,10 +88,12 @@ class Peer(Struct):
 
     :ivar user: as whom it logs in here; empty if this site dials.
     :ivar position: up to which its log was merged here.
+    :ivar bookmark: where its unfinished round goes on.
     """
 
     user: str = ""
     position: Position = Position()
+    bookmark: Bookmark | None = None
 
 
 _decode_record = json.Decoder(Record).decode
@@ -132,6 +145,14 @@ class Site:
         self._state, self._journal = state, journal
         self._last_write = 0
         self._last_note = 0
+        self._passes = Passes(None)
+
+    @property
+    def passes(self) -> Passes:
+        """The passes of a round, by the present rules of the database."""
+        if (present := rules_of(self.database)) is not self._passes.rules:
+            self._passes = Passes(present)
+        return self._passes
 
     def store(self, key: bytes, value: bytes | None) -> Op:
         """Set a hidden key, or remove it."""
@@ -177,7 +198,8 @@ class Site:
     def before_write(self, key: bytes, needs_record: bool) -> Record | None:
         """Prepare a local write, and return what :meth:`after_write` needs.
 
-        :param needs_record: whether the write is an increment, or makes the key ephemeral.
+        :param needs_record: whether the write is an increment, makes the key ephemeral, or removes
+            a key that the rules look up.
         :return: None if neither the old state of the key nor the new one needs a record.
         """
         if not self._last_write:
@@ -204,10 +226,14 @@ class Site:
             write = Entry(self.origin, op[INDEX], op[STAMP], value, expires, kind)
             if by is None or value is None:
                 entries = rules.after_write(held.entries, write)
+                # A site that never held the key must still pass this removal on, ahead of values.
+                if not entries and self.passes.is_looked_up(op[KEY]):
+                    entries = [write]
             else:
                 entries = rules.after_increment(held.entries, write, by)
             note = held.note if held.note in self.links.notes else 0
-            self._store_record(op[KEY], entries, note, is_plain=entries == [write])
+            is_plain = value is not None and entries == [write]
+            self._store_record(op[KEY], entries, note, is_plain)
         if op[KEY] in self.database.conflicts and not is_answer:
             # Only an increment leaves losers.
             self._offer(op[KEY], rules.ranked(entries)[1:])
@@ -241,6 +267,12 @@ class Site:
         valued = self.database.order.scan(clip(SHARED, low, high), limit)
         valueless = self.links.valueless.irange(low, high, (True, False))
         return [key for key, _ in islice(groupby(heapq.merge(valued, valueless)), limit)]
+
+    def has_value(self, key: bytes) -> bool:
+        """Whether a key exists for other sites. An ephemeral one does not."""
+        entry = self.database.find(key)
+        lifetime = self.database.lifetimes.of(entry)
+        return entry is not None and entry[VALUE] is not None and not (lifetime and lifetime.owner)
 
     def page(self, keys: Sequence[bytes], known: Seen, size: int) -> Page:
         """Make a page of the first of some keys; it has one of them at least.
@@ -376,7 +408,8 @@ class Site:
             yield None
 
     def drop_removed_counters(self, now: float) -> Iterator[None]:
-        """Forget the counters that were removed before the horizon. A step is one key.
+        """Forget the counters and the looked-up keys that were removed before the horizon. A step
+        is one key.
 
         :param now: wall time in seconds since 1970.
         """

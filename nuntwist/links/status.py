@@ -9,6 +9,7 @@ from twisted.logger import Logger
 
 from nuntwist.archives.entries import printable
 from nuntwist.counters import Counters
+from nuntwist.links.transfers import Transfers
 
 MOST_TOLD: Final = 20
 """Different problems of a link that are logged before it has worked again."""
@@ -29,6 +30,7 @@ class LinkStatus:
     :ivar last_contact: when the other site was last heard; None if not since this node leads.
     :ivar problem: why the last exchange or attempt has ended; None once the link works again.
     :ivar successes: how often the link has begun to work.
+    :ivar transfers: the unfinished pages, which outlast a connection.
     """
 
     def __init__(
@@ -40,6 +42,7 @@ class LinkStatus:
         self.last_contact: float | None = None
         self.problem: str | None = None
         self.successes = 0
+        self.transfers = Transfers()
         self._wall, self._counters = wall, counters
         # What was written before this node began to lead may be missing at the other site.
         self._unsent_since: float | None = wall()

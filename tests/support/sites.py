@@ -18,7 +18,9 @@ from nuntwist.files import MemoryFiles
 from nuntwist.oplog.log import FileOplog
 from nuntwist.snapshots.storage.disk import DiskStorage
 from nuntwist.testing import (
+    PASSWORD,
     UPGRADE,
+    USER,
     HeapClock,
     LineConnection,
     MemoryNode,
@@ -29,6 +31,8 @@ from nuntwist.testing import (
 
 DELAY = 0.001
 """Seconds that a message takes between two sites."""
+SEGMENT = 8_000
+"""Bytes that arrive together over a line with a limited rate."""
 
 
 class MemorySite:
@@ -75,6 +79,10 @@ class MemorySite:
             answer = self.admin.ask(command)
             assert answer.endswith("ok \n"), answer
 
+    def set_rules(self, text: str) -> None:
+        """Set the rules of the database."""
+        assert self.node.page("shop", PASSWORD, user=USER).call("set_rules", text=text) == {}
+
     def link(self, other: MemorySite, token: str = "secret") -> None:
         """Dial another site, and wait until both are quiet."""
         self.do(f"link-db shop ws://{other.name} peer {token}")
@@ -116,6 +124,7 @@ class World:
 
     :ivar down: the names of the sites that reach nobody.
     :ivar sent: the bytes of all messages so far.
+    :ivar rate: the bytes a second of each direction of a line; None for no limit.
     """
 
     def __init__(self) -> None:
@@ -124,6 +133,7 @@ class World:
         self.lines: list[Line] = []
         self.down: set[str] = set()
         self.sent = 0
+        self.rate: float | None = None
 
     def site(self, name: str, strategy: str = "none", **options: Any) -> MemorySite:
         """Start a site; the options are those of MemoryNode."""
@@ -160,6 +170,7 @@ class Line:
         self.core = Connection(settings, self, world.chance)
         self._protocol: Any = None
         self._buffer, self._is_open = b"", False
+        self._free_at: dict[Callable[[bytes], None], float] = {}
 
     def seconds(self) -> float:
         return self._clock.seconds()
@@ -175,7 +186,7 @@ class Line:
             return
         world.lines.append(self)
         transport: Any = MemoryTransport()
-        transport.write = lambda data: self._clock.callLater(DELAY, self._to_caller, data)
+        transport.write = lambda data: self._carry(self._to_caller, data)
         transport.writeSequence = lambda parts: transport.write(b"".join(parts))
         transport.lose = lambda: self._clock.callLater(DELAY, self.break_off)
         self._protocol = self.called.node.frames.buildProtocol(None)
@@ -183,7 +194,7 @@ class Line:
         self._clock.callLater(DELAY, self._to_called, UPGRADE % b"/v1/ws")
 
     def send(self, message: bytes) -> None:
-        self._clock.callLater(DELAY, self._to_called, client_frame(message))
+        self._carry(self._to_called, client_frame(message))
 
     def close(self, is_final: bool) -> None:
         self._is_open = False
@@ -199,6 +210,15 @@ class Line:
             self._world.lines.remove(self)
             protocol.connectionLost(Failure(ConnectionDone()))
             self.core.lost("it has closed the connection")
+
+    def _carry(self, deliver: Callable[[bytes], None], data: bytes) -> None:
+        rate, now = self._world.rate, self._clock.seconds()
+        size = SEGMENT if rate else max(1, len(data))
+        for start in range(0, len(data), size):
+            part = data[start : start + size]
+            due = max(now, self._free_at.get(deliver, now)) + (len(part) / rate if rate else 0.0)
+            self._free_at[deliver] = due
+            self._clock.call_at(due + DELAY, deliver, part)
 
     def _to_called(self, data: bytes) -> None:
         if self._protocol is not None:
@@ -218,4 +238,4 @@ class Line:
             if opcode == 1 and self.core.error is None:
                 self.core.received(payload)
             elif opcode == 9:
-                self._clock.callLater(DELAY, self._to_called, client_frame(payload, 10))
+                self._carry(self._to_called, client_frame(payload, 10))

@@ -523,7 +523,8 @@ class Writer:
             self._store(database, change)
             return
         by, is_ephemeral = _added(change), bool(change.lifetime[1])
-        held = site.before_write(change.key, needs_record=by is not None or is_ephemeral)
+        is_kept = change.value is None and site.passes.is_looked_up(change.key)
+        held = site.before_write(change.key, needs_record=by is not None or is_ephemeral or is_kept)
         is_answer = change.write is not None and change.write.source == "arbiter"
         site.after_write(self._store(database, change), held, by, is_answer)
 

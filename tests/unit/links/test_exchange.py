@@ -10,7 +10,7 @@ from msgspec import msgpack
 from nuntwist.database.limits import Limits
 from nuntwist.engine.history import BLOCK
 from nuntwist.errors import CommandError
-from nuntwist.links import exchange
+from nuntwist.links import exchange, rounds
 from nuntwist.links.entries import Entry, Kind
 from nuntwist.links.messages import (
     Finish,
@@ -286,7 +286,7 @@ def test_a_page_ends_before_it_has_too_many_notes() -> None:
     keys = [b"k%d" % number for number in range(110)]
     for index, key in enumerate(keys, 1):
         site.merge(Page(seen | {OTHER: index}), [Row(key, [Entry(OTHER, index, 1, b"v")])])
-    page = site.page(keys, {}, exchange.PAGE_BYTES)
+    page = site.page(keys, {}, rounds.PAGE_BYTES)
     assert decode(msgpack.encode(page), Page) == page
 
 

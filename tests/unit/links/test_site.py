@@ -9,7 +9,7 @@ import pytest
 
 from nuntwist.database.limits import Limits, Quota
 from nuntwist.files import MemoryFiles
-from nuntwist.links import exchange
+from nuntwist.links import rounds
 from nuntwist.links.site import HORIZON_SECONDS
 from nuntwist.server.node import Node
 from tests.support.backups import backup, restore
@@ -119,7 +119,7 @@ def test_increments_add_up_in_both_dialects() -> None:
 
 
 def test_plain_writes_and_removed_keys_leave_no_records(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(exchange, "PAGE_ROWS", 2)
+    monkeypatch.setattr(rounds, "PAGE_ROWS", 2)
     world, main, ship = pair()
     main.do(*(f"set k{number} v" for number in range(7)))
     world.run()

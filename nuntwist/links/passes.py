@@ -1,0 +1,92 @@
+"""Divides the keys of a database into the passes of a round, by what its rules look up.
+
+A key that a condition looks up with ``exists`` or ``not exists`` decides who may read other keys.
+So its change must reach another site no later than the values that were written after it. The
+looked-up keys have values too, so the changes that can end a right go first among them:
+
+1. the looked-up keys that were removed,
+2. the keys that ``not exists`` looks up,
+3. the keys that only ``exists`` looks up,
+4. all other keys.
+
+Each key belongs to exactly one of the last three passes, whatever its state. A removal therefore
+travels twice, which is cheap because it has no value. Without such conditions there is one pass.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Collection
+from hashlib import blake2b
+from itertools import takewhile
+from typing import NamedTuple
+
+from nuntwist.access.rules import Rules
+from nuntwist.access.templates import KeyForm
+from nuntwist.database.ranges import EVERYTHING, Ranges, range_of, union
+
+
+class Pass(NamedTuple):
+    """The keys of one pass.
+
+    :ivar ranges: hold all of its keys, and perhaps others.
+    :ivar takes: tells whether a key belongs to the pass.
+    :ivar only_removed: whether the pass leaves out the keys that exist.
+    """
+
+    ranges: Ranges
+    takes: Callable[[bytes], object]
+    only_removed: bool = False
+
+
+class Passes:
+    """The passes for some rules.
+
+    :ivar in_order: the passes, the most urgent one first.
+    :ivar digest: is the same for all rules that give the same passes.
+    """
+
+    def __init__(self, rules: Rules | None) -> None:
+        self.rules = rules
+        bans, rights = _forms(rules, "not exists"), _forms(rules, "exists")
+        self._is_ban, self._matches = _matcher(bans), _matcher(bans | rights)
+        self.digest = blake2b(_regex(bans) + b"\n" + _regex(rights), digest_size=8).hexdigest()
+        ahead = (
+            Pass(_ranges(bans | rights), self.is_looked_up, only_removed=True),
+            Pass(_ranges(bans), self._is_ban),
+            Pass(_ranges(rights), lambda key: self.is_looked_up(key) and not self._is_ban(key)),
+        )
+        others = Pass(EVERYTHING, lambda key: not self.is_looked_up(key))
+        self.in_order = [*(one for one in ahead if one.ranges), others]
+
+    def is_looked_up(self, key: bytes) -> bool:
+        """Whether a condition can look a key up."""
+        return self._matches(key) is not None
+
+
+def _forms(rules: Rules | None, kind: str) -> set[KeyForm]:
+    lists = (some for rule in (rules.keys if rules else ()) for some in rule.conditions.values())
+    terms = (term for some in lists for condition in some for term in condition.terms)
+    return {term.argument for term in terms if term.kind == kind}
+
+
+def _regex(forms: Collection[KeyForm]) -> bytes:
+    def segment(part: bytes | int) -> bytes:
+        if isinstance(part, int):
+            return b"[^/]*"
+        return b".*" if part == b"*" else re.escape(part)
+
+    return b"|".join(sorted({b"/".join(map(segment, form.parts)) for form in forms})) or b"(?!)"
+
+
+def _matcher(forms: Collection[KeyForm]) -> Callable[[bytes], object]:
+    return re.compile(_regex(forms), re.DOTALL).fullmatch
+
+
+def _ranges(forms: Collection[KeyForm]) -> Ranges:
+    def pattern(form: KeyForm) -> bytes:
+        fixed = list(takewhile(lambda part: isinstance(part, bytes), form.parts))
+        words = [part for part in fixed if isinstance(part, bytes)]
+        return b"/".join(words if len(fixed) == len(form.parts) else [*words, b"*"])
+
+    return union(range_of(pattern(form)) for form in forms)
