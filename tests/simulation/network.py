@@ -31,6 +31,8 @@ USUAL: Final = (0.0002, 0.002)
 """The minimum and maximum delay of bytes, in seconds."""
 BROKEN: Final = (0.0, 0.02)
 """The minimum and maximum duration of connections between unreliable places, in seconds."""
+SEGMENT: Final = 1_400
+"""Bytes that arrive together over a connection with a limited rate."""
 
 _END: Final = None
 """The end of a connection, in the queue of bytes."""
@@ -120,6 +122,7 @@ class Network:
     :ivar ends: the open sides of all connections.
     :ivar cut: pairs of places; no data gets from the first to the second.
     :ivar delays: the minimum and maximum delay for some pairs of places, if not the usual one.
+    :ivar rates: the bytes a second of each connection between some pairs of places.
     :ivar unreliable: pairs of places between which new connections fail or are soon lost.
     """
 
@@ -129,6 +132,7 @@ class Network:
         self.clock = clock
         self.cut: set[tuple[int, int]] = set()
         self.delays: dict[tuple[int, int], tuple[float, float]] = {}
+        self.rates: dict[tuple[int, int], float] = {}
         self.unreliable: set[frozenset[int]] = set()
         self.usual = USUAL
         self._chance = chance
@@ -210,9 +214,16 @@ class Network:
 
     def send(self, end: SimulatedTransport, data: bytes | None) -> None:
         """Send data to the other side."""
+        rate = self.rates.get((end.place, end.other.place))
+        if rate and data and len(data) > SEGMENT:
+            for start in range(0, len(data), SEGMENT):
+                self.send(end, data[start : start + SEGMENT])
+            return
         due = self.clock.now + self._delay(end.place, end.other.place)
         if end.under_way:
             due = max(due, end.under_way[-1][0])
+        if rate:
+            due += len(data or b"") / rate
         end.under_way.append((due, data))
         self.clock.call_at(due, self._flow, end)
 
@@ -235,6 +246,7 @@ class Network:
     def heal(self) -> None:
         """End all faults, and deliver data that waits."""
         self.delays.clear()
+        self.rates.clear()
         self.unreliable.clear()
         self.restore_ways(set(self.cut))
 

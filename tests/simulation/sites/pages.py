@@ -88,6 +88,10 @@ class Page:
         """Whether it has no connection, or a request without an answer."""
         return self._core.status != "online" or any(self._core.requests)
 
+    def close(self) -> None:
+        """End its session."""
+        self._core.close()
+
     def write_at(self, times: Sequence[float]) -> None:
         """Write after each of some delays, in seconds, if there is a connection then."""
         for seconds in times:

@@ -4,6 +4,7 @@
         ──▶ wait until all links work and no log grows ──▶ compare the sites, and judge the writes
 
 In some runs the horizon of removed counters passes then, and the writes and faults begin again.
+In some, rules that look up keys follow (``rights``), or a line that keeps breaking (``bad_line``).
 The seed also chooses the shape of the links, the mix of writes and faults, and the sizes of pages.
 """
 
@@ -13,7 +14,7 @@ import gc
 import json
 import random
 import traceback
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from typing import Any, Final
 from unittest.mock import patch
@@ -23,17 +24,19 @@ from twisted.logger import LogLevel, formatEvent, globalLogPublisher
 from nuntwist.config import NodeConfig
 from nuntwist.database.database import Database
 from nuntwist.engine.history import MOST_READ
-from nuntwist.links import dialer, exchange
+from nuntwist.links import dialer, exchange, rounds
 from nuntwist.testing import PASSWORD, USER, HeapClock
 from tests.simulation.acknowledged_writes import Violation
 from tests.simulation.clients.client import DATABASE, OPERATOR, TOKEN, ask
 from tests.simulation.network import Network
 from tests.simulation.node import SimulatedNode
 from tests.simulation.run import Outcome
+from tests.simulation.sites import bad_line
 from tests.simulation.sites.faults import FAULTS, Faults
 from tests.simulation.sites.model_run import edges_of
 from tests.simulation.sites.observer import Observer, is_ephemeral, read, values_of
 from tests.simulation.sites.pages import SET_UNIT, Page, Workload
+from tests.simulation.sites.rights import Rights
 from tests.simulation.sites.site import Site, database_of
 from tests.simulation.sites.writes import check_outcome
 
@@ -46,6 +49,8 @@ REST: Final = 60.0
 """How long it may take afterwards until the sites are at rest, in seconds."""
 MOST_LOGGED: Final = 3_000
 """More log entries than this after the faults are taken for endless traffic."""
+WITH_RIGHTS, WITH_BAD_LINE = 0.4, 0.25
+"""The shares of the runs that end with these steps."""
 BEYOND_THE_HORIZON: Final = 31
 """Days after which removed counters are forgotten."""
 
@@ -127,7 +132,9 @@ class SitesRun:
         # The segments are so small that a snapshot lets most of the log go.
         stack.enter_context(patch("nuntwist.oplog.log.SEGMENTS", 500))
         for name, value in limits.items():
-            stack.enter_context(patch.object(exchange, name, value))
+            stack.enter_context(
+                patch.object(rounds if name == "PAGE_ROWS" else exchange, name, value)
+            )
         self._trace(f"limits {limits}")
 
     def _logged(self, event: Mapping[str, Any]) -> None:
@@ -149,6 +156,14 @@ class SitesRun:
             self._check_end()
         if not all(page.compared for page in self._pages):
             raise Violation("a page was never compared with its site")
+        while self._pages:
+            self._pages.pop().close()
+        if (chance := self._chance("rights")).random() < WITH_RIGHTS:
+            self._change_rights(chance)
+        if (chance := self._chance("bad line")).random() < WITH_BAD_LINE:
+            self._flush()
+            bad_line.BadLine(self._sites, chance.choice(self._edges), chance, self._trace).run()
+            self._check_same(bad_line.KEYS)
 
     # -- steps -------------------------------------------------------------------------------
 
@@ -188,8 +203,27 @@ class SitesRun:
         # A primary looks for old counters when it begins.
         faults = [*self._faults, *["crash"] * (4 if days else 0)]
         # In some runs a site gets a full round although it is hardly behind.
-        with patch.object(exchange, "MOST_READ", chance.choice((MOST_READ, MOST_READ, -100))):
+        with patch.object(rounds, "MOST_READ", chance.choice((MOST_READ, MOST_READ, -100))):
             Faults(self._sites, self._edges, chance, self._trace, days).run(faults, seconds)
+
+    def _change_rights(self, chance: random.Random) -> None:
+        rights = Rights(self._sites, chance, self._trace)
+        rights.start()
+        self._clock.advance(0.5)
+        self._flush()
+        rights.write_during(SECONDS, 30)
+        faults = [*self._faults, "cut", "cut", "isolate"]
+        with patch.object(rounds, "MOST_READ", chance.choice((MOST_READ, -10_000))):
+            Faults(self._sites, self._edges, chance, self._trace, self._days[-1]).run(
+                faults, SECONDS
+            )
+        self._check_same(rights.keys)
+
+    def _check_same(self, keys: Sequence[str]) -> None:
+        self._wait_for_rest()
+        for key in keys:
+            if len({self._database(site).value(key.encode()) for site in self._sites}) > 1:
+                raise Violation(f"the sites differ in {key}")
 
     def _wait_for_rest(self) -> None:
         """Wait until all links work, and no log grows although each link sends a round."""

@@ -1,7 +1,9 @@
 """Real sites agree under faults, and the simulation notices each rule that is taken out of them.
 
-The planted faults are those of :class:`tests.simulation.sites.model.Switch`. All but one are found
-by a seed. A change of the messages or their timing may need another seed, and
+The planted faults are those of :class:`tests.simulation.sites.model.Switch` and
+:class:`tests.simulation.sites.model_rounds.Without`. Most are found by a seed, and the others by a
+scenario here or in ``tests/unit/links``.
+A change of the messages or their timing may need another seed, and
 ``python -m tests.simulation.sites.test_sites FAULT`` looks for one.
 """
 
@@ -19,14 +21,19 @@ from msgspec import structs
 
 from nuntwist.database.database import Database
 from nuntwist.database.link_state import IDS_PREFIX, OWN_PREFIX, SEEN_PREFIX, LinkState, Seen
+from nuntwist.database.ranges import END
 from nuntwist.links import entries as rules
 from nuntwist.links.entries import Entries, Entry, Kind
 from nuntwist.links.exchange import Exchange
-from nuntwist.links.messages import Finish, Page, Position
+from nuntwist.links.messages import Bookmark, Cursor, Finish, Page, Position
+from nuntwist.links.passes import Passes
+from nuntwist.links.rounds import Round
 from nuntwist.links.site import Site, Sites
+from nuntwist.links.transfers import Transfers
 from nuntwist.values import INDEX, KEY, VALUE, Op
 from tests.simulation.__main__ import main
 from tests.simulation.run import prepare_campaign
+from tests.simulation.sites import rights
 from tests.simulation.sites.run import simulate_sites, sites_in_campaign
 from tests.support.sites import World
 
@@ -197,6 +204,58 @@ def torn_snapshot(patch: Patch) -> None:
     after_each_start(patch, claim_too_much)
 
 
+def no_bookmark(patch: Patch) -> None:
+    change_pages(patch, lambda exchange, page: structs.replace(page, bookmark=None))
+
+
+def no_partial_pages(patch: Patch) -> None:
+    patch.setattr(Transfers, "receive", lambda self, page_id: bytearray())
+
+
+def resume_with_later_seen(patch: Patch) -> None:
+    async def resume(self: Round, bookmark: Bookmark) -> Position | None:
+        return await usual(self, structs.replace(bookmark, seen=self._site.seen()))
+
+    usual = Round.resume
+    patch.setattr(Round, "resume", resume)
+
+
+def no_passes(patch: Patch) -> None:
+    patch.setattr(Site, "passes", Passes(None))
+
+
+def ahead_only_once(patch: Patch) -> None:
+    """Looked-up keys go ahead of a round, and again at its end, but not ahead of each page."""
+
+    async def send(self: Round, level: int, page: Page, after: Cursor) -> None:
+        is_middle = self in begun and level == self._last and after.key != END
+        skipping.update([self] * is_middle)
+        await usual_send(self, level, page, after)
+        skipping.discard(self)
+        begun.update([self] * (level == self._last))
+
+    async def catch_up(self: Round, level: int, index: int) -> None:
+        if self not in skipping:
+            await usual(self, level, index)
+
+    usual_send, usual, begun, skipping = Round._send, Round._catch_up, set[Round](), set[Round]()
+    patch.setattr(Round, "_send", send)
+    patch.setattr(Round, "_catch_up", catch_up)
+
+
+def removals_not_first(patch: Patch) -> None:
+    patch.setattr(Site, "has_value", lambda self, key: True)
+
+
+def no_tombstones(patch: Patch) -> None:
+    def store_record(self: Site, key: bytes, entries: Entries, *others: Any) -> Op:
+        kept = [one for one in entries if one.kind is not Kind.REMOVAL or one.cuts]
+        return usual(self, key, kept, *others)
+
+    usual = Site._store_record
+    patch.setattr(Site, "_store_record", store_record)
+
+
 CASES: Final[list[tuple[Callable[[Patch], None], int, str]]] = [
     (same_origin, 14, "it has seen writes that this site has not made"),
     (no_seen, 1, "a value came back"),
@@ -212,6 +271,12 @@ CASES: Final[list[tuple[Callable[[Patch], None], int, str]]] = [
     (early_horizon, 12, "a count came back"),
     (link_a_backup, 1, "a write is lost"),
     (torn_snapshot, 7, "a write is lost"),
+    (no_bookmark, 1, "makes no progress"),
+    (no_partial_pages, 1, "makes no progress"),
+    (resume_with_later_seen, 1, "a count came back"),
+    (no_passes, 1, "a value came early"),
+    (removals_not_first, 1, "a value came early"),
+    (ahead_only_once, 66, "a value came early"),
 ]
 """The fault, a seed that finds it, and what the simulation says."""
 
@@ -272,6 +337,34 @@ def test_a_relay_that_never_held_a_key_passes_its_removal_on(
     world.down.remove("last")
     world.run(6.0)
     assert ("k" in last.values()) == is_planted
+
+
+@pytest.mark.parametrize("is_planted", [False, True])
+def test_a_relay_that_never_held_a_right_passes_its_end_on_with_the_values(
+    is_planted: bool, monkeypatch: Patch
+) -> None:
+    """A seed hardly ever keeps each of three links down at the right time."""
+    if is_planted:
+        no_tombstones(monkeypatch)
+    world = World()
+    first, relay, last = world.site("first"), world.site("relay"), world.site("last")
+    for caller, called in ((relay, first), (last, first), (last, relay)):
+        caller.link(called)
+        caller.set_rules(rights.RULES)
+    first.set_rules(rights.RULES)
+    member, document = f"{rights.MEMBER}ann", f"{rights.DOCUMENT}1"
+    world.cut(relay)
+    first.do(f"set {member} 1")
+    world.run()
+    world.cut(last)
+    first.do(f"remove {member}", f"set {document} 1")
+    world.down.remove("relay")
+    world.run(6.0)
+    world.cut(first)
+    world.down.remove("last")
+    while document not in last.values():
+        world.run(0.0001)
+    assert (member in last.values()) == is_planted
 
 
 def test_a_check_from_before_a_full_sync_raises_no_alarm() -> None:

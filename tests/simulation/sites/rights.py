@@ -1,0 +1,176 @@
+"""Rules that look up keys: no site may show a value before the rights that its writer had changed.
+
+All keys share a prefix, and the documents sort first, so the order of names gives no protection. A
+key is set once and removed once at most, because a right that is granted again is not covered.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from nuntwist.access.rules_file import stored_form, text_of
+from nuntwist.calls import requests
+from nuntwist.calls.results import Written
+from nuntwist.client.requests import Kind, Request
+from nuntwist.client.values import encode
+from nuntwist.database.database import RULES_KEY, Database
+from nuntwist.values import Epoch
+from tests.simulation.acknowledged_writes import Violation
+from tests.simulation.clients.host import Host
+from tests.simulation.node import SimulatedNode
+from tests.simulation.sites.site import Site, database_of, is_leading
+
+RULES: Final = """
+[keys."org/{org}/articles/{id}"]
+list = "exists org/{org}/members/{me} and not exists org/{org}/kicked/{me}"
+[keys."org/{org}/cards/{id}"]
+read = "exists org/{org}/members/{me} and exists org/{org}/cards/{id}"
+"""
+DOCUMENT, CARD, BAN, MEMBER = (
+    f"org/1/{one}/" for one in ("articles", "cards", "kicked", "members")
+)
+FIRST_PLACE: Final = 200
+"""The place of the first client in the network."""
+
+
+class Change(NamedTuple):
+    """A write of a looked-up key, and its place in the log of its site."""
+
+    key: str
+    is_removal: bool
+    epoch: Epoch
+    at: int
+
+
+class Rights:
+    """Writes members, bans and documents at all sites, and checks each primary after each step.
+
+    :ivar keys: all that were written.
+    """
+
+    def __init__(
+        self, sites: Sequence[Site], chance: random.Random, trace: Callable[[str], None]
+    ) -> None:
+        self._sites, self._chance, self._trace = sites, chance, trace
+        self._hosts = [Host(s, FIRST_PLACE + s.number, chance, "", lambda _: None) for s in sites]
+        self.keys: list[str] = []
+        self._changes: dict[Site, list[Change]] = {site: [] for site in sites}
+        # For each value, the changes that must have taken effect wherever it is shown.
+        self._earlier: dict[str, list[Change]] = {}
+        self._removed: set[str] = set()
+        self._set_twice: set[str] = set()
+        self._checked: dict[SimulatedNode, tuple[Epoch, int]] = {}
+
+    def start(self) -> None:
+        """Add the rules to those of each site, and connect the clients."""
+        for site, host in zip(self._sites, self._hosts, strict=True):
+            primary = site.primary()
+            assert primary is not None
+            primary.process.run(_add_rules, primary)
+            site.on_start = _both(site.on_start, partial(self._observe, site))
+            site.on_step = _both(site.on_step, self._check)
+            for node in site.nodes:
+                self._observe(site, node)
+            host.core.start()
+
+    def write_during(self, seconds: float, count: int) -> None:
+        """Make some bursts of writes at random times. One site makes most of them."""
+        busy = self._chance.choice(self._sites)
+        for _ in range(count):
+            site = self._chance.choice((busy, busy, self._chance.choice(self._sites)))
+            site.network.clock.callLater(self._chance.uniform(0.0, seconds), self._burst, site)
+
+    def _burst(self, site: Site) -> None:
+        host, primary, chance = self._hosts[site.number], site.primary(), self._chance
+        if host.core.status != "online" or primary is None:
+            return
+        database = database_of(primary)
+        members = [key for key in self.keys if key.startswith(MEMBER) and _has(database, key)]
+        writes: list[tuple[str, dict[str, Any]]] = []
+        if members and chance.random() < 0.5:
+            writes.append(("remove", {"key": chance.choice(members)}))
+        kinds = [] if writes else [chance.choice((MEMBER, MEMBER, BAN))]
+        for kind in kinds + chance.choices((DOCUMENT, DOCUMENT, CARD), k=chance.randrange(4)):
+            self.keys.append(f"{kind}{len(self.keys)}")
+            writes.append(("set", {"key": self.keys[-1], "value": encode(1)}))
+        for method, params in writes:
+            host.core.submit(Request(method, params, Kind.UNNUMBERED, lambda outcome: None))
+
+    def _observe(self, site: Site, node: SimulatedNode) -> None:
+        writer: Any = node.node.writer
+        writer.write = partial(self._write, site, node, writer.write)
+
+    def _write(
+        self,
+        site: Site,
+        node: SimulatedNode,
+        usual: Callable[..., object],
+        author: object,
+        database: Database,
+        asked: Sequence[requests.Write],
+    ) -> object:
+        key, journal = asked[0].key.decode(), node.node.journal
+        had, outcome = _has(database, key), usual(author, database, asked)
+        if not (key.startswith("org/") and isinstance(outcome, Written)):
+            return outcome
+        self._trace(f"node {node.place} writes {asked[0].kind} {key}")
+        is_removal = asked[0].kind == "remove"
+        if is_removal:
+            self._removed.add(key)
+        elif key in self._earlier:
+            # A secondary sends a write again that a failover has lost.
+            self._set_twice.add(key)
+        else:
+            changes = self._changes[site]
+            self._earlier[key] = [one for one in changes if _is_due(key, one, node)]
+        if not key.startswith(DOCUMENT) and (had or not is_removal):
+            self._changes[site].append(Change(key, is_removal, journal.epoch, journal.index))
+        return outcome
+
+    def _check(self, node: SimulatedNode) -> None:
+        journal = node.node.journal
+        if not is_leading(node) or self._checked.get(node) == (journal.epoch, journal.index):
+            return
+        self._checked[node] = journal.epoch, journal.index
+        database = database_of(node)
+        shown = {key for key in self.keys if _has(database, key)}
+        for key in sorted(shown - self._set_twice):
+            for one in self._earlier[key]:
+                if one.is_removal:
+                    is_missing = one.key in shown and one.key not in self._set_twice
+                else:
+                    is_missing = one.key not in shown and one.key not in self._removed
+                if is_missing:
+                    raise Violation(f"a value came early: node {node.place} has {key}, not {one}")
+
+
+def _is_due(key: str, change: Change, node: SimulatedNode) -> bool:
+    """Whether a change must take effect before a key that a node writes now."""
+    journal = node.node.journal
+    is_there = change.at <= journal.index and journal.oplog.epoch_at(change.at) == change.epoch
+    is_ban = change.key.startswith(BAN) and not key.startswith(BAN)
+    is_ahead = key.startswith(DOCUMENT) or change.is_removal or is_ban
+    return is_ahead and (is_there or change.epoch == journal.epoch)
+
+
+def _has(database: Database | None, key: str) -> bool:
+    return database is not None and database.value(key.encode()) is not None
+
+
+def _add_rules(primary: SimulatedNode) -> None:
+    database = database_of(primary)
+    assert database is not None
+    site = primary.node.links.parts.sites.of(database)
+    assert site is not None
+    site.store(RULES_KEY, stored_form((text_of(database) or "") + RULES))
+
+
+def _both(*calls: Callable[[SimulatedNode], None]) -> Callable[[SimulatedNode], None]:
+    def call_all(node: SimulatedNode) -> None:
+        for call in calls:
+            call(node)
+
+    return call_all
