@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
-from itertools import cycle
 from typing import Any, Final, TypeAlias
 
 from twisted.internet.defer import Deferred
@@ -21,9 +21,9 @@ LONGEST_DELAY: Final = 5.0
 """The bounds, in seconds, of the wait before the next attempt. It doubles each time."""
 LONGEST_AFTER_REFUSAL: Final = 60.0
 """The longest wait after a refusal, which only an admin of one of the sites can end."""
-STEADY_SECONDS: Final = 1.0
-"""After an exchange that has lasted so long, the wait is short again. On a line that keeps
-breaking, a long round needs many connections, and each wait is time that the round loses."""
+STEADY_SECONDS: Final = 0.25
+"""After an exchange that has carried frames for so long, the same URL is tried first, after a short
+wait. On a line that keeps breaking, a long round needs many connections, and loses each wait."""
 QUICK_ATTEMPTS: Final = 100
 """How often the wait stays short when the other site accepts the login but is not ready for the
 link. With workers or a load balancer, it is chance whether a connection reaches the primary."""
@@ -65,8 +65,7 @@ class Dialer:
         self.site, self.status, self.stored = site, status, stored
         self.exchange: Exchange | None = None
         self._parts, self._dial = parts, dial
-        self._urls = status.name.split(",")
-        self._next_url = cycle(self._urls)
+        self._urls = deque(status.name.split(","))
         self._token = ""
         self._connection: Connection | None = None
         self._timer: IDelayedCall | None = None
@@ -91,7 +90,7 @@ class Dialer:
     def _connect(self) -> None:
         # This class decides when to try again, so each attempt has a client of its own.
         settings = Settings(
-            next(self._next_url),
+            self._urls[0],
             self.site.database.name.decode(),
             self._token,
             self.status.user,
@@ -153,6 +152,7 @@ class Dialer:
             return
         is_miss = exchange is not None and not self.status.is_connected and not reason.is_refusal
         was_steady = exchange is not None and exchange.seconds_connected >= STEADY_SECONDS
+        self._urls.rotate(0 if was_steady else -1)
         self.status.failed(str(reason))
         # Two connections that replace each other both work for a moment, and must still back off.
         if (was_steady or self.status.successes > self._successes) and not reason.is_refusal:

@@ -129,6 +129,20 @@ def test_a_restart_costs_only_the_value_that_was_on_its_way(name: str) -> None:
     assert (done, ship.values()) == (6, main.values())
 
 
+def test_a_link_that_breaks_in_a_long_round_returns_at_once_to_the_same_url() -> None:
+    world = World()
+    main, ship = world.site("main"), world.site("ship")
+    fill(main, "k", 1_000, 1_000)
+    world.rate = SLOW
+    ship.do("link-db shop ws://one,ws://two,ws://main peer secret")
+    world.run(1.0)
+    for _ in range(8):
+        world.break_lines(ship)
+        world.run(0.15)
+        assert [line.called for line in world.lines] == [main]
+        world.run(0.75)
+
+
 def test_unfinished_pages_are_freed_when_the_link_stays_down() -> None:
     world, main, ship = pair()
     world.rate = SLOW
