@@ -189,13 +189,30 @@ def with_members(
 def recounted(rule: KeyRule, database: Database, key: bytes) -> bytes | None:
     """Return the value of a key with its present counts; None if it has them, or is no object."""
     text = database.value(key)
-    value = None if text is None else parsed(text)
-    if text is None or not isinstance(value, dict):
+    if text is None:
         return None
+    counted = with_counts(rule, database, key, text)
+    return None if counted is text else counted
+
+
+def with_counts(rule: KeyRule, database: Database, key: bytes, text: bytes) -> bytes:
+    """Return a text with the present counts of a key. A text that has them, or is no object, is
+    returned itself."""
+    value = parsed(text)
+    if not isinstance(value, dict):
+        return text
     counts = _counts(rule, database, key)
     if all(type(value.get(name)) is int and value[name] == n for name, n in counts.items()):
-        return None
+        return text
     return json.encode({**_members(text), **counts})
+
+
+def without_counts(rule: KeyRule, text: bytes) -> bytes:
+    """Return a text without its counted fields."""
+    members = _members(text) if isinstance(parsed(text), dict) else {}
+    if members.keys().isdisjoint(rule.counts):
+        return text
+    return json.encode({name: one for name, one in members.items() if name not in rule.counts})
 
 
 def _counts(rule: KeyRule, database: Database, key: bytes) -> dict[str, int]:

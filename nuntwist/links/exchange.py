@@ -30,6 +30,7 @@ from nuntwist.engine.order_cache import OrderCache
 from nuntwist.engine.scheduler import Scheduler
 from nuntwist.errors import CommandError, StorageUnavailable
 from nuntwist.links import rounds
+from nuntwist.links.counts import can_count
 from nuntwist.links.messages import (
     LONGEST_PAGE,
     Hello,
@@ -253,8 +254,9 @@ class Exchange:
         return self._journal.index - len(self._journal.ops)
 
     async def _until_writable(self) -> None:
-        while self._journal.refusal is not None:
+        while self._journal.refusal is not None or not can_count(self.site.database):
             await self._sleep(RETRY_SECONDS)
+            await self._until_sorted()
 
     async def _until_sorted(self) -> None:
         while (unsorted := self._parts.orders.when_sorted(self.site.database)) is not None:

@@ -16,7 +16,6 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 
 from nuntwist.access.policy import Action
-from nuntwist.access.rules_file import rules_of
 from nuntwist.calls.results import LinkFrame, LinkReport, LinksReport
 from nuntwist.counters import Counters
 from nuntwist.database.catalogue import Catalogue
@@ -45,10 +44,6 @@ REPLACED: Final = (
 )
 STOPPING: Final = "the node is stopping"
 NO_RIGHT: Final = "a link needs a user with the right s on all keys: set-permissions USER s *"
-HAS_COUNTS: Final = (
-    b"a database cannot have both links and rules with counts: each site would count only the keys"
-    b" that it has seen, and overwrite the counts of the others; use increment"
-)
 
 
 @dataclass(eq=False)
@@ -215,8 +210,6 @@ class Links:
             return site, Hello(site.links.site, site.links.family, site.links.is_open, limit)
         if database is self.catalogue.admin:
             raise CommandError(b"$admin cannot be linked")
-        if (rules := rules_of(database)) is not None and rules.counting:
-            raise CommandError(HAS_COUNTS, ErrorKind.CONFLICT)
         if database.links is not None:
             text = b"the database is still forgetting its old links: try again soon"
             raise CommandError(text, ErrorKind.UNAVAILABLE)

@@ -11,6 +11,7 @@ from __future__ import annotations
 import heapq
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from hashlib import blake2b
 from itertools import groupby, islice
 from typing import Final
@@ -37,6 +38,7 @@ from nuntwist.database.ranges import END, clip, matched_by
 from nuntwist.database.versions import version_of
 from nuntwist.engine.journal import Journal
 from nuntwist.engine.state_machine import StateMachine
+from nuntwist.links import counts
 from nuntwist.links import entries as rules
 from nuntwist.links.entries import Entries, Entry, Kind
 from nuntwist.links.messages import (
@@ -117,7 +119,8 @@ def record_of(database: Database, key: bytes) -> Record:
         return Record()
     assert database.links is not None
     origin, expires = database.links.origin_at(entry[INDEX]), lifetime.expires if lifetime else 0
-    return Record([Entry(origin, entry[INDEX], entry[STAMP], entry[VALUE], expires)])
+    value = counts.without_counts(database, key, entry[VALUE])
+    return Record([Entry(origin, entry[INDEX], entry[STAMP], value, expires)])
 
 
 def is_empty(database: Database) -> bool:
@@ -223,6 +226,7 @@ class Site:
                 return
             kind = Kind.REMOVAL if value is None else Kind.VALUE
             expires = lifetime.expires if lifetime and value is not None else 0
+            value = counts.without_counts(self.database, op[KEY], value)
             write = Entry(self.origin, op[INDEX], op[STAMP], value, expires, kind)
             if by is None or value is None:
                 entries = rules.after_write(held.entries, write)
@@ -240,6 +244,19 @@ class Site:
         self._last_write = op[INDEX]
         if self.on_change:
             self._changed()
+
+    def recount(self, key: bytes, value: bytes) -> None:
+        """Give a key a value with other counts. Its entries and its lifetime stay."""
+        database, old = self.database, self.database.find(key)
+        held, lifetime = record_of(database, key), database.lifetimes.of(old)
+        entry = self._state.change(database, SET, key, value, _next_version(old))
+        if lifetime is not None:
+            self._state.set_lifetime(database, entry, lifetime.expires, lifetime.owner)
+        # The id and the value of the winner no longer follow from the key, so a record must hold
+        # them. A record that has them already is not written again.
+        stored = database.value(IDS_PREFIX + key)
+        if held.entries and (stored is None or held != _decode_record(stored[1:])):
+            self._store_record(key, held.entries, held.note)
 
     def _store_record(self, key: bytes, entries: Entries, note: int, is_plain: bool = False) -> Op:
         """Store the record of a key whose value is stored already. That tells the rounds of it.
@@ -301,7 +318,7 @@ class Site:
     # -- merging ---------------------------------------------------------------------------------
 
     def merge(self, page: Page, rows: Sequence[Row], finish: Finish | None = None) -> bool:
-        """Merge keys of another site.
+        """Merge keys of another site. :func:`counts.can_count` must hold.
 
         :param page: gives what that site had seen of them.
         :param finish: ends the round in the same batch; most keys need no note then.
@@ -332,11 +349,15 @@ class Site:
             if kept != list(held.entries) or not rules.ids_of(row.entries) <= rules.ids_of(kept):
                 changes.append((row, held, kept))
         notes: dict[tuple[int, int], int] = {}
+        came_or_went = []
         for row, held, kept in changes:
             if (pair := (held.note, row.note)) not in notes:
                 context = rules.join(known_by_note[held.note], contexts[row.note])
                 notes[pair] = self._note(rules.beyond(context, after))
-            self._put(row.key, kept, notes[pair], _has_new_loser(held.entries, kept))
+            if self._put(row.key, kept, notes[pair], _has_new_loser(held.entries, kept)):
+                came_or_went.append(row.key)
+        for key, value in counts.recounted(self.database, came_or_went):
+            self.recount(key, value)
         news = rules.beyond(after, before)
         news.pop(self.origin, None)
         for origin, index in news.items():
@@ -353,11 +374,12 @@ class Site:
             self.store(NOTE_PREFIX + b"%d" % self._last_note, json.encode(note))
         return self._last_note if note else 0
 
-    def _put(self, key: bytes, entries: Entries, note: int, has_new_loser: bool) -> None:
+    def _put(self, key: bytes, entries: Entries, note: int, has_new_loser: bool) -> bool:
         """Give a key merged entries. Rules, validators and quotas have no say in that.
 
         :param has_new_loser: gives the key a new version even if its value stays, so that a write
             with the version of an earlier listing does not replace a value that it has not seen.
+        :return: whether the key has come or gone, which may change the counts of other keys.
         """
         database, state, shown = self.database, self._state, rules.shown(entries)
         old = database.find(key)
@@ -366,15 +388,21 @@ class Site:
         if shown is None:
             if value is not None and not owner:
                 state.set_lifetime(database, state.change(database, REMOVE, key), 0, b"")
-        elif shown != (value, expires) or owner or has_new_loser:
-            # A key that waits for an arbiter goes on waiting.
-            version = version_of(old)
-            version += version != IN_RESOLUTION
-            entry = state.change(database, SET, key, shown.value, version)
+        elif (
+            shown.expires != expires or owner or has_new_loser or not self._shows(key, shown.value)
+        ):
+            new, version = counts.with_counts(database, key, shown.value), _next_version(old)
+            entry = state.change(database, SET, key, new, version)
             state.set_lifetime(database, entry, shown.expires * (version >= 0), b"")
         self._store_record(key, entries, note)
         if database.strategy == b"arbiter":
             self._offer(key, rules.ranked(entries)[1:])
+        return (value is None) != (database.value(key) is None)
+
+    def _shows(self, key: bytes, value: bytes) -> bool:
+        """Whether a key has a value already, apart from its counts."""
+        bare = partial(counts.without_counts, self.database, key)
+        return bare(self.database.value(key)) == bare(value)
 
     def _offer(self, key: bytes, losers: Entries) -> None:
         """Offer the losers of a key to arbiters, and withdraw the offers of losers that are gone.
@@ -423,6 +451,12 @@ class Site:
                 self._last_write = self._store_record(key, (), note)[INDEX]
                 self._changed()
             yield None
+
+
+def _next_version(old: Op | None) -> int:
+    """Return the next version of a key. A key that waits for an arbiter goes on waiting."""
+    version = version_of(old)
+    return version + (version != IN_RESOLUTION)
 
 
 def _has_new_loser(held: Entries, kept: Entries) -> bool:

@@ -24,7 +24,6 @@ from nuntwist.engine.journal import Journal
 from nuntwist.engine.order_cache import OrderCache
 from nuntwist.engine.scheduler import Scheduler
 from nuntwist.errors import CommandError, Error, ErrorKind
-from nuntwist.links.service import HAS_COUNTS
 from nuntwist.operations.common import depends_on_all, selected
 from nuntwist.operations.writes.writer import Writer
 from nuntwist.sessions.session import Session
@@ -57,8 +56,7 @@ class RuleOperations:
         database = selected(client)
         if database is self.catalogue.admin:
             raise CommandError(b"$admin has no rules")
-        if rules_file.parse(text.decode()).counting and database.links is not None:
-            raise CommandError(HAS_COUNTS, ErrorKind.CONFLICT)
+        rules_file.parse(text.decode())
         stored = rules_file.stored_form(text.decode())
         # The same rules again, as with each deployment, do not disturb the visitors.
         if stored != database.value(RULES_KEY):

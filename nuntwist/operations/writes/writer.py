@@ -459,6 +459,9 @@ class Writer:
         rules, entry = rules_of(database), database.find(key)
         rule = rules and rules.of_key(key)
         if rule and (value := shapes.recounted(rule, database, key)) is not None:
+            if (site := self.sites.of(database)) is not None:
+                site.recount(key, value)
+                return
             # A key that waits for an arbiter goes on waiting.
             version = IN_RESOLUTION if version_of(entry) == IN_RESOLUTION else ANY_VERSION
             self.write(

@@ -10,7 +10,6 @@ from twisted.logger import LogEvent, LogLevel, capturedLogs, formatEvent
 
 from nuntwist.links import exchange
 from tests.support.backups import backup, restore
-from tests.support.rules import QA
 from tests.support.sites import MemorySite, World
 
 
@@ -115,18 +114,6 @@ def test_two_families_with_data_are_unrelated_but_empty_ones_join() -> None:
     f.link(d)
     assert "unrelated" in f.report()["links"][0]["problem"]
     assert f.values() == {"other": "1"}
-
-
-def test_links_and_counts_exclude_each_other() -> None:
-    world, main, ship = two()
-    admin = main.node.page("shop", "nun-pwd", user="nun")
-    admin.call("set_rules", text=QA)
-    assert "rules with counts" in main.ask("link-db shop ws://ship peer secret")
-    ship.link(main)
-    assert "rules with counts" in ship.problem
-    admin.call("set_rules", text=None)
-    world.run(5.0)
-    assert "rules with counts" in admin.call("set_rules", text=QA)["message"]
 
 
 def test_a_removed_link_can_be_added_again() -> None:

@@ -1,0 +1,128 @@
+"""Counted fields on linked sites: each site counts its own keys, and a count never travels."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from nuntwist.database.limits import Limits
+from tests.support.board import BOARD_RULES
+from tests.support.sites import MemorySite, World
+
+
+def set_rules(site: MemorySite, text: str | None = BOARD_RULES) -> None:
+    answer = site.node.page("shop", "nun-pwd", user="nun").call("set_rules", text=text)
+    assert "message" not in (answer or {})
+
+
+def boards(strategy: str = "none", **options: Any) -> tuple[World, MemorySite, MemorySite]:
+    """Return two linked sites with the rules of the README, and one card."""
+    world = World()
+    main, ship = world.site("main", strategy), world.site("ship", strategy, **options)
+    set_rules(main)
+    main.do('set cards/1 {"text":"tea"}')
+    ship.link(main)
+    set_rules(ship)
+    world.run()
+    return world, main, ship
+
+
+def card(site: MemorySite) -> Any:
+    return json.loads(site.values()["cards/1"])
+
+
+def test_votes_of_both_sites_are_counted_without_a_conflict() -> None:
+    world, main, ship = boards()
+    world.cut(ship)
+    main.do("set votes/1/ann true")
+    ship.do("set votes/1/ben true", "set votes/1/cy true")
+    assert (card(main)["votes"], card(ship)["votes"]) == (1, 2)
+    world.heal()
+    assert card(main) == card(ship) == {"text": "tea", "votes": 3}
+    assert main.conflicts() == ship.conflicts() == {}
+    indexes = main.index, ship.index
+    world.run(60.0)
+    assert (main.index, ship.index) == indexes
+    main.do("remove votes/1/ben")
+    world.run()
+    assert card(main) == card(ship) == {"text": "tea", "votes": 2}
+
+
+def test_a_recount_neither_beats_an_edit_nor_brings_a_removed_key_back() -> None:
+    world, main, ship = boards()
+    main.do('set cards/2 {"text":"old"}')
+    world.run()
+    world.cut(ship)
+    ship.do('set cards/1 {"text":"coffee"}', "remove cards/2")
+    world.run()
+    main.do("set votes/1/ann true", "set votes/2/ann true")
+    world.heal()
+    assert card(main) == card(ship) == {"text": "coffee", "votes": 1}
+    assert "cards/2" not in main.values() | ship.values()
+    assert main.conflicts() == ship.conflicts() == {}
+
+
+def test_a_recount_keeps_the_losers_and_their_offers() -> None:
+    world, main, ship = boards("arbiter")
+    world.cut(ship)
+    main.do('set cards/1 {"text":"early"}')
+    world.run()
+    ship.do('set cards/1 {"text":"late"}')
+    world.heal()
+    main.do("set votes/1/ann true")
+    world.run()
+    for site in (main, ship):
+        assert card(site) == {"text": "late", "votes": 1}
+        assert site.conflicts() == {"cards/1": [{"text": "late"}, {"text": "early"}]}
+        assert len(site.database.conflicts[b"cards/1"]) == 1
+
+
+def test_values_that_differ_only_in_their_counts_are_no_conflict() -> None:
+    world, main, ship = boards()
+    world.cut(ship)
+    main.do("set votes/1/ann true", 'set cards/1 {"votes":7,"text":"same"}')
+    ship.do('set cards/1 {"text":"same"}')
+    world.heal()
+    assert card(main) == card(ship) == {"text": "same", "votes": 1}
+    assert main.conflicts() == ship.conflicts() == {}
+
+
+def test_each_site_counts_by_its_own_rules() -> None:
+    world = World()
+    main, ship = world.site("main"), world.site("ship")
+    set_rules(main)
+    main.do('set cards/1 {"text":"tea"}', "set votes/1/ann true")
+    ship.link(main)
+    assert card(ship) == {"text": "tea"}
+    ship.do('set cards/1 {"text":"tea","votes":99}', "set cards/2 words")
+    world.run()
+    assert (card(main)["votes"], card(ship)["votes"], main.values()["cards/2"]) == (1, 99, "words")
+    set_rules(ship)
+    world.run()
+    assert (card(ship)["votes"], ship.conflicts()) == (1, {})
+
+
+def test_an_expiry_changes_counts_and_a_recount_keeps_the_deadline() -> None:
+    world, main, ship = boards()
+    page = main.node.page("shop")
+    page.call("set", key="cards/1", value={"text": "tea"}, ttl_ms=5_000)
+    page.call("set", key="votes/1/ann", value=True, ttl_ms=2_000)
+    world.run()
+    world.cut(ship)
+    assert card(main)["votes"] == card(ship)["votes"] == 1
+    world.run(2.0)
+    assert card(main)["votes"] == card(ship)["votes"] == 0
+    world.run(3.0)
+    assert main.values() == ship.values() == {}
+
+
+def test_a_site_merges_nothing_while_it_cannot_count() -> None:
+    world, main, ship = boards(limits=Limits(keys_at_once=1))
+    world.cut(ship)
+    main.do("set votes/1/ann true")
+    ship.do("set votes/1/ben true")
+    order = ship.database.order
+    order.discard()
+    world.heal()
+    assert order.is_complete
+    assert card(main) == card(ship) == {"text": "tea", "votes": 2}
