@@ -160,10 +160,15 @@ class Database:
     def is_overdue(self, key: bytes, now: float) -> bool:
         """Whether the TTL of a key is over, although the primary has not removed the key yet.
 
+        A key in conflict between sites is never overdue, because a loser may take the place of the
+        value that expires.
+
         :param now: wall time in seconds since 1970.
         """
         lifetime = self.lifetimes.of(self.find(key)) if key in self.lifetimes.by_key else None
-        return lifetime is not None and 0 < lifetime.expires <= now * 1000.0
+        if lifetime is None or not 0 < lifetime.expires <= now * 1000.0:
+            return False
+        return self.links is None or key not in self.links.conflicts
 
     def value(self, key: bytes) -> bytes | None:
         """The value of a key; None if it has none."""

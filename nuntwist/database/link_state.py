@@ -12,6 +12,7 @@ and keeps the indexes that spare a scan:
 ``$$link_peer_SITE``   another site, and the position in its log
 ``$$link_dial_URLS``   a link for which this site dials: the user, and the sealed token
 ``$$link_ids_KEY``     the record of a key: one letter for its :class:`Shape`, then its entries
+``$$link_due_KEY``     when an entry of a key expires, if that is not when its lifetime ends
 ====================== =====================================================================
 """
 
@@ -33,6 +34,7 @@ NOTE_PREFIX: Final = LINK_PREFIX + b"note_"
 PEER_PREFIX: Final = LINK_PREFIX + b"peer_"
 DIAL_PREFIX: Final = LINK_PREFIX + b"dial_"
 IDS_PREFIX: Final = LINK_PREFIX + b"ids_"
+DUE_PREFIX: Final = LINK_PREFIX + b"due_"
 OPEN: Final = b" open"
 
 Seen: TypeAlias = dict[str, int]
@@ -63,6 +65,7 @@ class LinkState:
     :ivar conflicts: the keys that have losers.
     :ivar valueless: the keys that have a record and no value.
     :ivar only_noted: those of them whose record holds no entries.
+    :ivar due: the keys of which a part expires, each after its deadline in milliseconds since 1970.
     """
 
     def __init__(self) -> None:
@@ -77,6 +80,7 @@ class LinkState:
         self.conflicts: SortedSet[bytes] = SortedSet()
         self.valueless: SortedSet[bytes] = SortedSet()
         self.only_noted: set[bytes] = set()
+        self.due: SortedSet[tuple[int, bytes]] = SortedSet()
         self._firsts: list[int] = []
 
     def origin_at(self, index: int) -> str:
@@ -89,6 +93,11 @@ class LinkState:
         if key.startswith(IDS_PREFIX):
             if (old or b"v")[:1] != (new or b"v")[:1]:
                 self._index(key[len(IDS_PREFIX) :], (new or b"v")[:1])
+        elif key.startswith(DUE_PREFIX):
+            if old is not None:
+                self.due.discard((int(old), key[len(DUE_PREFIX) :]))
+            if new is not None:
+                self.due.add((int(new), key[len(DUE_PREFIX) :]))
         elif key == FAMILY_KEY:
             self.is_open = (new or b"").endswith(OPEN)
             self.family = (new or b"").removesuffix(OPEN).decode()

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from enum import IntEnum
 from typing import Annotated, Final, NamedTuple, TypeAlias
 
-from msgspec import Meta, Struct
+from msgspec import Meta, Struct, structs
 
 from nuntwist.database.json_values import whole_number
 from nuntwist.database.link_state import Seen
@@ -22,6 +22,8 @@ Count: TypeAlias = Annotated[int, Meta(ge=0, le=_HIGHEST)]
 Total: TypeAlias = Annotated[int, Meta(ge=_LOWEST, le=_HIGHEST)]
 Cut: TypeAlias = tuple[Origin, Count, Count, Total]
 """The origin, the run, the index and the total of a share, as a set or a removal has seen it."""
+Id: TypeAlias = tuple[Origin, Count]
+"""The origin and the index of a write."""
 
 
 class Kind(IntEnum):
@@ -40,9 +42,12 @@ class Entry(Struct, frozen=True, array_like=True, gc=False):
     :ivar origin: with ``index``, the id of the write.
     :ivar stamp: when it was made, by the clock of its site.
     :ivar value: None for other kinds, and where the reader of a message or a record has it already.
-    :ivar expires: wall time in milliseconds since 1970 at which the key ends; 0 for never.
+    :ivar expires: wall time in milliseconds since 1970 at which the write expires; 0 for never.
     :ivar cuts: the shares that a value or a removal has cancelled.
     :ivar run: of a share, the index of the increment with which its total began.
+    :ivar renews: of a share, the entries that expire with it, because one of its increments has
+        given the whole counter a new deadline. In a share of release 1.0.0 it is None, which stands
+        for all earlier entries.
     """
 
     origin: Origin
@@ -54,13 +59,17 @@ class Entry(Struct, frozen=True, array_like=True, gc=False):
     cuts: tuple[Cut, ...] = ()
     run: Count = 0
     total: Total = 0
+    renews: tuple[Id, ...] | None = None
 
 
 Entries: TypeAlias = Sequence[Entry]
 
 
 class Shown(NamedTuple):
-    """What clients read; ``expires`` is as in :class:`Entry`."""
+    """What clients read.
+
+    :ivar expires: when the last of the writes that make up the value expires; 0 for never.
+    """
 
     value: bytes
     expires: int
@@ -98,13 +107,19 @@ def shown(entries: Entries) -> Shown | None:
     """
     if len(entries) == 1 and entries[0].kind is Kind.VALUE:
         return Shown(entries[0].value or b"", entries[0].expires)
-    winner = max((one for one in entries if one.kind is Kind.VALUE), key=_rank, default=None)
-    base = 0 if winner is None else whole_number(winner.value or b"", _LOWEST, _HIGHEST)
-    counted = {} if base is None else _uncancelled(entries)
-    if base is None or not counted:
-        return None if winner is None else Shown(winner.value or b"", winner.expires)
-    latest = max([*counted, winner] if winner else counted, key=_rank)
-    return Shown(b"%d" % _wrapped(base + sum(counted.values())), latest.expires)
+    value, parts = _visible(entries)
+    if not parts:
+        return None
+    deadlines = _deadlines(entries)
+    ends = [deadlines[one] for one in parts]
+    return Shown(value, max(ends) if all(ends) else 0)
+
+
+def next_deadline(entries: Entries) -> int:
+    """Return when the first of some entries expires, as in :class:`Entry`; 0 if none does."""
+    if not any(one.expires for one in entries):
+        return 0
+    return min(filter(None, _deadlines(entries).values()), default=0)
 
 
 def after_write(held: Entries, write: Entry) -> Entries:
@@ -124,17 +139,45 @@ def after_write(held: Entries, write: Entry) -> Entries:
 def after_increment(held: Entries, write: Entry, by: int) -> Entries:
     """Return the entries after a local increment.
 
-    :param write: gives the id, the stamp and the expiry of the increment.
+    :param write: gives the id, the stamp and the deadline of the increment. A deadline other than
+        the one that is shown applies to all that is shown, as it does in a database without links.
     """
     own = next((one for one in held if one.kind is Kind.SHARE and one.origin == write.origin), None)
     # After its total was cancelled wholly, an origin begins a new one. Otherwise the old part would
     # count again at a site that has forgotten the removal.
     run, total = (own.run, own.total) if own in _uncancelled(held) and own else (write.index, 0)
-    # The latest entry gives the key its expiry, so this one must not lose against a fast clock.
+    # The latest renewal of an entry decides its deadline, so this one must not lose against a fast
+    # clock.
     stamp = min(_HIGHEST, max([write.stamp, *(one.stamp + 1 for one in held)]))
     total = _wrapped(total + by)
+    others, before = [one for one in held if one is not own], shown(held)
+    if before is not None and before.expires != write.expires:
+        renewed = [one for one in _visible(held)[1] if one is not own]
+    else:
+        renewed = [one for one in others if own and own.run == run and _is_renewed(one, own)]
     share = Entry(write.origin, write.index, stamp, None, write.expires, Kind.SHARE, (), run, total)
-    return [*(one for one in held if one is not own), share]
+    # Without any deadline there is nothing to renew, and the share stays short.
+    has_deadline = write.expires or any(one.expires for one in others)
+    renews = tuple(sorted(ids_of(renewed))) if has_deadline else ()
+    return [*others, structs.replace(share, renews=renews)]
+
+
+def after_expiry(held: Entries, removal: Entry, now: int) -> Entries:
+    """Return the entries without the writes whose deadline has passed. All other writes stay.
+
+    :param removal: gives the id and the stamp under which expired increments are cancelled.
+    :param now: wall time in milliseconds since 1970.
+    """
+    expired = {one for one, deadline in _deadlines(held).items() if 0 < deadline <= now}
+    values = [one for one in held if one.kind is Kind.VALUE and one not in expired]
+    shares, best = [one for one in held if one.kind is Kind.SHARE], _best_cuts(held)
+    # The removal takes over the cuts of the entries that go, or cancelled increments would return.
+    best |= {(one.origin, one.run): (one.index, one.total) for one in shares if one in expired}
+    runs = sorted(best.keys() & {(one.origin, one.run) for one in shares})
+    if not runs:
+        return [*values, *shares]
+    cuts = tuple((*run, *best[run]) for run in runs)
+    return [*values, *shares, structs.replace(removal, kind=Kind.REMOVAL, cuts=cuts)]
 
 
 def merged(
@@ -154,13 +197,49 @@ def ids_of(entries: Iterable[Entry]) -> set[tuple[str, int]]:
     return {(one.origin, one.index) for one in entries}
 
 
-def _uncancelled(entries: Entries) -> dict[Entry, int]:
-    """Return the shares with increments that no set or removal has seen, and the sum of these."""
+def _visible(entries: Entries) -> tuple[bytes, list[Entry]]:
+    """Return the value that clients read, and the entries that make it up: the winner, the values
+    that equal it, and the shares that are added. Without such entries the key does not exist."""
+    values = [one for one in entries if one.kind is Kind.VALUE]
+    value = (max(values, key=_rank).value or b"") if values else b"0"
+    base = whole_number(value, _LOWEST, _HIGHEST)
+    counted = {} if base is None else _uncancelled(entries)
+    parts = [*(one for one in values if (one.value or b"") == value), *counted]
+    if base is None or not counted:
+        return value, parts
+    return b"%d" % _wrapped(base + sum(counted.values())), parts
+
+
+def _deadlines(entries: Entries) -> dict[Entry, int]:
+    """Return when each value and each share that still counts expires; 0 for never."""
+    live = [*(one for one in entries if one.kind is Kind.VALUE), *_uncancelled(entries)]
+    renewing = [one for one in entries if one.kind is Kind.SHARE and one.renews != ()]
+    if not any(one.expires for one in entries):
+        renewing = []
+    return {
+        one: max([one, *(by for by in renewing if _is_renewed(one, by))], key=_rank).expires
+        for one in live
+    }
+
+
+def _is_renewed(entry: Entry, share: Entry) -> bool:
+    if share.renews is None:
+        return _rank(entry) < _rank(share)
+    return (entry.origin, entry.index) in share.renews
+
+
+def _best_cuts(entries: Entries) -> dict[tuple[str, int], tuple[int, int]]:
+    """Return for each origin and run the latest index and total that were cancelled."""
     cuts: dict[tuple[str, int], tuple[int, int]] = {}
     for one in entries:
         for origin, run, index, total in one.cuts:
             cuts[origin, run] = max(cuts.get((origin, run), _NOT_CUT), (index, total))
-    found = {}
+    return cuts
+
+
+def _uncancelled(entries: Entries) -> dict[Entry, int]:
+    """Return the shares with increments that no set or removal has seen, and the sum of these."""
+    cuts, found = _best_cuts(entries), {}
     for one in entries:
         index, total = cuts.get((one.origin, one.run), _NOT_CUT)
         if one.kind is Kind.SHARE and one.index > index:

@@ -223,7 +223,7 @@ def _check_page(page: Page) -> None:
     entries = [entry for row in page.rows for entry in row.entries]
     # The receiver joins each note with the seen of the page, so that counts once for each note.
     origins = sum(map(len, contexts)) + len(page.notes) * len(page.seen)
-    if origins + sum(1 + len(one.cuts) for one in entries) > MOST_ENTRIES:
+    if origins + sum(1 + len(one.cuts) + len(one.renews or ()) for one in entries) > MOST_ENTRIES:
         raise ValueError(f"a page may have {MOST_ENTRIES} entries")
     _check_ids(*{origin for context in contexts for origin in context})
     if len({row.key for row in page.rows}) < len(page.rows):

@@ -2,7 +2,8 @@
 
 The stored state says what should run. :meth:`Links.review` makes it so, after each command and once
 a second; a node without linked databases has no timer. It also starts the work that nobody waits
-for: it drops needless notes and old counters, and the ids of a database that is no longer linked.
+for: it drops expired losers, needless notes and old counters, and the ids of a database that is no
+longer linked.
 """
 
 from __future__ import annotations
@@ -137,6 +138,8 @@ class Links:
         now = self.parts.scheduler.seconds()
         for status in (*linked.callers.values(), *(one.status for one in linked.dialers.values())):
             status.transfers.review(now, status.is_connected)
+        if links.due and links.due[0][0] <= self.wall() * 1e3:
+            self._work(database, site.expire_due(self.wall()))
         if database not in self._busy and now >= linked.horizon_due:
             linked.horizon_due = now + HORIZON_CHECK_SECONDS
             self._work(database, site.drop_removed_counters(self.wall()))

@@ -22,6 +22,7 @@ from twisted.logger import Logger
 from nuntwist.access.rules_file import rules_of
 from nuntwist.database.database import CONFLICT_PREFIX, Database
 from nuntwist.database.link_state import (
+    DUE_PREFIX,
     FAMILY_KEY,
     IDS_PREFIX,
     NOTE_PREFIX,
@@ -38,6 +39,7 @@ from nuntwist.database.ranges import END, clip, matched_by
 from nuntwist.database.versions import version_of
 from nuntwist.engine.journal import Journal
 from nuntwist.engine.state_machine import StateMachine
+from nuntwist.errors import SORTING, CommandError
 from nuntwist.links import counts
 from nuntwist.links import entries as rules
 from nuntwist.links.entries import Entries, Entry, Kind
@@ -53,6 +55,7 @@ from nuntwist.links.messages import (
 )
 from nuntwist.links.passes import Passes
 from nuntwist.values import (
+    EXPIRED,
     IN_RESOLUTION,
     INDEX,
     KEY,
@@ -245,6 +248,28 @@ class Site:
         if self.on_change:
             self._changed()
 
+    def expire(self, key: bytes, now: int) -> None:
+        """Remove those writes of a key whose deadline has passed. Concurrent writes stay.
+
+        :param now: wall time in milliseconds since 1970.
+        :raise CommandError: also while counts cannot be computed.
+        """
+        if not counts.can_count(self.database):
+            raise CommandError(SORTING)
+        held = self.before_write(key, needs_record=True) or Record()
+        # Like any removal, an expiry has an id: the index of the first log entry that follows.
+        removal = Entry(self.origin, self._journal.index + 1, self._journal.stamps.wall())
+        entries = rules.after_expiry(held.entries, removal, now)
+        note = held.note if held.note in self.links.notes else 0
+        if self._put(key, entries, note, removed_as=EXPIRED):
+            self._recount_after([key])
+        self._last_write = removal.index
+        self._changed()
+
+    def _recount_after(self, came_or_went: Sequence[bytes]) -> None:
+        for key, value in counts.recounted(self.database, came_or_went):
+            self.recount(key, value)
+
     def recount(self, key: bytes, value: bytes) -> None:
         """Give a key a value with other counts. Its entries and its lifetime stay."""
         database, old = self.database, self.database.find(key)
@@ -263,6 +288,11 @@ class Site:
 
         :param is_plain: whether the only entry follows from the key itself.
         """
+        # The lifetime of the key covers only the value that is shown, and ends with its last part.
+        due = rules.next_deadline(entries) if len(entries) > 1 else 0
+        is_covered = not due or due == (rules.shown(entries) or rules.Shown(b"", 0)).expires
+        if (stored := None if is_covered else b"%d" % due) != self.database.value(DUE_PREFIX + key):
+            self.store(DUE_PREFIX + key, stored)
         if not note and (is_plain or not entries):
             return self.store(IDS_PREFIX + key, None)
         if not entries:
@@ -356,8 +386,7 @@ class Site:
                 notes[pair] = self._note(rules.beyond(context, after))
             if self._put(row.key, kept, notes[pair], _has_new_loser(held.entries, kept)):
                 came_or_went.append(row.key)
-        for key, value in counts.recounted(self.database, came_or_went):
-            self.recount(key, value)
+        self._recount_after(came_or_went)
         news = rules.beyond(after, before)
         news.pop(self.origin, None)
         for origin, index in news.items():
@@ -374,11 +403,19 @@ class Site:
             self.store(NOTE_PREFIX + b"%d" % self._last_note, json.encode(note))
         return self._last_note if note else 0
 
-    def _put(self, key: bytes, entries: Entries, note: int, has_new_loser: bool) -> bool:
+    def _put(
+        self,
+        key: bytes,
+        entries: Entries,
+        note: int,
+        has_new_loser: bool = False,
+        removed_as: int = 0,
+    ) -> bool:
         """Give a key merged entries. Rules, validators and quotas have no say in that.
 
         :param has_new_loser: gives the key a new version even if its value stays, so that a write
             with the version of an earlier listing does not replace a value that it has not seen.
+        :param removed_as: the version of a removal, which tells watchers its reason.
         :return: whether the key has come or gone, which may change the counts of other keys.
         """
         database, state, shown = self.database, self._state, rules.shown(entries)
@@ -387,10 +424,9 @@ class Site:
         expires, owner = (lifetime.expires, lifetime.owner) if lifetime else (0, b"")
         if shown is None:
             if value is not None and not owner:
-                state.set_lifetime(database, state.change(database, REMOVE, key), 0, b"")
-        elif (
-            shown.expires != expires or owner or has_new_loser or not self._shows(key, shown.value)
-        ):
+                removal = state.change(database, REMOVE, key, None, removed_as)
+                state.set_lifetime(database, removal, 0, b"")
+        elif owner or has_new_loser or shown.expires != expires or not self._has(key, shown.value):
             new, version = counts.with_counts(database, key, shown.value), _next_version(old)
             entry = state.change(database, SET, key, new, version)
             state.set_lifetime(database, entry, shown.expires * (version >= 0), b"")
@@ -399,7 +435,7 @@ class Site:
             self._offer(key, rules.ranked(entries)[1:])
         return (value is None) != (database.value(key) is None)
 
-    def _shows(self, key: bytes, value: bytes) -> bool:
+    def _has(self, key: bytes, value: bytes) -> bool:
         """Whether a key has a value already, apart from its counts."""
         bare = partial(counts.without_counts, self.database, key)
         return bare(self.database.value(key)) == bare(value)
@@ -435,6 +471,16 @@ class Site:
                 self.store(IDS_PREFIX + key, None)
             yield None
 
+    def expire_due(self, now: float) -> Iterator[None]:
+        """Remove the losers and the parts of counters that have expired. A step is one key.
+
+        :param now: wall time in seconds since 1970.
+        """
+        due = self.links.due
+        while due and due[0][0] <= now * 1e3 and counts.can_count(self.database):
+            self.expire(due[0][1], max(due[0][0], int(now * 1e3)))
+            yield None
+
     def drop_removed_counters(self, now: float) -> Iterator[None]:
         """Forget the counters and the looked-up keys that were removed before the horizon. A step
         is one key.
@@ -467,7 +513,8 @@ def _has_new_loser(held: Entries, kept: Entries) -> bool:
 
 def _size_of(entries: Entries) -> int:
     """Return about how many bytes some entries take in a page."""
-    return sum(len(one.value or b"") + _ITEM_BYTES * (1 + len(one.cuts)) for one in entries)
+    items = sum(1 + len(one.cuts) + len(one.renews or ()) for one in entries)
+    return sum(len(one.value or b"") for one in entries) + _ITEM_BYTES * items
 
 
 def _number_of(loser: Entry) -> int:

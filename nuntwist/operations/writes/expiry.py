@@ -15,10 +15,12 @@ from twisted.internet.interfaces import IDelayedCall
 
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import LIFETIME_PREFIX, Database
+from nuntwist.database.link_state import IDS_PREFIX
 from nuntwist.engine.journal import Journal
 from nuntwist.engine.scheduler import Scheduler
 from nuntwist.engine.state_machine import Feed
 from nuntwist.errors import CommandError
+from nuntwist.links.site import Site
 from nuntwist.operations.writes.writer import Writer
 from nuntwist.values import EXPIRED, INDEX, KEY, Op
 
@@ -146,11 +148,19 @@ class Expiry:
                 yield None
 
     def _end(self, database: Database, key: bytes) -> None:
-        if database.lifetimes.of(database.find(key)) is None:
+        lifetime = database.lifetimes.of(database.find(key))
+        if lifetime is None:
             # The key was replaced since, and only its old lifetime is left.
             self._writer.decide(database, LIFETIME_PREFIX + key, None)
+        elif (site := self._site_with_record(database, key)) is not None and not lifetime.owner:
+            # The key may also hold concurrent writes of other sites, which must stay.
+            site.expire(key, max(lifetime.expires, int(self._wall() * 1000.0)))
         else:
             self._writer.decide(database, key, None, EXPIRED)
+
+    def _site_with_record(self, database: Database, key: bytes) -> Site | None:
+        has_record = database.value(IDS_PREFIX + key) is not None
+        return self._writer.sites.of(database) if has_record else None
 
 
 def _owns(database: Database, owner: bytes, key: bytes, index: int) -> bool:

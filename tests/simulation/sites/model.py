@@ -4,7 +4,8 @@ A write has the id (origin, log index). A site keeps the *entries* of each key, 
 the highest index that it has *seen*. An entry that was seen and is not held was replaced. Each
 :class:`Switch` removes one rule, so that a test can show that the rule is needed.
 
-Arbiters, rights, local keys and storage are not modelled, and expiry only as a removal.
+Arbiters, rights, local keys and storage are not modelled. Neither are counted fields, which
+are no part of an entry.
 """
 
 from __future__ import annotations
@@ -61,6 +62,12 @@ class Switch(Enum):
     """A backup, which has no ids, stays linked."""
     TORN_SNAPSHOT = auto()
     """A snapshot whose *seen* is newer than its keys stays linked."""
+    EXPIRE_ALL = auto()
+    """An expiry removes the whole key."""
+    NO_RENEWAL = auto()
+    """The deadline of an increment applies only to its own share."""
+    EXPIRY_DROPS_CUTS = auto()
+    """An expiry forgets what the expired values had cancelled."""
 
 
 class Entry(NamedTuple):
@@ -70,6 +77,8 @@ class Entry(NamedTuple):
     :ivar cuts: for a value or a removal, the run, index and total of each share that it saw.
     :ivar run: for a share, the id of its first increment.
     :ivar total: for a share, the sum of the increments of its run.
+    :ivar expires: the deadline of the write; 0 for none.
+    :ivar renews: for a share, the entries to which it has given its deadline.
     """
 
     origin: int
@@ -79,6 +88,8 @@ class Entry(NamedTuple):
     cuts: tuple[tuple[Id, int, int], ...] = ()
     run: Id | None = None
     total: int = 0
+    expires: int = 0
+    renews: frozenset[Id] = frozenset()
 
 
 Entries: TypeAlias = frozenset[Entry]
@@ -174,6 +185,29 @@ def shown(entries: Entries) -> int | None:
     return sum(parts) if parts else None
 
 
+def live(entries: Entries) -> list[Entry]:
+    """Return the values, with the winner first, and the shares that are not wholly cancelled."""
+    cuts = best_cuts(entries)
+    return ranked(entries) + [e for e in entries if e.run and e.n > cuts.get(e.run, (0, 0))[0]]
+
+
+def visible(entries: Entries) -> list[Entry]:
+    """Return the entries that make up what clients read."""
+    return [entry for entry in live(entries) if entry not in ranked(entries)[1:]]
+
+
+def deadline(entry: Entry, entries: Entries) -> int:
+    """Return when an entry expires. Its latest renewal decides that."""
+    renewals = [one for one in entries if entry[:2] in one.renews]
+    return max([entry, *renewals], key=lambda one: (one.stamp, one.origin, one.n)).expires
+
+
+def shown_deadline(entries: Entries) -> int:
+    """Return when the last part of what clients read expires; 0 for never."""
+    deadlines = [deadline(entry, entries) for entry in visible(entries)]
+    return max(deadlines, default=0) if all(deadlines) else 0
+
+
 class Site:
     """One site.
 
@@ -241,29 +275,52 @@ class Site:
 
     # -- local writes ------------------------------------------------------------------------
 
-    def write(self, key: str, value: int | None) -> None:
+    def write(self, key: str, value: int | None, expires: int = 0) -> None:
         """Set a key, or remove it with None."""
         entries = [] if Switch.NO_CUTS in self.off else [e for e in self.entries(key) if e.run]
         cuts = tuple(sorted((e.run, e.n, e.total) for e in entries if e.run))
-        new = self._new_entry()._replace(value=value, cuts=cuts)
+        new = self._new_entry()._replace(value=value, cuts=cuts, expires=expires)
         if value is not None or cuts:
             entries.append(new)
         self._put(key, entries, self.context(key))
 
-    def increment(self, key: str, by: int) -> None:
-        """Add to the share of this origin."""
+    def increment(self, key: str, by: int, expires: int = 0) -> None:
+        """Add to the share of this origin. Without a new deadline, that of the key stays."""
         held = self.entries(key)
         if Switch.NO_SHARES in self.off:
             self.write(key, (shown(held) or 0) + by)
             return
         own = next((e for e in held if e.run and e.origin == self.origin), None)
         new = self._new_entry()
-        new = new._replace(run=(new.origin, new.n), total=by)
+        stamp, kept = max([new.stamp, *(e.stamp + 1 for e in held)]), shown_deadline(held)
+        new = new._replace(run=(new.origin, new.n), total=by, stamp=stamp, expires=expires or kept)
         if own is not None and own.run:
             is_cancelled = best_cuts(held).get(own.run, (0, 0))[0] >= own.n
             if not is_cancelled or Switch.NO_FRESH_RUN in self.off:
-                new = new._replace(run=own.run, total=own.total + by)
-        self._put(key, held - {own} | {new}, self.context(key))
+                new = new._replace(run=own.run, total=own.total + by, renews=own.renews)
+        others = held - {own}
+        if new.expires != kept and Switch.NO_RENEWAL not in self.off:
+            new = new._replace(renews=frozenset(e[:2] for e in visible(held)))
+        has_deadline = new.expires or any(e.expires for e in others)
+        new = new._replace(renews=new.renews & {e[:2] for e in others if has_deadline})
+        self._put(key, others | {new}, self.context(key))
+
+    def due(self, key: str) -> set[Entry]:
+        """Return the entries of a key whose deadline has passed, by the clock of this site."""
+        held, now = self.entries(key), self.around.now + self.skew
+        return {entry for entry in live(held) if 0 < deadline(entry, held) <= now}
+
+    def expire(self, key: str) -> None:
+        """Remove the writes whose deadline has passed."""
+        held = self.entries(key)
+        due = set(held) if Switch.EXPIRE_ALL in self.off else self.due(key)
+        shares = [e for e in held if e.run]
+        best = {} if Switch.EXPIRY_DROPS_CUTS in self.off else best_cuts(held)
+        best |= {e.run: (e.n, e.total) for e in due if e.run}
+        cuts = tuple(sorted((e.run, *best[e.run]) for e in shares if e.run and e.run in best))
+        removal = self._new_entry()._replace(cuts=cuts)
+        values = [e for e in ranked(held) if e not in due]
+        self._put(key, values + shares + [removal] * bool(cuts), self.context(key))
 
     def forget(self, key: str) -> None:
         """Drop a removed counter. That is a write like any other."""

@@ -22,8 +22,15 @@ from tests.simulation.sites.model import (
     ranked,
     round_of,
     shown,
+    shown_deadline,
 )
-from tests.simulation.sites.writes import Reading, Write, check_outcome, check_replaced
+from tests.simulation.sites.writes import (
+    Reading,
+    Write,
+    check_expiry,
+    check_outcome,
+    check_replaced,
+)
 
 SHAPES: Final = ("mesh", "chain", "star", "ring")
 WHOLE: Final = 99
@@ -56,6 +63,7 @@ class ModelRun:
     :param off: the rules to remove.
     :param make_site: makes a site; a test may give one that observes the steps.
     :param skips_copies: as in :class:`Surroundings`.
+    :param has_ttls: whether some writes have a TTL.
     """
 
     def __init__(
@@ -64,7 +72,9 @@ class ModelRun:
         off: Iterable[Switch] = (),
         make_site: Callable[[int, Surroundings], Site] = Site,
         skips_copies: bool = False,
+        has_ttls: bool = False,
     ) -> None:
+        self._has_ttls = has_ttls
         self._chance = chance = random.Random(seed)
         self._around = Surroundings(chance, frozenset(off), skips_copies=skips_copies)
         self._sites = [make_site(name, self._around) for name in range(chance.choice((3, 4)))]
@@ -99,6 +109,8 @@ class ModelRun:
         chance = self._chance
         self._around.now += chance.randrange(3)
         site, dice = chance.choice(self._sites), chance.random()
+        if self._has_ttls and chance.random() < 0.5:
+            self._expire(site)
         if dice < self._crashing:
             self._crash(site)
         elif dice < 0.33:
@@ -133,15 +145,23 @@ class ModelRun:
     def _write(self, site: Site) -> None:
         chance, number = self._chance, len(self._writes) + 1
         key = chance.choice(self._keys)
-        before = read(site, key)
+        before, expires = read(site, key), 0
+        if self._has_ttls and chance.random() < 0.4:
+            expires = self._around.now + site.skew + chance.randrange(1, 40)
         if chance.random() < self._counting:
             write = Write(number, site.name, key, "increment", by=4**self._increments)
             self._increments += 1
-            site.increment(key, write.by)
+            expected = expires or shown_deadline(site.entries(key))
+            site.increment(key, write.by, expires)
             is_read = read(site, key).counted == before.counted + write.by
+            is_read &= shown_deadline(site.entries(key)) == expected
+            if expected:
+                winner, counted = divmod(shown(site.entries(key)) or 0, 1 << BASE)
+                write.mortal = Reading(frozenset((winner,)), counted)
         elif chance.random() < self._setting:
             write = Write(number, site.name, key, "set", before)
-            site.write(key, number << BASE)
+            write.mortal = Reading(frozenset((number,) if expires else ()))
+            site.write(key, number << BASE, expires)
             is_read = shown(site.entries(key)) == number << BASE
         elif shown(site.entries(key)) is not None:
             write = Write(number, site.name, key, "remove", before)
@@ -153,6 +173,14 @@ class ModelRun:
             raise Violation(f"a site does not show its own write: {write}")
         write.index = len(site.log)
         self._writes.append(write)
+
+    def _expire(self, site: Site) -> None:
+        for key in filter(site.due, self._keys):
+            before, writes = read(site, key), [one for one in self._writes if one.key == key]
+            site.expire(key)
+            removed = check_expiry(writes, before, read(site, key))
+            number, index = len(self._writes) + 1, len(site.log)
+            self._writes.append(Write(number, site.name, key, "remove", removed, index=index))
 
     def _pass_the_horizon(self, site: Site, key: str) -> None:
         """Forget a removed counter, if all sites have heard of its removal."""
@@ -201,6 +229,8 @@ class ModelRun:
         for _ in range(30):
             was_busy, logged = bool(self._rounds), sum(len(site.log) for site in self._sites)
             self._exchange_all()
+            for site in self._sites:
+                self._expire(site)
             if not was_busy and logged == sum(len(site.log) for site in self._sites):
                 return
         raise Violation("the sites are never silent")
@@ -216,13 +246,15 @@ class ModelRun:
 
 
 def main(seeds: str = "1000", *switches: str) -> int:
-    """Run some seeds, and print those that fail. With odd seeds, sites skip copies.
+    """Run some seeds, and print those that fail. With odd seeds, sites skip copies. Half of the
+    seeds have TTLs.
 
     :return: the exit status: 0 if no seed has failed, otherwise 1.
     """
     off, failed = [Switch[name.upper()] for name in switches], 0
     for seed in range(int(seeds)):
-        if (failure := ModelRun(seed, off, skips_copies=seed % 2 == 1).run()) is not None:
+        run = ModelRun(seed, off, skips_copies=seed % 2 == 1, has_ttls=seed % 4 >= 2)
+        if (failure := run.run()) is not None:
             failed += 1
             print(f"seed {seed}: {failure}")
     print(f"{seeds} seeds, {failed} failed")

@@ -17,9 +17,12 @@ from tests.simulation.sites.model import (
     Site,
     Surroundings,
     Switch,
+    deadline,
     join,
+    live,
     ranked,
     shown,
+    shown_deadline,
 )
 from tests.simulation.sites.model_rounds import OrderedRun, OrderedSite, Round, Without
 from tests.simulation.sites.model_run import ModelRun, main
@@ -44,6 +47,9 @@ COUNTEREXAMPLES: Final = {
     Switch.EARLY_HORIZON: (34, "a count came back"),
     Switch.LINK_A_BACKUP: (1, "a value came back"),
     Switch.TORN_SNAPSHOT: (10, "a write is lost"),
+    Switch.EXPIRE_ALL: (10, "an expiry has removed a permanent write"),
+    Switch.NO_RENEWAL: (2, "a site does not show its own write"),
+    Switch.EXPIRY_DROPS_CUTS: (6, "an expiry has brought a write back"),
 }
 """For each removed rule, a seed that fails without it, and how."""
 
@@ -56,8 +62,9 @@ def test_the_model_holds(capsys: pytest.CaptureFixture[str]) -> None:
 @pytest.mark.parametrize("switch", Switch, ids=lambda switch: switch.name.lower())
 def test_the_model_breaks_without_a_rule(switch: Switch) -> None:
     seed, failure = COUNTEREXAMPLES[switch]
-    assert (ModelRun(seed, [switch]).run() or "").startswith(failure)
-    assert ModelRun(seed).run() is None
+    has_ttls = switch in (Switch.EXPIRE_ALL, Switch.NO_RENEWAL, Switch.EXPIRY_DROPS_CUTS)
+    assert (ModelRun(seed, [switch], has_ttls=has_ttls).run() or "").startswith(failure)
+    assert ModelRun(seed, has_ttls=has_ttls).run() is None
 
 
 # -- rounds that resume, and send looked-up keys first ---------------------------------------------
@@ -123,11 +130,14 @@ def real_entry(entry: Entry) -> real.Entry:
     origin = origin_of(entry.origin)
     if entry.run:
         total = entry.total % PRIME
-        return real.Entry(origin, entry.n, 0, None, 0, real.Kind.SHARE, (), entry.run[1], total)
+        renews = tuple(sorted((origin_of(other), n) for other, n in entry.renews))
+        share = real.Entry(origin, entry.n, entry.stamp, None, entry.expires, real.Kind.SHARE)
+        return structs.replace(share, run=entry.run[1], total=total, renews=renews)
     cuts = tuple((origin_of(run[0]), run[1], n, total % PRIME) for run, n, total in entry.cuts)
     if entry.value is None:
         return real.Entry(origin, entry.n, entry.stamp, None, 0, real.Kind.REMOVAL, cuts)
-    return real.Entry(origin, entry.n, entry.stamp, b"%d" % (entry.value % PRIME), cuts=cuts)
+    value = b"%d" % (entry.value % PRIME)
+    return real.Entry(origin, entry.n, entry.stamp, value, entry.expires, cuts=cuts)
 
 
 class ComparedSite(Site):
@@ -138,30 +148,39 @@ class ComparedSite(Site):
     def _held(self, key: str) -> list[real.Entry]:
         return [real_entry(entry) for entry in sorted(self.entries(key), key=lambda one: one[:2])]
 
-    def _next(self, value: int | None) -> real.Entry:
-        return real_entry(Entry(self.origin, len(self.log) + 1, self.around.now + self.skew, value))
+    def _next(self, value: int | None, expires: int = 0) -> real.Entry:
+        index, now = len(self.log) + 1, self.around.now + self.skew
+        return real_entry(Entry(self.origin, index, now, value, expires=expires))
 
     def _compare(self, step: str, key: str, entries: real.Entries) -> None:
         self.steps[step] += 1
-        # The stamp of a share decides only about expiry, which the model does not have.
         plain = [
-            structs.replace(one, stamp=0, total=one.total % PRIME) if one.run else one
-            for one in entries
+            structs.replace(one, total=one.total % PRIME) if one.run else one for one in entries
         ]
         assert Counter(plain) == Counter(self._held(key))
         value, read = shown(self.entries(key)), real.shown(entries)
         assert (read and int(read.value) % PRIME) == (value and value % PRIME)
+        held = self.entries(key)
+        assert (read.expires if read else 0) == shown_deadline(held)
+        deadlines = [deadline(entry, held) for entry in live(held)]
+        assert real.next_deadline(entries) == min(filter(None, deadlines), default=0)
         assert real.ranked(entries) == list(map(real_entry, ranked(self.entries(key))))
 
-    def write(self, key: str, value: int | None) -> None:
-        entries = real.after_write(self._held(key), self._next(value))
-        super().write(key, value)
+    def write(self, key: str, value: int | None, expires: int = 0) -> None:
+        entries = real.after_write(self._held(key), self._next(value, expires))
+        super().write(key, value, expires)
         self._compare("write", key, entries)
 
-    def increment(self, key: str, by: int) -> None:
-        entries = real.after_increment(self._held(key), self._next(0), by % PRIME)
-        super().increment(key, by)
+    def increment(self, key: str, by: int, expires: int = 0) -> None:
+        write = self._next(0, expires or shown_deadline(self.entries(key)))
+        entries = real.after_increment(self._held(key), write, by % PRIME)
+        super().increment(key, by, expires)
         self._compare("increment", key, entries)
+
+    def expire(self, key: str) -> None:
+        entries = real.after_expiry(self._held(key), self._next(None), self.around.now + self.skew)
+        super().expire(key)
+        self._compare("expire", key, entries)
 
     def merge(self, key: str, theirs: Entries, context: Seen) -> None:
         known, others = real_seen(self.context(key)), list(map(real_entry, theirs))
@@ -173,5 +192,6 @@ class ComparedSite(Site):
 
 def test_the_real_rules_give_the_results_of_the_model() -> None:
     for seed in range(100):
-        assert ModelRun(seed, make_site=ComparedSite).run() is None
+        assert ModelRun(seed, make_site=ComparedSite, has_ttls=seed % 2 == 1).run() is None
+    assert ComparedSite.steps["expire"] > 100
     assert min(ComparedSite.steps[step] for step in ("write", "increment", "merge")) > 500

@@ -37,6 +37,8 @@ class Write:
     :ivar by: for an increment, its power of four.
     :ivar index: its place in the log of its site.
     :ivar is_lost: whether its site has lost it. It survives only if another site had received it.
+    :ivar mortal: what may expire because of it. That is a set with a TTL, or all that made up the
+        value after an increment with a deadline.
     """
 
     number: int
@@ -47,6 +49,7 @@ class Write:
     by: int = 0
     index: int = 0
     is_lost: bool = False
+    mortal: Reading = NOTHING
 
 
 def check_replaced(write: Write, reading: Reading) -> None:
@@ -58,6 +61,22 @@ def check_replaced(write: Write, reading: Reading) -> None:
         raise Violation(f"a value came back: {min(back)} of {write.key}, after {write}")
     if counted := reading.counted & write.replaced.counted:
         raise Violation(f"a count came back: {counted} of {write.key}, after {write}")
+
+
+def check_expiry(writes: Sequence[Write], before: Reading, after: Reading) -> Reading:
+    """Check that an expiry has removed only writes with a deadline, and return what it has removed.
+
+    :param writes: all writes of the key, at all sites.
+    :raise Violation: if it has removed another write, or has brought one back.
+    """
+    if after.sets - before.sets or after.counted & ~before.counted:
+        raise Violation(f"an expiry has brought a write back: {before} became {after}")
+    sets, counted = removed = Reading(before.sets - after.sets, before.counted & ~after.counted)
+    for write in writes:
+        sets, counted = sets - write.mortal.sets, counted & ~write.mortal.counted
+    if sets or counted:
+        raise Violation(f"an expiry has removed a permanent write: {sorted(sets)} + {counted:#x}")
+    return removed
 
 
 def check_outcome(writes: Sequence[Write], reading: Reading) -> None:

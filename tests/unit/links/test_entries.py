@@ -8,6 +8,7 @@ from nuntwist.links.entries import (
     Entries,
     Entry,
     Kind,
+    after_expiry,
     after_increment,
     after_write,
     merged,
@@ -70,3 +71,9 @@ def test_a_total_may_pass_64_bits_while_the_sum_does_not() -> None:
 def test_an_increment_sets_the_expiry_although_another_clock_is_ahead() -> None:
     entries = after_increment([Entry(A, 1, 900, b"1", 50)], Entry(B, 1, 5, expires=70), 1)
     assert shown(entries) == (b"2", 70)
+
+
+def test_a_share_of_the_first_release_gives_its_deadline_to_all_earlier_entries() -> None:
+    entries = [Entry(A, 1, 1, b"1"), Entry(B, 1, 2, None, 70, Kind.SHARE, (), 1, 1)]
+    assert shown(entries) == (b"2", 70)
+    assert shown(after_expiry(entries, Entry(A, 2, 3), 70)) is None

@@ -1,0 +1,103 @@
+"""On linked sites, an expiry removes only the writes that had the TTL."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from tests.support.sites import MemorySite, World
+
+
+def apart(*commands: str) -> tuple[World, MemorySite, MemorySite]:
+    """Return two linked sites that are cut off from each other after some commands."""
+    world = World()
+    main, ship = world.site("main"), world.site("ship")
+    ship.link(main)
+    main.do("set other 1", "remove other", *commands)
+    world.run()
+    world.cut(ship)
+    return world, main, ship
+
+
+def write(site: MemorySite, method: str = "set", **params: Any) -> None:
+    assert "version" in site.node.page("shop").call(method, key="seat", **params)
+    site.world.run(0.1)
+
+
+@pytest.mark.parametrize("has_ttl_last", [True, False])
+@pytest.mark.parametrize("is_cut_again", [True, False])
+@pytest.mark.parametrize("held", ["ben", "ann"])
+def test_a_concurrent_permanent_value_stays(
+    has_ttl_last: bool, is_cut_again: bool, held: str
+) -> None:
+    world, main, ship = apart()
+    if has_ttl_last:
+        write(main, value="ann")
+    write(ship, value=held, ttl_ms=20_000)
+    if not has_ttl_last:
+        write(main, value="ann")
+    world.heal()
+    assert main.values() == ship.values() == {"seat": held if has_ttl_last else "ann"}
+    assert bool(main.conflicts()) == (held != "ann")
+    if is_cut_again:
+        world.cut(ship)
+    world.run(16.0)
+    for _ in range(2):
+        assert main.values() == ship.values() == {"seat": "ann"}
+        assert main.conflicts() == ship.conflicts() == {}
+        world.heal()
+
+
+def test_each_of_two_values_has_its_own_deadline_also_after_a_restart() -> None:
+    world, main, ship = apart()
+    write(main, value="long", ttl_ms=40_000)
+    write(ship, value="short", ttl_ms=20_000)
+    world.heal()
+    world.cut(ship)
+    ship.stop()
+    ship.start()
+    world.run(20.0)
+    assert main.values() == ship.values() == {"seat": "long"}
+    world.run(20.0)
+    assert main.values() == ship.values() == {}
+
+
+def test_a_read_just_after_the_deadline_does_not_miss_the_key() -> None:
+    world, main, ship = apart()
+    write(main, value="ann")
+    write(ship, value="ben", ttl_ms=20_000)
+    world.heal()
+    assert not main.database.is_overdue(b"seat", main.node.node.wall() + 30.0)
+
+
+@pytest.mark.parametrize("method", ["set", "increment"])
+def test_concurrent_permanent_increments_stay(method: str) -> None:
+    world, main, ship = apart("set seat 100")
+    write(main, "increment", by=1)
+    write(ship, method, ttl_ms=20_000, **{"value" if method == "set" else "by": 10})
+    world.heal()
+    assert main.values() == ship.values() == {"seat": "11" if method == "set" else "111"}
+    world.run(16.0)
+    assert main.values() == ship.values() == {"seat": "1"}
+
+
+def test_an_increment_with_a_ttl_gives_it_to_all_that_it_has_seen() -> None:
+    world, main, ship = apart("set seat 100", "increment seat 1")
+    write(ship, "increment", by=10, ttl_ms=10_000)
+    world.heal()
+    write(main, "increment", by=1, ttl_ms=20_000)
+    write(main, "increment", by=1)
+    world.run(15.0)
+    assert main.values() == ship.values() == {"seat": "113"}
+    world.run(5.0)
+    assert main.values() == ship.values() == {}
+
+
+def test_increments_that_an_expired_value_had_cancelled_do_not_return() -> None:
+    world, main, ship = apart("increment seat 5")
+    write(main, value=100, ttl_ms=20_000)
+    write(ship, "increment", by=1)
+    world.heal()
+    world.run(16.0)
+    assert main.values() == ship.values() == {"seat": "1"}
