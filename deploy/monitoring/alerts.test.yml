@@ -170,6 +170,21 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: 'nuntwist_link_clock_skew_seconds{job="nuntwist", instance="a", database="shop", link="ship"}'
+        values: -60x20
+      - series: 'nuntwist_link_clock_skew_seconds{job="nuntwist", instance="b", database="shop", link="ship"}'
+        values: 2x20
+    alert_rule_test:
+      - alertname: NuntwistLinkClockSkew
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {job: nuntwist, instance: a, severity: warning, database: shop, link: ship}
+            exp_annotations:
+              summary: "The clocks of a and of the site ship differ."
+              description: "The faster clock wins conflicts and ends lifetimes early. Set both by NTP."
+
+  - interval: 1m
+    input_series:
       - series: 'nuntwist_link_lag_seconds{job="nuntwist", instance="a", database="shop", link="ship"}'
         values: 0+60x20
       - series: 'nuntwist_link_lag_seconds{job="nuntwist", instance="b", database="shop", link="ship"}'

@@ -92,6 +92,15 @@ groups:
           summary: "{{ $labels.replica }} is far behind its primary {{ $labels.instance }}."
           description: "Check the processor, the disk and the network of the replica."
 
+      - alert: NuntwistLinkClockSkew
+        expr: abs(nuntwist_link_clock_skew_seconds{worker=~"0|"}) > 10
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The clocks of {{ $labels.instance }} and of the site {{ $labels.link }} differ."
+          description: "The faster clock wins conflicts and ends lifetimes early. Set both by NTP."
+
       - alert: NuntwistLinkBehind
         expr: nuntwist_link_lag_seconds{worker=~"0|"} > 300
         for: 1m

@@ -355,6 +355,12 @@ class Restore:
             if there is not None and there.has_had_visitors and not database.has_had_visitors:
                 # The backup is older than the rules, so this restore removes them.
                 self._state.change(database, SET, HAD_RULES_KEY, b"true")
+            if there is not None and there.links is not None and there.links.family:
+                self._log.warn(
+                    "the restore has removed the links of the database {name}, and the other sites"
+                    " refuse it as unrelated; to get their data, link an empty database",
+                    name=name.decode(),
+                )
             old = b"" if there is None else b"%d" % there.number
             self._state.decide(NAME_DATABASE, database.number, name, old)
         if self._admin is not None:

@@ -151,6 +151,8 @@ class LinkReport(Struct):
     :ivar last_contact: in seconds since 1970; None if it is not known.
     :ivar lag: the seconds since the oldest change that the other site has not confirmed.
     :ivar problem: why the link does not work; None while it does.
+    :ivar clock_skew: the seconds by which the clock of the other site is ahead; negative if it is
+        behind, and None if that is not known.
     """
 
     name: str
@@ -160,6 +162,7 @@ class LinkReport(Struct):
     last_contact: float | None
     lag: float
     problem: str | None
+    clock_skew: float | None = None
 
 
 class LinksReport(Struct):

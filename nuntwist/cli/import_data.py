@@ -147,7 +147,7 @@ def _restore(node: RemoteNode, mode: str, databases: list[Database], token: str 
         with file_errors("a temporary file"):
             file.writelines(pieces)
             file.seek(0)
-        send(node, mode, file)
+        send(node, mode, file, [one.name.decode() for one in head.databases])
 
 
 def _lines(name: str, opened: ExitStack) -> Iterator[Op]:

@@ -26,6 +26,7 @@ from nuntwist.cli.session import (
     require_terminal,
     yes_option,
 )
+from nuntwist.links.status import MOST_SKEW
 
 POLL_SECONDS: Final = 0.2
 """How often ``link add`` asks whether the link has connected."""
@@ -161,6 +162,10 @@ def link_status(node: RemoteNode, name: str, as_json: bool) -> None:
         for one in state["links"]
     ]
     say_table(("LINK", "DIRECTION", "USER", "CONNECTED", "LAST CONTACT", "LAG", "PROBLEM"), rows)
+    for one in state["links"]:
+        if abs(skew := one.get("clock_skew") or 0.0) > MOST_SKEW:
+            how = f"{abs(skew):.0f} s {'ahead of' if skew > 0 else 'behind'}"
+            say(printable(f"The clock of {one['name']} is {how} this site's; set both by NTP."))
     if state["conflicts"]:
         found = counted(state["conflicts"], "conflict")
         say(printable(f"The database has {found}; see nun-db conflicts -d {name}."))

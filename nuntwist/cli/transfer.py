@@ -11,16 +11,17 @@ import base64
 import os
 import re
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import IO, Final
 
 import click
 
+from nuntwist.archives.entries import is_name
 from nuntwist.archives.format import DatabaseHead, Head, Reader
 from nuntwist.archives.sources import line_of
-from nuntwist.cli.client import Refused, RemoteNode, word
+from nuntwist.cli.client import Refused, RemoteNode, batches, word
 from nuntwist.cli.files import S3, STANDARD, reading, writing
-from nuntwist.cli.output import CliError, complain, interruptible, progress, say, shown
+from nuntwist.cli.output import CliError, complain, interruptible, progress, remark, say, shown
 from nuntwist.database.database import CONNECTIONS_KEY, LIFETIME_PREFIX
 from nuntwist.errors import counted
 from nuntwist.values import KEY, Op
@@ -31,6 +32,7 @@ AT_ONCE: Final = 4
 PIECE: Final = 256 << 10
 """Bytes of an archive in one command."""
 _BACKUP: Final = re.compile(r"backup ([0-9]{1,19}) ([0-9]{1,19})\n\Z")
+_LINKED: Final = re.compile(r'\{"database":"([^"]+)","family":"')
 _RESTORE: Final = re.compile(r"restore ([0-9]{1,19})\n\Z")
 _RESTORED: Final = re.compile(r"restored ([0-9]{1,19}) ([0-9]{1,19})\n\Z")
 
@@ -244,7 +246,7 @@ def restore(
         if check:
             _describe(contents)
         else:
-            send(node, mode, archive, names)
+            send(node, mode, archive, contents.counts, names)
 
 
 def _describe(contents: Contents) -> None:
@@ -267,10 +269,13 @@ def chosen_mode(force: bool, merge: bool) -> str:
     return "force" if force else "merge" if merge else "new"
 
 
-def send(node: RemoteNode, mode: str, file: IO[bytes], names: Iterable[str] = ()) -> None:
+def send(
+    node: RemoteNode, mode: str, file: IO[bytes], held: Iterable[str], names: Sequence[str] = ()
+) -> None:
     """Restore an archive, and print the result.
 
     :param mode: ``new``, ``force`` or ``merge``.
+    :param held: the databases that the archive has.
     :param names: the databases to restore; empty for all.
     :raise CliError: if it failed.
     """
@@ -278,6 +283,7 @@ def send(node: RemoteNode, mode: str, file: IO[bytes], names: Iterable[str] = ()
     partly = "Interrupted; the entries that were sent before are set."
     with interruptible(partly if mode == "merge" else INTERRUPTED):
         begin = " ".join(["restore-begin", mode, "|".join(names)]).strip()
+        linked = _linked(node, names or held) if mode == "force" else []
         number = node.expect(begin, _RESTORE)[1]
         try:
             with progress("Sending", os.fstat(file.fileno()).st_size) as bar:
@@ -290,6 +296,19 @@ def send(node: RemoteNode, mode: str, file: IO[bytes], names: Iterable[str] = ()
             raise
     sums = f"{counted(int(done[1]), 'database')}, {counted(int(done[2]), 'entry', 'entries')}"
     say(f"restored {sums} {_since(began)}")
+    for name in linked:
+        remark(
+            f"The links of {shown(name)} are removed, and the other sites refuse it as unrelated."
+            " To get their data, link an empty database."
+        )
+
+
+def _linked(node: RemoteNode, names: Iterable[str]) -> list[str]:
+    """Return those of some databases that are linked with other sites."""
+    # The node refuses a restore with an invalid name, which must not become a command here.
+    commands = (f"link-state {name}" for name in names if is_name(name.encode()))
+    answers = (node.send(";".join(some)) for some in batches(commands, PIECE))
+    return [name for answer in answers for name in _LINKED.findall(answer)]
 
 
 def _send_pieces(node: RemoteNode, number: str, data: bytes) -> None:

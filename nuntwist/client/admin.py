@@ -204,7 +204,8 @@ class Admin:
 
         A link has ``name``, ``direction`` (``out`` if this site dials, otherwise ``in``), ``user``,
         ``connected``, ``last_contact`` (seconds since 1970, or None), ``lag`` (the age in seconds
-        of the oldest change that the other site has not confirmed) and ``problem`` (text or None).
+        of the oldest change that the other site has not confirmed), ``problem`` (text or None) and
+        ``clock_skew`` (the seconds by which the clock of the other site is ahead, or None).
 
         :raise NotFound: if there is no such database.
         """

@@ -11,6 +11,7 @@ and keeps the indexes that spare a scan:
 ``$$link_note_NUMBER`` a note, which the records of many keys may name
 ``$$link_peer_SITE``   another site, and the position in its log
 ``$$link_dial_URLS``   a link for which this site dials: the user, and the sealed token
+``$$link_lag_LINK``    since when a link has been behind, in milliseconds since 1970
 ``$$link_ids_KEY``     the record of a key: one letter for its :class:`Shape`, then its entries
 ``$$link_due_KEY``     when an entry of a key expires, if that is not when its lifetime ends
 ====================== =====================================================================
@@ -33,6 +34,7 @@ SEEN_PREFIX: Final = LINK_PREFIX + b"seen_"
 NOTE_PREFIX: Final = LINK_PREFIX + b"note_"
 PEER_PREFIX: Final = LINK_PREFIX + b"peer_"
 DIAL_PREFIX: Final = LINK_PREFIX + b"dial_"
+LAG_PREFIX: Final = LINK_PREFIX + b"lag_"
 IDS_PREFIX: Final = LINK_PREFIX + b"ids_"
 DUE_PREFIX: Final = LINK_PREFIX + b"due_"
 OPEN: Final = b" open"
@@ -62,6 +64,7 @@ class LinkState:
     :ivar own: the origins of this site, by their first index.
     :ivar seen: lacks the origin under which this site is writing.
     :ivar peers: the stored text by site; so is ``dials``, by URLs.
+    :ivar lags: by the name of a link, when its lag began, in seconds since 1970.
     :ivar conflicts: the keys that have losers.
     :ivar valueless: the keys that have a record and no value.
     :ivar only_noted: those of them whose record holds no entries.
@@ -77,6 +80,7 @@ class LinkState:
         self.notes: dict[int, Seen] = {}
         self.peers: dict[str, bytes] = {}
         self.dials: dict[str, bytes] = {}
+        self.lags: dict[str, float] = {}
         self.conflicts: SortedSet[bytes] = SortedSet()
         self.valueless: SortedSet[bytes] = SortedSet()
         self.only_noted: set[bytes] = set()
@@ -122,6 +126,10 @@ class LinkState:
             self.notes.pop(int(name), None)
             if new is not None:
                 self.notes[int(name)] = json.decode(new)
+        elif prefix == LAG_PREFIX:
+            self.lags.pop(name, None)
+            if new is not None:
+                self.lags[name] = int(new) / 1e3
         elif prefix in (PEER_PREFIX, DIAL_PREFIX):
             table = self.peers if prefix == PEER_PREFIX else self.dials
             table.pop(name, None)

@@ -46,7 +46,7 @@ from nuntwist.links.messages import (
     too_long,
 )
 from nuntwist.links.site import Site, Sites
-from nuntwist.links.status import LinkStatus
+from nuntwist.links.status import TIME_BYTES, LinkStatus
 from nuntwist.links.transfers import SentPage
 
 PIECE_BYTES: Final = 32 << 10
@@ -175,6 +175,8 @@ class Exchange:
             self.end(error)
             return
         self.status.heard()
+        if word == "ack" and len(payload) == TIME_BYTES:
+            self.status.compare_clocks(payload)
         self._wake()
 
     def check(self) -> None:
@@ -331,7 +333,7 @@ class Exchange:
             if page.finish is not None:
                 self._has_merged_round = True
                 self._report()
-            self._send(frame("ack"))
+            self._send(frame("ack", self.status.time()))
 
     async def _merge(self, page: Page) -> None:
         site, self._known = self.site, page.seen

@@ -9,7 +9,8 @@ method ``link``, and gets each as an ``event``.
 ``begin``   the id of a :class:`Page` of several pieces; those that the receiver has are left out
 ``piece``   a part of a page or a start, because these may be longer than a message may be
 ``end``     the last part of a page
-``ack``     a ``begin`` or a piece was taken; after an ``end``, its page is merged and in the log
+``ack``     a ``begin`` or a piece was taken; after an ``end``, its page is merged and in the log.
+            It may carry the wall time of its sender: milliseconds since 1970, 8 bytes, big-endian
 ``refused`` why the sender ends the exchange, as text
 =========== =======================================================================================
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import chain, islice
 from typing import Final
 
@@ -21,7 +22,7 @@ from nuntwist.calls.results import LinkFrame, LinkReport, LinksReport
 from nuntwist.counters import Counters
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import Database
-from nuntwist.database.link_state import FAMILY_KEY, LINK_PREFIX, PEER_PREFIX
+from nuntwist.database.link_state import FAMILY_KEY, LAG_PREFIX, LINK_PREFIX, PEER_PREFIX
 from nuntwist.database.versions import version_of
 from nuntwist.engine.batches import Batches
 from nuntwist.engine.state_machine import StateMachine
@@ -35,6 +36,8 @@ from nuntwist.sessions.session import Session
 from nuntwist.values import IN_RESOLUTION, KEY, REMOVE, STAMP, VALUE, stamp_milliseconds
 
 REVIEW_SECONDS: Final = 1.0
+STORED_LAG_SECONDS: Final = 1.0
+"""A connected link stores only a longer lag, so that a healthy one logs nothing for it."""
 HORIZON_CHECK_SECONDS: Final = 3_600.0
 """How often removed counters are checked against the horizon."""
 AT_ONCE: Final = 200
@@ -135,6 +138,7 @@ class Links:
                 linked.dialers[name] = Dialer(self.parts, self.dial, site, status, stored, token)
         for name in sorted(links.peers.keys() - linked.callers.keys()):
             linked.callers[name] = self._status(database, name, site.peer(name).user)
+        self._store_lags(linked)
         now = self.parts.scheduler.seconds()
         for status in (*linked.callers.values(), *(one.status for one in linked.dialers.values())):
             status.transfers.review(now, status.is_connected)
@@ -148,9 +152,27 @@ class Links:
             self._work(database, site.drop_notes())
 
     def _status(self, database: Database, name: str, user: str) -> LinkStatus:
-        status = LinkStatus(database.name.decode(), name, self.wall, self.counters)
+        since = database.links.lags.get(name) if database.links else None
+        status = LinkStatus(database.name.decode(), name, self.wall, self.counters, since)
         status.user = user
         return status
+
+    def _store_lags(self, linked: _Linked) -> None:
+        """Log since when each link is behind, so that the next primary reports the same lag."""
+        site, callers = linked.site, (one for one in linked.callers.values() if one.user)
+        statuses = [*(one.status for one in linked.dialers.values()), *callers]
+        for status in statuses:
+            status.on_lag = partial(self._store_lag, site, status)
+            status.on_lag()
+        for name in sorted(site.links.lags.keys() - {status.name for status in statuses}):
+            site.store(LAG_PREFIX + name.encode(), None)
+
+    def _store_lag(self, site: Site, status: LinkStatus) -> None:
+        since, key = status.behind_since, LAG_PREFIX + status.name.encode()
+        is_healthy = status.is_connected and status.lag < STORED_LAG_SECONDS
+        stored = None if since is None or is_healthy else b"%d" % max(0, round(since * 1e3))
+        if stored != site.database.value(key):
+            site.store(key, stored)
 
     # -- background work -------------------------------------------------------------------------
 
@@ -321,7 +343,9 @@ class Links:
             problem = journal.refusal.message.decode()
             for urls, stored in links.dials.items():
                 user = stored.partition(b" ")[0].decode()
-                reports.append(LinkReport(urls, "out", user, False, None, 0.0, problem))
+                now = self.wall()
+                lag = round(max(0.0, now - links.lags.get(urls, now)), 3)
+                reports.append(LinkReport(urls, "out", user, False, None, lag, problem))
         return LinksReport(name, links.family, links.site, len(links.conflicts), reports)
 
     def reports(self) -> list[LinksReport]:
@@ -344,4 +368,7 @@ def _describe(database: Database, status: LinkStatus, direction: str) -> LinkRep
     if contact is None and stored is not None:
         contact = stamp_milliseconds(stored[STAMP]) / 1e3
     lag, connected = round(status.lag, 3), status.is_connected
-    return LinkReport(status.name, direction, status.user, connected, contact, lag, status.problem)
+    # What was measured before the link went down may no longer be true.
+    skew = round(status.clock_skew, 3) if connected and status.clock_skew is not None else None
+    name, user = status.name, status.user
+    return LinkReport(name, direction, user, connected, contact, lag, status.problem, skew)

@@ -74,6 +74,9 @@ HORIZON_SECONDS: Final = 30 * 86_400
 """How long the removal of a counter, or of a key that the rules look up, is kept."""
 SHARED: Final = matched_by(b"*")
 """The keys that cross a link: all that do not begin with ``$``."""
+_MOST_AHEAD: Final = 1_000
+"""Milliseconds by which the stamp of a log entry may be ahead of the wall clock, and still serve as
+the time of its write."""
 _MOST_EPHEMERAL: Final = 1_000
 """A database with more keys is not taken as empty, even if all of them are ephemeral."""
 _ITEM_BYTES: Final = 40
@@ -210,9 +213,15 @@ class Site:
         """
         if not self._last_write:
             self.claim(self._journal.index + 1)
+        needs_record = needs_record or self._is_ahead(self._journal.stamps.last)
         if needs_record or self.database.value(IDS_PREFIX + key) is not None:
             return record_of(self.database, key)
         return None
+
+    def _is_ahead(self, stamp: int) -> bool:
+        """Whether a stamp is far ahead of the wall clock. The stamps of the log never go back, so
+        they stay ahead after a fast clock was corrected, and would win every conflict."""
+        return stamp_milliseconds(stamp - self._journal.stamps.wall()) > _MOST_AHEAD
 
     def after_write(self, op: Op, held: Record | None, by: int | None, is_answer: bool) -> None:
         """Give a local write its id.
@@ -230,7 +239,8 @@ class Site:
             kind = Kind.REMOVAL if value is None else Kind.VALUE
             expires = lifetime.expires if lifetime and value is not None else 0
             value = counts.without_counts(self.database, op[KEY], value)
-            write = Entry(self.origin, op[INDEX], op[STAMP], value, expires, kind)
+            stamp = self._journal.stamps.wall() if self._is_ahead(op[STAMP]) else op[STAMP]
+            write = Entry(self.origin, op[INDEX], stamp, value, expires, kind)
             if by is None or value is None:
                 entries = rules.after_write(held.entries, write)
                 # A site that never held the key must still pass this removal on, ahead of values.
@@ -239,7 +249,7 @@ class Site:
             else:
                 entries = rules.after_increment(held.entries, write, by)
             note = held.note if held.note in self.links.notes else 0
-            is_plain = value is not None and entries == [write]
+            is_plain = value is not None and entries == [write] and stamp == op[STAMP]
             self._store_record(op[KEY], entries, note, is_plain)
         if op[KEY] in self.database.conflicts and not is_answer:
             # Only an increment leaves losers.

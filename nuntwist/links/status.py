@@ -1,4 +1,4 @@
-"""How a link is doing. This is in the memory of the primary, and in no log."""
+"""How a link is doing. This is in the memory of the primary; only the start of a lag is logged."""
 
 from __future__ import annotations
 
@@ -17,6 +17,9 @@ QUIET_SECONDS: Final = 60.0
 """A problem is not logged again within this time, even if the link has worked meanwhile."""
 LONGEST_PROBLEM: Final = 500
 """Bytes of a problem that are shown. Its text may come from the other site."""
+MOST_SKEW: Final = 10.0
+"""Seconds by which the clocks of two sites may differ without a warning."""
+TIME_BYTES: Final = 8
 _log = Logger()
 
 
@@ -26,6 +29,10 @@ class LinkStatus:
     :param database: the name of the database, for the log.
     :param name: the URLs of the other site, or its id if it is the one that dials.
     :param wall: wall time in seconds since 1970.
+    :param behind_since: the start of the lag that an earlier primary has stored, if any.
+    :ivar on_lag: is called when a lag begins while the link is down.
+    :ivar clock_skew: the seconds by which the clock of the other site is ahead at least; negative
+        if it is behind. None until that was measured.
     :ivar site: the id of the other site; empty until it has said hello.
     :ivar last_contact: when the other site was last heard; None if not since this node leads.
     :ivar problem: why the last exchange or attempt has ended; None once the link works again.
@@ -34,7 +41,12 @@ class LinkStatus:
     """
 
     def __init__(
-        self, database: str, name: str, wall: Callable[[], float], counters: Counters
+        self,
+        database: str,
+        name: str,
+        wall: Callable[[], float],
+        counters: Counters,
+        behind_since: float | None = None,
     ) -> None:
         self.database, self.name = database, name
         self.site = self.user = ""
@@ -45,16 +57,25 @@ class LinkStatus:
         self.transfers = Transfers()
         self._wall, self._counters = wall, counters
         # What was written before this node began to lead may be missing at the other site.
-        self._unsent_since: float | None = wall()
+        self._unsent_since: float | None = behind_since or wall()
         self._unconfirmed_since: float | None = None
         self._told: set[str] = set()
         self._told_at = 0.0
+        self.on_lag: Callable[[], None] = lambda: None
+        self.clock_skew: float | None = None
+        self._round_began_at: float | None = None
+        self._has_told_skew = False
         self._works = self._has_worked_since_told = self._has_told_works = False
+
+    @property
+    def behind_since(self) -> float | None:
+        """The wall time of the oldest change that the other site has not confirmed, if any."""
+        return self._unconfirmed_since or self._unsent_since
 
     @property
     def lag(self) -> float:
         """The seconds since the oldest change that the other site has not confirmed."""
-        since = self._unconfirmed_since or self._unsent_since
+        since = self.behind_since
         return 0.0 if since is None else max(0.0, self._wall() - since)
 
     @property
@@ -65,11 +86,13 @@ class LinkStatus:
     def changed(self) -> None:
         """The database has changed."""
         self._unsent_since = self._unsent_since or self._wall()
+        if not self.is_connected:
+            self.on_lag()
 
     def round_began(self) -> None:
         """A round has begun, with all changes so far."""
         self._unconfirmed_since = self._unconfirmed_since or self._unsent_since
-        self._unsent_since = None
+        self._unsent_since, self._round_began_at = None, self._wall()
 
     def round_confirmed(self) -> None:
         """The other site has the whole round in its log."""
@@ -78,6 +101,33 @@ class LinkStatus:
     def heard(self) -> None:
         """The other site has sent something."""
         self.last_contact = self._wall()
+
+    def time(self) -> bytes:
+        """Return the wall time for an ``ack``."""
+        return max(0, round(self._wall() * 1e3)).to_bytes(TIME_BYTES)
+
+    def compare_clocks(self, time: bytes) -> None:
+        """Take the wall time in an ``ack``, and warn once if the clocks differ."""
+        if self._round_began_at is None:
+            return
+        # The other site has read its clock between the start of the round and now. The estimate
+        # moves only as far as that requires, so a slow line is not taken for a wrong clock.
+        theirs, now = int.from_bytes(time) / 1e3, self._wall()
+        least, most = theirs - now, theirs - min(now, self._round_began_at)
+        self.clock_skew = skew = min(max(self.clock_skew or 0.0, least), most)
+        if abs(skew) > MOST_SKEW and not self._has_told_skew:
+            self._has_told_skew = True
+            _log.warn(
+                "the clock of {link.name}, which is linked with {link.database}, is {seconds:.0f} s"
+                " {way} the clock of this node; the faster clock wins conflicts and ends lifetimes"
+                " early: set both by NTP",
+                link=self,
+                seconds=abs(skew),
+                way="ahead of" if skew > 0 else "behind",
+            )
+        elif abs(skew) < MOST_SKEW / 2 and self._has_told_skew:
+            self._has_told_skew = False
+            _log.info("the clocks of {link.name} and of this node agree again", link=self)
 
     def connected(self) -> None:
         """The two sites have agreed, and their rounds begin."""

@@ -288,6 +288,7 @@ class MemoryNode:
     :param public: the directory whose files the HTTP port serves; by default there is none.
     :param fetch: gets the documents of OpenID providers; by default none can be reached.
     :param dial: makes the connections of links; by default no other site can be reached.
+    :param skew: gives the seconds by which its wall clock is ahead.
     :ivar policy: shared by the transports.
     :ivar monitoring: answers ``/metrics`` and the health checks.
     """
@@ -308,6 +309,7 @@ class MemoryNode:
         public: str | None = None,
         fetch: Fetch = no_network,
         dial: dialer.Dial = dialer.no_network,
+        skew: Callable[[], float] = lambda: 0.0,
     ) -> None:
         self.clock = clock or HeapClock()
         self.oplog = oplog or MemoryOplog()
@@ -322,7 +324,7 @@ class MemoryNode:
             oplog=self.oplog,
             storage=self.storage,
             secrets=ScryptSecrets(execute, chance.randbytes, log_n=1, sealing=password.encode()),
-            wall=lambda: EPOCH_2026 + self.clock.seconds(),
+            wall=lambda: EPOCH_2026 + self.clock.seconds() + skew(),
             call_later=self.clock.callLater,
             seconds=self.clock.seconds,
             limits=limits,

@@ -40,11 +40,13 @@ class MemorySite:
 
     :ivar files: its data directory.
     :ivar admin: has selected the database.
+    :ivar skew: the seconds by which its wall clock is ahead.
     """
 
     def __init__(self, world: World, name: str, strategy: str, **options: Any) -> None:
         self.world, self.name, self._options = world, name, options
         self.files = MemoryFiles()
+        self.skew = 0.0
         self.start()
         commands = "use-db shop tok", "create-user peer secret", "set-permissions peer s *"
         self.admin: LineConnection = self.node.admin(f"create-db shop tok {strategy}", *commands)
@@ -60,6 +62,7 @@ class MemorySite:
             clock=world.clock,
             seed=world.chance.getrandbits(32),
             dial=lambda settings: Line(world, self, settings).core,
+            skew=lambda: self.skew,
             **self._options,
         )
         self.admin = self.node.admin("use-db shop tok")

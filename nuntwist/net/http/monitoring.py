@@ -282,6 +282,7 @@ def _of_links(reports: Sequence[LinksReport]) -> Iterator[Metric]:
         ("connected", "connected", "1 where a link is connected."),
         ("lag_seconds", "lag", "age of the oldest change that the other site has not confirmed."),
         ("last_contact_timestamp_seconds", "last_contact", "when the other site was last heard."),
+        ("clock_skew_seconds", "clock_skew", "how far the clock of the other site is ahead."),
     ):
         labels = ["database", "link"]
         family = GaugeMetricFamily(

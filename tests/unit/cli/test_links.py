@@ -85,3 +85,11 @@ def test_all_pages_of_conflicts_are_listed(run: Run, world: World) -> None:
         ["this", "site", '"ship"'],
         ["other", "site", '"main"'],
     )
+
+
+def test_the_status_says_that_the_clocks_differ(run: Run, world: World) -> None:
+    run("link add ws://main peer")
+    assert "clock" not in run("link status").out
+    world.sites["main"].skew = 90.0
+    world.run(15.0)
+    assert "The clock of ws://main is 90 s ahead of this site's" in run("link status").out

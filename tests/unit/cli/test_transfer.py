@@ -97,6 +97,15 @@ def test_only_what_is_named(run: Run, fresh: MemoryNode) -> None:
     is_refused(run("-h", "http://b", "restore", "--db", "x", FILE), "no database x; it has e, d.")
 
 
+def test_a_restore_says_that_it_has_removed_links(run: Run, node: MemoryNode) -> None:
+    run("-h", "http://a", "backup", FILE)
+    node.admin("link-db d ws://other peer secret").close()
+    assert run("-h", "http://a", "restore", "--force", "--db", "e", FILE).err == ""
+    done = run("-h", "http://a", "restore", "--force", FILE)
+    assert (done.status, done.err.count("are removed")) == (0, 1)
+    assert done.err.startswith("The links of d are removed")
+
+
 def test_what_is_there_is_not_overwritten(run: Run, node: MemoryNode) -> None:
     run("-h", "http://a", "backup", FILE)
     is_refused(

@@ -244,6 +244,8 @@ def test_a_malformed_message_ends_the_round_and_nothing_else(
     frames: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(exchange, "LONGEST_PAGE", 3 * exchange.PIECE_BYTES)
+    # The lag of the stranger's link is logged as time passes, whatever the stranger sends.
+    monkeypatch.setattr("nuntwist.links.service.Links._store_lags", lambda self, linked: None)
     world, main, ship = filled(1)
     ship.link(main)
     stranger = Stranger(main)
