@@ -1,7 +1,7 @@
 """Records the writes that the primaries of a run do, and checks each primary after each step.
 
 A write is recorded where it is done, and not where a page asks for it. Only there is it known what
-the write replaces, and the end of a lifetime is a removal like any other.
+the write replaces, and an expiry counts as a removal of the writes that it takes away.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from nuntwist.calls.results import Written
 from nuntwist.database.database import Database
 from nuntwist.links.entries import ranked
 from nuntwist.links.site import record_of
-from nuntwist.values import VALUE, Epoch
+from nuntwist.values import EXPIRED, VALUE, Epoch
 from tests.simulation.acknowledged_writes import Violation
 from tests.simulation.node import SimulatedNode
 from tests.simulation.sites.pages import SET_UNIT
 from tests.simulation.sites.site import Site, database_of, is_leading
-from tests.simulation.sites.writes import NOTHING, Reading, Write, check_replaced
+from tests.simulation.sites.writes import NOTHING, Reading, Write, check_expiry, check_replaced
 
 
 def values_of(database: Database, keys: Sequence[str]) -> dict[str, int]:
@@ -75,11 +75,13 @@ class Observer:
     :param keys: all that pages write, at any site.
     :param trace: is called with a line for each write, and for each change of a key.
     :ivar writes: all that the site has done.
+    :ivar everybody: the observers of all sites.
     """
 
     def __init__(self, site: Site, keys: Sequence[str], trace: Callable[[str], None]) -> None:
         self.site, self._keys, self._trace = site, keys, trace
         self.writes: list[Write] = []
+        self.everybody: Sequence[Observer] = (self,)
         self._epochs: list[Epoch] = []  # Those of the writes, in the same order.
         self._terms: dict[Epoch, _Term] = {}
         self._states: dict[tuple[Epoch, int], dict[str, int]] = {}
@@ -113,6 +115,36 @@ class Observer:
     def _started(self, node: SimulatedNode) -> None:
         writer: Any = node.node.writer
         writer.write = partial(self._write, node, writer.write)
+        sites: Any = node.node.links.parts.sites
+        sites.of = partial(self._site_of, node, sites.of)
+
+    def _site_of(self, node: SimulatedNode, usual: Callable[..., Any], database: Database) -> Any:
+        site = usual(database)
+        if site is not None and "expire" not in vars(site):
+            site.expire = partial(self._expire, node, site.expire, database)
+        return site
+
+    def _expire(
+        self,
+        node: SimulatedNode,
+        usual: Callable[[bytes, int], None],
+        database: Database,
+        name: bytes,
+        now: int,
+    ) -> None:
+        key = name.decode()
+        if key not in self._keys:
+            usual(name, now)
+            return
+        term, before = self._term(node), read(database, key)
+        usual(name, now)
+        removed = self._expired(key, before, read(database, key))
+        index = node.node.journal.index
+        self._record(node, term, Write(0, self.site.number, key, "remove", removed, 0, index))
+
+    def _expired(self, key: str, before: Reading, after: Reading) -> Reading:
+        writes = [write for one in self.everybody for write in one.writes if write.key == key]
+        return check_expiry(writes, before, after)
 
     def _write(
         self,
@@ -140,15 +172,25 @@ class Observer:
             kind, expected = "set", Reading(frozenset((number,)))
         replaced, by = (NOTHING, one.by) if kind == "increment" else (before, 0)
         write = Write(number, self.site.number, key, kind, replaced, by, journal.index)
+        if one.version == EXPIRED:
+            self._expired(key, before, NOTHING)
+        lifetime = database.lifetimes.of(database.find(one.key))
+        if kind != "remove" and lifetime is not None:
+            winner, counted = divmod(int(database.value(one.key) or b""), SET_UNIT)
+            write.mortal = Reading(frozenset((winner,)), counted)
+        self._record(node, term, write)
+        if read(database, key) != expected:
+            raise Violation(f"a site does not show its own write: {write}")
+        return outcome
+
+    def _record(self, node: SimulatedNode, term: _Term, write: Write) -> None:
+        journal = node.node.journal
         # A primary that was paused may not know yet that it has a successor.
         write.is_lost = journal.epoch != next(reversed(self._terms))
         self._trace(f"node {node.place} writes {write}")
-        if read(database, key) != expected:
-            raise Violation(f"a site does not show its own write: {write}")
         self.writes.append(write)
         self._epochs.append(journal.epoch)
-        term.writes[key].append(write)
-        return outcome
+        term.writes[write.key].append(write)
 
     def _check(self, node: SimulatedNode) -> None:
         if not is_leading(node) or (database := database_of(node)) is None:

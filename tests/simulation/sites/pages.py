@@ -26,14 +26,16 @@ class Workload:
     """Chooses the writes of all pages, so that no two have the same effect.
 
     Each run has its own mix, because some failures need much of one kind.
+
+    :param has_many_ttls: whether half of the sets, and some increments, have a TTL.
     """
 
-    def __init__(self, chance: random.Random) -> None:
-        self._chance = chance
+    def __init__(self, chance: random.Random, has_many_ttls: bool = False) -> None:
+        self._chance, self._has_many_ttls = chance, has_many_ttls
         self.keys = [f"key/{number}" for number in range(chance.choice((1, 2, 4, 8, 16)))]
         self._counting = chance.choice((0.0, 0.3, 0.7))
         self._removing = chance.choice((0.2, 0.2, 0.6))
-        self._expiring = chance.choice((0.0, 0.2))
+        self._expiring = 0.5 if has_many_ttls else chance.choice((0.0, 0.2))
         self._sets = 0
         self._increments = Counter[str]()
 
@@ -46,7 +48,9 @@ class Workload:
             return "set", {"key": key, "value": encode(EPHEMERAL), "ephemeral": True}
         if chance.random() < self._counting and self._increments[key] < MOST_INCREMENTS:
             self._increments[key] += 1
-            return "increment", {"key": key, "by": 4 ** (self._increments[key] - 1)}
+            number = self._increments[key]
+            ttl = {"ttl_ms": 150 * number} if self._has_many_ttls and number % 3 == 0 else {}
+            return "increment", {"key": key, "by": 4 ** (number - 1), **ttl}
         if chance.random() < self._removing:
             return "remove", {"key": key}
         self._sets += 1

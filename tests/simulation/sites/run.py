@@ -5,6 +5,7 @@
 
 In some runs the horizon of removed counters passes then, and the writes and faults begin again.
 In some, rules that look up keys follow (``rights``), or a line that keeps breaking (``bad_line``).
+Half of the runs go on with rules that have counts (``board``).
 The seed also chooses the shape of the links, the mix of writes and faults, and the sizes of pages.
 """
 
@@ -25,6 +26,8 @@ from nuntwist.config import NodeConfig
 from nuntwist.database.database import Database
 from nuntwist.engine.history import MOST_READ
 from nuntwist.links import dialer, exchange, rounds
+from nuntwist.links.entries import next_deadline
+from nuntwist.links.site import record_of
 from nuntwist.testing import PASSWORD, USER, HeapClock
 from tests.simulation.acknowledged_writes import Violation
 from tests.simulation.clients.client import DATABASE, OPERATOR, TOKEN, ask
@@ -32,6 +35,7 @@ from tests.simulation.network import Network
 from tests.simulation.node import SimulatedNode
 from tests.simulation.run import Outcome
 from tests.simulation.sites import bad_line
+from tests.simulation.sites.board import Board
 from tests.simulation.sites.faults import FAULTS, Faults
 from tests.simulation.sites.model_run import edges_of
 from tests.simulation.sites.observer import Observer, is_ephemeral, read, values_of
@@ -40,6 +44,8 @@ from tests.simulation.sites.rights import Rights
 from tests.simulation.sites.site import Site, database_of
 from tests.simulation.sites.writes import check_outcome
 
+WITH_BOARD: Final = 0.5
+"""The share of the runs that go on with counts."""
 SHAPES: Final = ("chain", "star", "mesh")
 SECONDS: Final = 5.0
 """How long faults happen."""
@@ -47,6 +53,8 @@ WRITES: Final = 70
 """How many writes the pages of all sites try meanwhile."""
 REST: Final = 60.0
 """How long it may take afterwards until the sites are at rest, in seconds."""
+OVERDUE_SECONDS: Final = 65.0
+"""How late an expiry may be. A node notices within a minute that its clock was set."""
 MOST_LOGGED: Final = 3_000
 """More log entries than this after the faults are taken for endless traffic."""
 WITH_RIGHTS, WITH_BAD_LINE = 0.4, 0.25
@@ -86,9 +94,11 @@ class SitesRun:
         ]
         self._faults = chance.sample(FAULTS, chance.choice((3, 6, len(FAULTS))))
         self._days = [0, BEYOND_THE_HORIZON] if chance.random() < 0.2 else [0]
-        self._workload = Workload(self._chance("workload"))
+        self._workload = Workload(self._chance("workload"), has_many_ttls=seed % 4 == 3)
         self._keys = [*self._workload.keys, *(f"here/{site.number}" for site in self._sites)]
         self._observers = [Observer(site, self._keys, self._trace) for site in self._sites]
+        for observer in self._observers:
+            observer.everybody = self._observers
         self._pages: list[Page] = []
         self._trace(f"links {[(one.number, other.number) for one, other in self._edges]}")
 
@@ -142,6 +152,8 @@ class SitesRun:
         if self._traced and level >= LogLevel.warn:
             self._trace(f"LOG {formatEvent(dict(event))}")
         if failure is not None:
+            # The line that announces a failure of a Deferred says nothing of its cause.
+            self._errors = [one for one in self._errors if not one.startswith("Unhandled error")]
             self._errors.append(failure.getTraceback())
         elif level >= LogLevel.error or "malformed" in formatEvent(dict(event)):
             self._errors.append(formatEvent(dict(event)))
@@ -160,6 +172,8 @@ class SitesRun:
             self._pages.pop().close()
         if (chance := self._chance("rights")).random() < WITH_RIGHTS:
             self._change_rights(chance)
+        if (chance := self._chance("board")).random() < WITH_BOARD:
+            self._vote(chance)
         if (chance := self._chance("bad line")).random() < WITH_BAD_LINE:
             self._flush()
             bad_line.BadLine(self._sites, chance.choice(self._edges), chance, self._trace).run()
@@ -242,6 +256,18 @@ class SitesRun:
             if self._logged_entries() > first + MOST_LOGGED or self._clock.seconds() > end:
                 raise Violation("the sites are never silent")
 
+    def _vote(self, chance: random.Random) -> None:
+        board = Board(self._sites, chance, self._trace)
+        board.start()
+        self._clock.advance(0.5)
+        self._flush()
+        seconds = SECONDS / 2
+        board.write_during(seconds, WRITES)
+        faults = Faults(self._sites, self._edges, chance, self._trace, self._days[-1])
+        faults.run([*self._faults, "cut", "isolate"], seconds)
+        self._wait_for_rest()
+        board.check_end([self._database(site) for site in self._sites])
+
     def _check_end(self) -> None:
         logged = self._logged_entries()
         first, *others = map(self._shown, self._sites)
@@ -259,9 +285,16 @@ class SitesRun:
         for key in self._keys:
             reading = read(self._database(self._sites[0]), key)
             check_outcome([write for write in writes if write.key == key], reading)
+            self._check_nothing_overdue(key)
             listed = {value // SET_UNIT for value in first[1].get(key, ())}
             if listed != (reading.sets if len(reading.sets) > 1 else set()):
                 raise Violation(f"the conflict of {key} is listed as {listed}, not as {reading}")
+
+    def _check_nothing_overdue(self, key: str) -> None:
+        for site in self._sites:
+            due = next_deadline(record_of(self._database(site), key.encode()).entries)
+            if 0 < due / 1e3 < self._primary(site).node.wall() - OVERDUE_SECONDS:
+                raise Violation(f"a write of {key} has not expired at site {site.number}")
 
     # -- conditions --------------------------------------------------------------------------
 

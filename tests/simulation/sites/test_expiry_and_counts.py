@@ -1,0 +1,77 @@
+"""The simulation of real sites notices faults in expiry and in counts.
+
+``python -m tests.simulation.sites.test_expiry_and_counts FAULT`` looks for a seed that finds one.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from itertools import count
+from typing import Any, Final
+
+import pytest
+
+from nuntwist.links import counts
+from nuntwist.links import entries as rules
+from nuntwist.links.site import Site
+from nuntwist.values import SET
+from tests.simulation.run import prepare_campaign
+from tests.simulation.sites.run import sites_in_campaign
+
+pytestmark = pytest.mark.many_cases
+
+Patch = pytest.MonkeyPatch
+
+
+def expire_all(patch: Patch) -> None:
+    patch.setattr(rules, "after_expiry", lambda held, removal, now: [])
+
+
+def losers_never_expire(patch: Patch) -> None:
+    patch.setattr(Site, "expire_due", lambda self, now: iter(()))
+
+
+def recount_as_write(patch: Patch) -> None:
+    def recount(self: Site, key: bytes, value: bytes) -> None:
+        held = self.before_write(key, needs_record=False)
+        self.after_write(self._state.change(self.database, SET, key, value), held, None, False)
+
+    patch.setattr(Site, "recount", recount)
+
+
+def no_recount_after_merges(patch: Patch) -> None:
+    patch.setattr(counts, "recounted", lambda database, came_or_went: [])
+
+
+def counts_travel(patch: Patch) -> None:
+    patch.setattr(counts, "without_counts", lambda database, key, value: value)
+
+
+FAULTS: Final[dict[Callable[[Patch], None], tuple[int, str]]] = {
+    expire_all: (11, "an expiry has removed a permanent write"),
+    losers_never_expire: (15, "has not expired"),
+    recount_as_write: (4, "a recount is a write"),
+    no_recount_after_merges: (4, "a count is wrong"),
+    counts_travel: (4, "no client has written"),
+}
+"""For each fault, a seed that finds it, and what the simulation says."""
+
+
+def with_fault(fault: Callable[[Patch], None], seed: int) -> str:
+    """Return the failure of a seed; it is empty if there is none."""
+    with Patch.context() as patch:
+        fault(patch)
+        return sites_in_campaign(seed).failure or ""
+
+
+@pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.__name__)
+def test_a_planted_fault_is_found(fault: Callable[[Patch], None]) -> None:
+    seed, words = FAULTS[fault]
+    assert words in with_fault(fault, seed)
+
+
+if __name__ == "__main__":
+    prepare_campaign()
+    planted: Any = globals()[sys.argv[1]]
+    print(next(seed for seed in count(1) if FAULTS[planted][1] in with_fault(planted, seed)))
