@@ -12,7 +12,6 @@ import heapq
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from hashlib import blake2b
 from itertools import groupby, islice
 from typing import Final
 
@@ -20,7 +19,7 @@ from msgspec import Struct, json, structs
 from twisted.logger import Logger
 
 from nuntwist.access.rules_file import rules_of
-from nuntwist.database.database import CONFLICT_PREFIX, Database
+from nuntwist.database.database import Database
 from nuntwist.database.link_state import (
     DUE_PREFIX,
     FAMILY_KEY,
@@ -53,6 +52,7 @@ from nuntwist.links.messages import (
     malformed,
     too_long,
 )
+from nuntwist.links.offers import offer
 from nuntwist.links.passes import Passes
 from nuntwist.values import (
     EXPIRED,
@@ -64,7 +64,6 @@ from nuntwist.values import (
     SET,
     STAMP,
     VALUE,
-    VERSION,
     Op,
     stamp_milliseconds,
 )
@@ -253,7 +252,7 @@ class Site:
             self._store_record(op[KEY], entries, note, is_plain)
         if op[KEY] in self.database.conflicts and not is_answer:
             # Only an increment leaves losers.
-            self._offer(op[KEY], rules.ranked(entries)[1:])
+            offer(self._state, self.database, op[KEY], rules.ranked(entries)[1:])
         self._last_write = op[INDEX]
         if self.on_change:
             self._changed()
@@ -268,8 +267,11 @@ class Site:
             raise CommandError(SORTING)
         held = self.before_write(key, needs_record=True) or Record()
         # Like any removal, an expiry has an id: the index of the first log entry that follows.
-        removal = Entry(self.origin, self._journal.index + 1, self._journal.stamps.wall())
+        index, stamp = self._journal.index + 1, self._journal.stamps.wall()
+        removal = Entry(self.origin, index, stamp, kind=Kind.REMOVAL)
         entries = rules.after_expiry(held.entries, removal, now)
+        if not entries and self.passes.is_looked_up(key):
+            entries = [removal]
         note = held.note if held.note in self.links.notes else 0
         if self._put(key, entries, note, removed_as=EXPIRED):
             self._recount_after([key])
@@ -442,29 +444,13 @@ class Site:
             state.set_lifetime(database, entry, shown.expires * (version >= 0), b"")
         self._store_record(key, entries, note)
         if database.strategy == b"arbiter":
-            self._offer(key, rules.ranked(entries)[1:])
+            offer(self._state, self.database, key, rules.ranked(entries)[1:])
         return (value is None) != (database.value(key) is None)
 
     def _has(self, key: bytes, value: bytes) -> bool:
         """Whether a key has a value already, apart from its counts."""
         bare = partial(counts.without_counts, self.database, key)
         return bare(self.database.value(key)) == bare(value)
-
-    def _offer(self, key: bytes, losers: Entries) -> None:
-        """Offer the losers of a key to arbiters, and withdraw the offers of losers that are gone.
-        :mod:`nuntwist.operations.writes.conflicts` has the format."""
-        database, entry = self.database, self.database.find(key)
-        offers = {b"%b%b_%d" % (CONFLICT_PREFIX, key, _number_of(one)): one for one in losers}
-        if version_of(entry) != IN_RESOLUTION:
-            for conflict in tuple(database.conflicts.get(key, ())):
-                if conflict not in offers:
-                    self.store(conflict, None)
-        for conflict, loser in offers.items():
-            if entry is not None and database.value(conflict) is None:
-                about = (_number_of(loser), database.name, entry[VERSION], key)
-                values = entry[VALUE] or b"", loser.value or b""
-                text = b"resolve %d %b %d %b %b %b" % (*about, *values)
-                self._state.change(database, SET, conflict, text, max(0, entry[VERSION] + 1))
 
     # -- forgetting ------------------------------------------------------------------------------
 
@@ -525,12 +511,6 @@ def _size_of(entries: Entries) -> int:
     """Return about how many bytes some entries take in a page."""
     items = sum(1 + len(one.cuts) + len(one.renews or ()) for one in entries)
     return sum(len(one.value or b"") for one in entries) + _ITEM_BYTES * items
-
-
-def _number_of(loser: Entry) -> int:
-    """Return the number under which a loser is offered. JavaScript reads 48 bits exactly."""
-    name = b"%b %d" % (loser.origin.encode(), loser.index)
-    return int.from_bytes(blake2b(name, digest_size=6).digest())
 
 
 @dataclass(eq=False)

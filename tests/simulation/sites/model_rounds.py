@@ -84,10 +84,10 @@ class OrderedSite(Site):
         self._last: list[tuple[str, Entry]] = []
         super().__init__(name, around)
 
-    def write(self, key: str, value: int | None) -> None:
+    def write(self, key: str, value: int | None, expires: int = 0) -> None:
         new = Entry(self.origin, len(self.log) + 1, 0, value)
         self.earlier[new.origin, new.n] = dict(self._last)
-        super().write(key, value)
+        super().write(key, value, expires)
         if key in LOOKED_UP:
             self._last.append((key, new))
             if not self.entries(key) and Without.TOMBSTONES not in self.without:

@@ -10,19 +10,14 @@ from tests.support.board import BOARD_RULES
 from tests.support.sites import MemorySite, World
 
 
-def set_rules(site: MemorySite, text: str | None = BOARD_RULES) -> None:
-    answer = site.node.page("shop", "nun-pwd", user="nun").call("set_rules", text=text)
-    assert "message" not in (answer or {})
-
-
 def boards(strategy: str = "none", **options: Any) -> tuple[World, MemorySite, MemorySite]:
     """Return two linked sites with the rules of the README, and one card."""
     world = World()
     main, ship = world.site("main", strategy), world.site("ship", strategy, **options)
-    set_rules(main)
+    main.set_rules(BOARD_RULES)
     main.do('set cards/1 {"text":"tea"}')
     ship.link(main)
-    set_rules(ship)
+    ship.set_rules(BOARD_RULES)
     world.run()
     return world, main, ship
 
@@ -90,14 +85,14 @@ def test_values_that_differ_only_in_their_counts_are_no_conflict() -> None:
 def test_each_site_counts_by_its_own_rules() -> None:
     world = World()
     main, ship = world.site("main"), world.site("ship")
-    set_rules(main)
+    main.set_rules(BOARD_RULES)
     main.do('set cards/1 {"text":"tea"}', "set votes/1/ann true")
     ship.link(main)
     assert card(ship) == {"text": "tea"}
     ship.do('set cards/1 {"text":"tea","votes":99}', "set cards/2 words")
     world.run()
     assert (card(main)["votes"], card(ship)["votes"], main.values()["cards/2"]) == (1, 99, "words")
-    set_rules(ship)
+    ship.set_rules(BOARD_RULES)
     world.run()
     assert (card(ship)["votes"], ship.conflicts()) == (1, {})
 

@@ -101,3 +101,27 @@ def test_increments_that_an_expired_value_had_cancelled_do_not_return() -> None:
     world.heal()
     world.run(16.0)
     assert main.values() == ship.values() == {"seat": "1"}
+
+
+def test_a_relay_that_never_held_a_right_passes_its_expiry_on_with_the_values() -> None:
+    world = World()
+    first, relay, last = (world.site(name) for name in ("first", "relay", "last"))
+    for caller, called in ((relay, first), (last, first), (last, relay)):
+        caller.link(called)
+    for site in (first, relay, last):
+        site.set_rules('[keys."docs/{id}"]\nlist = "exists members/{me}"')
+    # By the clock of the last site, the membership never ends.
+    last.skew = -3_600.0
+    world.cut(relay)
+    last.node.page("shop").call("set", key="members/cy", value=1, ttl_ms=3_605_000)
+    world.run()
+    world.cut(last)
+    world.run(6.0)
+    first.do("set docs/1 1")
+    world.down.remove("relay")
+    world.run(6.0)
+    world.cut(first)
+    world.down.remove("last")
+    while "docs/1" not in last.values():
+        world.run(0.0001)
+    assert last.values() == {"docs/1": "1"}
