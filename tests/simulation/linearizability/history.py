@@ -41,10 +41,15 @@ REFUSALS: Final = (
     "storage unavailable",
     "this node takes no part",
     "not enough replicas",
+    "writes are not committed in time",
+    "the engine is not available",
+    "the engine refuses writes",
     "permission denied",
     "no db selected",
 )
 """The beginnings of errors that mean that nothing has changed."""
+STALLED_READ: Final = "unavailable: the answer depends on a write"
+"""The beginning of the error of a read while the log is stalled. A write must never get it."""
 
 _EMPTY: Final = "<Empty>"
 
@@ -236,7 +241,7 @@ def read_answer(kind: str, text: str) -> Answer | Fate:
             return NOT_NUMERIC
         if said.startswith("outcome unknown"):
             return Fate.UNKNOWN
-        if said.startswith(REFUSALS):
+        if said.startswith(REFUSALS) or (kind.startswith("get") and said.startswith(STALLED_READ)):
             return Fate.REFUSED
     raise ValueError(f"{kind} was answered {text!r}")
 
