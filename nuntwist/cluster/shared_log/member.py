@@ -150,7 +150,7 @@ class SharedLogMember:
         self._tasks: list[Deferred[None]] = []
         self._sleep: Deferred[None] | None = None
         self._disk_trouble: str | None = None
-        self._addresses: Collection[str] = ()
+        self._addresses: set[str] = set()
         self._told = Standing(0, 0, False, self.is_reader, 0, options.plugins)
         self._resigned = self._heard_number = self._last_followed = 0
         self._has_claimed = self._has_twin = False
@@ -390,7 +390,7 @@ class SharedLogMember:
         is_able = self._may_lead and self.follower.is_at_end
         if not is_able or self._clock.seconds() < self._not_before:
             return False
-        return self._is_primary_gone() or self._takeover.is_primary_in_minority
+        return self._is_primary_gone() or self._takeover.is_primary_in_minority(len(self._heard()))
 
     async def _claim(self) -> None:
         follower = self.follower
@@ -529,13 +529,19 @@ class SharedLogMember:
         if self._sleep is not None and self._has_work():
             self._wake()
 
-    def _report_reach(self, appender: Appender) -> None:
-        """Tell the nodes that cannot reach this primary that it lives, and whom it hears from."""
-        now, links = self._clock.seconds(), self.peers.links.values()
-        since = now - SILENT_ROUNDS * self._round
+    def _heard(self) -> set[str]:
+        """Return the addresses of the other nodes that this node hears from."""
+        since, links = (
+            self._clock.seconds() - SILENT_ROUNDS * self._round,
+            self.peers.links.values(),
+        )
         heard = {link.peer.address for link in links if link.peer and link.heard >= since}
         # Workers have the address of their main process, so a machine counts once.
-        heard.discard(self._me.address)
+        return heard - {self._me.address}
+
+    def _report_reach(self, appender: Appender) -> None:
+        """Tell the nodes that cannot reach this primary that it lives, and whom it hears from."""
+        now, heard = self._clock.seconds(), self._heard()
         appender.reach = len(heard)
         self._takeover.led(appender.reach)
         appended_at = now if appender.has_work else appender.appended_at
@@ -566,10 +572,12 @@ class SharedLogMember:
         is_other = newest is not None and not self._is_own(newest.claimant)
         if newest is not None and not is_other:
             self._check_for_twin(newest.claimant)
-        addresses = (newest.claimant.address,) if newest and is_other else ()
+        addresses = {newest.claimant.address} if newest and is_other else set()
+        if addresses and self._takeover.looks_for_others:
+            addresses |= self._heartbeats.candidates - {self._me.address}
         if addresses != self._addresses:
             self._addresses = addresses
-            self._dial(addresses)
+            self._dial(sorted(addresses))
         if self._standing_differs() or now >= self._told_at + self._round:
             self._tell_standing()
 

@@ -9,6 +9,8 @@ primary, which is the number of other nodes that the primary hears from.
 - A node that cannot reach a live primary claims the role if that primary has lost more than half of
   the set. The claim shows how many nodes are on its own side. If it is deposed again, it claims
   only against a primary whose reach is smaller than its own was, so the role comes to rest.
+- While it cannot reach a primary of a minority, a node also dials the others that may lead. Their
+  connections show when its own side has grown, and it then claims again.
 
 These rules affect only availability. Safety rests on the conditional append.
 """
@@ -105,11 +107,22 @@ class Takeover:
         return self._seconds() >= self._heard_at + self._patience + self._jitter * self._timeout
 
     @property
-    def is_primary_in_minority(self) -> bool:
-        """Whether this node cannot reach the primary, and may have more nodes on its own side."""
+    def looks_for_others(self) -> bool:
+        """Whether this node cannot reach the primary, which has lost more than half of the set."""
+        return self._is_cut_off_below((self.full_reach - 1) / 2)
+
+    def is_primary_in_minority(self, own_reach: int) -> bool:
+        """Whether this node cannot reach the primary, and may have more nodes on its own side.
+
+        :param own_reach: the number of other nodes that this node hears from.
+        """
+        has_grown = self.looks_for_others and self._is_cut_off_below(own_reach)
+        return has_grown or self._is_cut_off_below(self._least_reach)
+
+    def _is_cut_off_below(self, least_reach: float) -> bool:
         _, reach, is_connected = self._situation
         has_lasted = self._seconds() >= self._since + MINORITY_ROUNDS * self._timeout
-        return has_lasted and not is_connected and reach < self._least_reach
+        return has_lasted and not is_connected and reach < least_reach
 
 
 class Heartbeats:
@@ -125,6 +138,11 @@ class Heartbeats:
         self._epoch = self._reach = 0
         self._misses_candidate = False
         self._changed_at = self._interval = 0.0
+
+    @property
+    def candidates(self) -> Set[str]:
+        """The addresses of the other nodes that may lead, as far as this node knows them."""
+        return self._candidates.keys()
 
     def note_candidate(self, address: str) -> None:
         """Remember the address of another node that may lead."""

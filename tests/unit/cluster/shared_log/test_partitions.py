@@ -143,6 +143,27 @@ def test_the_role_follows_a_partition_that_changes_without_healing() -> None:
     nodes.until(lambda: serving(nodes) == [2, 3], 15.0)
 
 
+@pytest.mark.parametrize(("size", "readers"), [(3, 0), (2, 1), (3, 2), (5, 0)])
+def test_nodes_that_were_all_alone_take_the_role_when_they_reach_each_other(
+    size: int, readers: int
+) -> None:
+    nodes = formed(size, readers)
+    for place in nodes.places:
+        cut(nodes, place)
+    nodes.run(30.0)
+    settled = epoch(nodes)
+    nodes.run(30.0)
+    assert epoch(nodes) == settled
+    (alone,) = nodes.primaries()
+    others = [place for place in nodes.places if place != alone]
+    nodes.network.heal()
+    cut(nodes, alone)
+    nodes.until(lambda: serving(nodes) == others, 15.0)
+    settled = epoch(nodes)
+    nodes.run(60.0)
+    assert (serving(nodes), epoch(nodes)) == (others, settled)
+
+
 def test_a_node_that_is_cut_off_takes_over_when_the_others_have_died() -> None:
     nodes = formed()
     cut(nodes, 3)
