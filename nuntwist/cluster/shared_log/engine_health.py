@@ -7,6 +7,7 @@ entry of this node, as when it is full or read-only.
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 from twisted.logger import Logger
 
@@ -14,6 +15,8 @@ from nuntwist.cluster.shared_log.appender import REFUSED
 from nuntwist.counters import Counters
 from nuntwist.engine.replica_set import Obstacle
 
+MOST_REASONS: Final = 16
+"""How many different reasons are logged during one outage."""
 _log = Logger()
 
 
@@ -29,6 +32,7 @@ class EngineHealth:
         self._description, self._counters, self._seconds = description, counters, seconds
         self.away: Obstacle | None = None
         self._away_since = 0.0
+        self._reasons: set[str] = set()
         self._refusal: Obstacle | None = None
         self._refused_after = 0
 
@@ -45,6 +49,10 @@ class EngineHealth:
         if self.away is None:
             self._away_since = self._seconds()
             self._counters.engine_failures += 1
+            self._reasons.clear()
+        # An engine is away before it comes back empty, so the first reason is not the whole story.
+        if why not in self._reasons and len(self._reasons) < MOST_REASONS:
+            self._reasons.add(why)
             _log.warn(
                 "the engine ({engine}) is not available, and this node keeps trying: {why}",
                 engine=self._description,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from twisted.logger import capturedLogs, formatEvent
 
 from nuntwist.cluster.shared_log.member import WRITE_SECONDS
 from nuntwist.testing import PASSWORD, USER
@@ -41,3 +42,17 @@ def test_backups_and_snapshots_are_answered_within_three_election_timeouts(
     request = Request(nodes.network, address_of(1), [login, command])
     nodes.run(3.0)
     assert [answer[: len(expected)] for answer in request.answers[2:]] == [expected]
+
+
+def test_the_loss_is_logged_once_although_the_engine_was_away_before() -> None:
+    nodes = EngineSet()
+    nodes.start(1)
+    nodes.until(nodes.is_formed)
+    nodes.ask(1, "create-db d t")
+    with capturedLogs() as events:
+        nodes.engine.cut.add(1)
+        nodes.run(WRITE_SECONDS + 5.0)
+        nodes.entries.forget(nodes.entries.last)
+        nodes.engine.cut.clear()
+        nodes.run(30.0)
+    assert sum("ends at entry 0" in formatEvent(event) for event in events) == 1
