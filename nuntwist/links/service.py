@@ -30,7 +30,7 @@ from nuntwist.errors import SORTING, CommandError, ErrorKind
 from nuntwist.links.dialer import Dial, Dialer
 from nuntwist.links.exchange import Exchange, Parts, agreed_family, check_room
 from nuntwist.links.messages import Hello, LinkEnded, decode, malformed, parse_frame
-from nuntwist.links.site import SHARED, Site, is_empty
+from nuntwist.links.site import SHARED, Site, is_empty, record_of
 from nuntwist.links.status import LinkStatus
 from nuntwist.sessions.session import Session
 from nuntwist.values import IN_RESOLUTION, KEY, REMOVE, STAMP, VALUE, stamp_milliseconds
@@ -146,7 +146,8 @@ class Links:
             self._work(database, site.expire_due(self.wall()))
         if database not in self._busy and now >= linked.horizon_due:
             linked.horizon_due = now + HORIZON_CHECK_SECONDS
-            self._work(database, site.drop_removed_counters(self.wall()))
+            sweep = site.drop_removed_counters(self.wall())
+            self._work(database, chain(self._store_deadlines(site), sweep))
         elif database not in self._busy and site.is_untidy and (links.notes or links.only_noted):
             site.is_untidy = False
             self._work(database, site.drop_notes())
@@ -201,6 +202,12 @@ class Links:
             epoch = journal.epoch
             self._busy.add(database)
             self.parts.scheduler.work(slices())
+
+    def _store_deadlines(self, site: Site) -> Iterator[None]:
+        """Store when the losers expire, which release 1.0.0 did not do. A step is one key."""
+        for key in tuple(site.links.conflicts):
+            site.store_deadline(key, record_of(site.database, key).entries)
+            yield None
 
     def _forget_ids(self, database: Database) -> Iterator[None]:
         """Remove all that was kept for links. A step is one key."""

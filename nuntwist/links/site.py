@@ -300,11 +300,7 @@ class Site:
 
         :param is_plain: whether the only entry follows from the key itself.
         """
-        # The lifetime of the key covers only the value that is shown, and ends with its last part.
-        due = rules.next_deadline(entries) if len(entries) > 1 else 0
-        is_covered = not due or due == (rules.shown(entries) or rules.Shown(b"", 0)).expires
-        if (stored := None if is_covered else b"%d" % due) != self.database.value(DUE_PREFIX + key):
-            self.store(DUE_PREFIX + key, stored)
+        self.store_deadline(key, entries)
         if not note and (is_plain or not entries):
             return self.store(IDS_PREFIX + key, None)
         if not entries:
@@ -317,6 +313,14 @@ class Site:
         value = self.database.value(key)
         short = [structs.replace(e, value=None) if e.value == value else e for e in entries]
         return self.store(IDS_PREFIX + key, shape.value + json.encode(Record(short, note)))
+
+    def store_deadline(self, key: bytes, entries: Entries) -> None:
+        """Store when a loser or a part of a counter expires, unless it is stored so already."""
+        # The lifetime of the key covers only the value that is shown, and ends with its last part.
+        due = rules.next_deadline(entries) if len(entries) > 1 else 0
+        is_covered = not due or due == (rules.shown(entries) or rules.Shown(b"", 0)).expires
+        if (stored := None if is_covered else b"%d" % due) != self.database.value(DUE_PREFIX + key):
+            self.store(DUE_PREFIX + key, stored)
 
     # -- sending ---------------------------------------------------------------------------------
 

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from nuntwist.database.link_state import DUE_PREFIX
 from tests.support.sites import MemorySite, World
 
 
@@ -125,3 +126,22 @@ def test_a_relay_that_never_held_a_right_passes_its_expiry_on_with_the_values() 
     while "docs/1" not in last.values():
         world.run(0.0001)
     assert last.values() == {"docs/1": "1"}
+
+
+def test_a_loser_from_release_1_0_0_expires() -> None:
+    world, main, ship = apart()
+    write(ship, value="ben", ttl_ms=20_000)
+    write(main, value="ann")
+    world.heal()
+    for one in (main, ship):
+        # That release stored no deadline for a loser.
+        site = one.node.node.links.parts.sites.of(one.database)
+        assert site is not None
+        site.store(DUE_PREFIX + b"seat", None)
+        world.run()
+        one.stop()
+        one.start()
+    assert main.conflicts() == ship.conflicts() == {"seat": ["ann", "ben"]}
+    world.run(20.0)
+    assert main.values() == ship.values() == {"seat": "ann"}
+    assert main.conflicts() == ship.conflicts() == {}
