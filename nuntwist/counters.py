@@ -93,6 +93,7 @@ class Counters:
     engine_failures: int = _event("engine_failures", "Times that the engine became unavailable.")
     checkpoints_failed: int = _event("checkpoint_failures", "Checkpoints that the engine lacks.")
     link_failures: int = _event("link_failures", "Links that were lost, refused or not reached.")
+    tombstones_forgotten: int = _event("link_tombstones_forgotten", "Removals forgotten early.")
     states_differed: int = _event("state_mismatches", "Times that data differed from the primary.")
     stamps_ahead: int = _event("clock_skewed_operations", "Operations dated over 10 s ahead.")
 

@@ -29,6 +29,7 @@ The life of a link::
 
 - ``entries``   the rules for values, conflicts and counters; pure
 - ``counts``    counted fields, which stay at their site
+- ``tombstones`` the limit on the remembered removals of looked-up keys
 - ``offers``    the losers of a key, as arbiters get them
 - ``site``      the ids in one database: it records local writes, and merges those of other sites
 - ``messages``  what two sites send each other, and its checks

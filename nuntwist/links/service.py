@@ -32,6 +32,7 @@ from nuntwist.links.exchange import Exchange, Parts, agreed_family, check_room
 from nuntwist.links.messages import Hello, LinkEnded, decode, malformed, parse_frame
 from nuntwist.links.site import SHARED, Site, is_empty, record_of
 from nuntwist.links.status import LinkStatus
+from nuntwist.links.tombstones import TombstoneLimit
 from nuntwist.sessions.session import Session
 from nuntwist.values import IN_RESOLUTION, KEY, REMOVE, STAMP, VALUE, stamp_milliseconds
 
@@ -60,6 +61,7 @@ class _Linked:
     """
 
     site: Site
+    tombstones: TombstoneLimit
     dialers: dict[str, Dialer] = field(default_factory=dict)
     callers: dict[str, LinkStatus] = field(default_factory=dict)
     horizon_due: float = 0.0
@@ -127,7 +129,9 @@ class Links:
         if site is None:
             self._work(database, self._forget_ids(database))
             return
-        linked, links = self._linked.setdefault(database, _Linked(site)), site.links
+        if database not in self._linked:
+            self._linked[database] = _Linked(site, TombstoneLimit(site, self.counters))
+        linked, links = self._linked[database], site.links
         for name, dialer in tuple(linked.dialers.items()):
             if links.dials.get(name) != dialer.stored:
                 linked.dialers.pop(name).stop()
@@ -148,6 +152,8 @@ class Links:
             linked.horizon_due = now + HORIZON_CHECK_SECONDS
             sweep = site.drop_removed_counters(self.wall())
             self._work(database, chain(self._store_deadlines(site), sweep))
+        elif database not in self._busy and linked.tombstones.is_due:
+            self._work(database, linked.tombstones.enforce())
         elif database not in self._busy and site.is_untidy and (links.notes or links.only_noted):
             site.is_untidy = False
             self._work(database, site.drop_notes())

@@ -492,11 +492,15 @@ class Site:
             stored = self.database.find(IDS_PREFIX + key)
             is_old = stored and stamp_milliseconds(stored[STAMP]) / 1e3 < now - HORIZON_SECONDS
             if is_old and key not in self.links.only_noted:
-                held = self.before_write(key, needs_record=True) or Record()
-                note = held.note if held.note in self.links.notes else 0
-                self._last_write = self._store_record(key, (), note)[INDEX]
-                self._changed()
+                self.forget_removal(key)
             yield None
+
+    def forget_removal(self, key: bytes) -> None:
+        """Drop the entries of a key that has no value."""
+        held = self.before_write(key, needs_record=True) or Record()
+        note = held.note if held.note in self.links.notes else 0
+        self._last_write = self._store_record(key, (), note)[INDEX]
+        self._changed()
 
 
 def _next_version(old: Op | None) -> int:

@@ -11,7 +11,7 @@ import pytest
 
 from nuntwist.access.rules_file import parse
 from nuntwist.database.limits import Limits
-from nuntwist.links import rounds, transfers
+from nuntwist.links import rounds, tombstones, transfers
 from nuntwist.links.passes import Passes
 from nuntwist.links.site import HORIZON_SECONDS, Site
 from tests.support.sites import MemorySite, World
@@ -303,6 +303,25 @@ def test_a_relay_that_never_held_a_right_passes_its_end_on_first(
     world.down.remove("last")
     world.run(6.0)
     assert (early, last.values()) == (set(), main.values())
+
+
+def test_only_the_newest_removals_of_looked_up_keys_are_remembered(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(tombstones, "MOST_TOMBSTONES", 10)
+    world, main, ship = pair()
+    with_rules(main, ship)
+    main.do("increment members/counter", "remove members/counter")
+    for number in reversed(range(100)):
+        main.do(f"set members/{number} 1", f"remove members/{number}")
+        world.run(0.3)
+    world.run(3.0)
+    for one in (main, ship):
+        left = set(one.database.links.valueless)
+        assert {b"members/counter", *(b"members/%d" % number for number in range(10))} <= left
+        assert len(left) <= 16
+    assert any(one.node.node.counters.tombstones_forgotten for one in (main, ship))
+    assert main.values() == ship.values() == {"first": "1"}
 
 
 def test_only_the_removal_of_a_looked_up_key_is_remembered() -> None:

@@ -1,0 +1,82 @@
+"""Limits the number of tombstones that looked-up keys leave.
+
+The quota does not count them, and a visitor may be allowed to create and remove such keys. Only a
+site that never held a key needs its tombstone, and only until it has passed the removal on, so the
+oldest tombstones are the least useful. Removed counters are not forgotten early, because their
+increments could then return.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from heapq import heappop, heappush
+from typing import Final
+
+from twisted.logger import Logger
+
+from nuntwist.counters import Counters
+from nuntwist.database.link_state import IDS_PREFIX
+from nuntwist.database.ranges import END
+from nuntwist.links.entries import Kind
+from nuntwist.links.site import Site, record_of
+from nuntwist.values import INDEX
+
+MOST_TOMBSTONES: Final = 50_000
+"""The newest tombstones of looked-up keys that a database keeps. Up to half as many more gather
+between two checks."""
+_log = Logger()
+
+
+class TombstoneLimit:
+    """Forgets the oldest tombstones of one database when it has too many."""
+
+    def __init__(self, site: Site, counters: Counters) -> None:
+        self._site, self._counters = site, counters
+        self._checked_size = 0
+        self._has_warned = False
+
+    @property
+    def is_due(self) -> bool:
+        """Whether enough keys have lost their value since the last check to pay for another."""
+        size = len(self._site.links.valueless)
+        self._checked_size = min(self._checked_size, size)
+        return size > max(MOST_TOMBSTONES, self._checked_size + MOST_TOMBSTONES // 2)
+
+    def enforce(self) -> Iterator[None]:
+        """Forget the tombstones above the limit. A step is one key."""
+        valueless, key = self._site.links.valueless, b""
+        newest: list[tuple[int, bytes]] = []
+        size = len(valueless)
+        while (key := next(valueless.irange(key, END, (False, False)), END)) != END:
+            if (index := self._index_of(key)) is not None:
+                heappush(newest, (index, key))
+            if len(newest) > MOST_TOMBSTONES:
+                index, oldest = heappop(newest)
+                # The key may have been written since it was looked at.
+                if self._index_of(oldest) == index:
+                    self._forget(oldest)
+                    size -= 1
+            yield None
+        self._checked_size = size
+
+    def _index_of(self, key: bytes) -> int | None:
+        """Return the log index of the record of a key; None if it is no such tombstone."""
+        database = self._site.database
+        stored = database.find(IDS_PREFIX + key)
+        if stored is None or key not in self._site.links.valueless:
+            return None
+        entries = record_of(database, key).entries
+        is_tombstone = entries and all(one.kind is Kind.REMOVAL and not one.cuts for one in entries)
+        return stored[INDEX] if is_tombstone else None
+
+    def _forget(self, key: bytes) -> None:
+        self._site.forget_removal(key)
+        self._counters.tombstones_forgotten += 1
+        if not self._has_warned:
+            self._has_warned = True
+            _log.warn(
+                "the database {name} remembers {most} removals of keys that its rules look up, and"
+                " forgets the oldest ones early; if visitors remove them, lower their rate",
+                name=self._site.database.name.decode(),
+                most=MOST_TOMBSTONES,
+            )
