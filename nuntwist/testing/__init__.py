@@ -340,8 +340,10 @@ class MemoryNode:
         if not in_set:
             self.replicas.start()
         self.node.start_listeners()
-        pipeline = self.node.pipeline
-        clock = self.clock
+        self._make_transports(policy, public)
+
+    def _make_transports(self, policy: PolicySettings | None, public: str | None) -> None:
+        pipeline, clock = self.node.pipeline, self.clock
         self.policy = ConnectionPolicy(self.node.counters, clock.callLater, clock.seconds, policy)
         self.lines = TcpFactory(pipeline, self.policy)
         self.frames = WebSocketFactory(pipeline, self.policy, clock)

@@ -531,10 +531,8 @@ class SharedLogMember:
 
     def _heard(self) -> set[str]:
         """Return the addresses of the other nodes that this node hears from."""
-        since, links = (
-            self._clock.seconds() - SILENT_ROUNDS * self._round,
-            self.peers.links.values(),
-        )
+        since = self._clock.seconds() - SILENT_ROUNDS * self._round
+        links = self.peers.links.values()
         heard = {link.peer.address for link in links if link.peer and link.heard >= since}
         # Workers have the address of their main process, so a machine counts once.
         return heard - {self._me.address}
