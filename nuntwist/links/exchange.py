@@ -390,10 +390,14 @@ class Exchange:
         await self._until(lambda: self._their_start)
         assert self._their_start is not None
         position = await self._resume(self._their_start)
+        if position.index >= status.round_end and position == self._position(position.index):
+            # On a line that keeps breaking, no round may begin and end within one connection.
+            await self._until(lambda: not self._unacknowledged)
+            status.round_confirmed()
         while True:
             # The round begins in a turn of its own, when the last batch is complete.
             await self._sleep()
-            status.round_began()
+            status.round_began(self._journal.index)
             site.on_change[status.changed] = None
             position = await self._round().send(position)
             await self._until(lambda: not self._unacknowledged)

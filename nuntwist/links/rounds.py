@@ -156,8 +156,8 @@ class Round:
             following = later[0][0] if later else END
         page.listed = low, high
         page.others = sorted({key for key in keys if key < high}.difference(taken))
-        # A listing does not need the log. But the next round must not begin at a position in a log
-        # that this site has left meanwhile.
+        # A listing does not need the log. But if the log no longer has the position at which this
+        # round ends, the next round cannot begin there, and lists all keys again.
         until = cursor.until if self._is_known(cursor.until) else Position()
         await self._send(level, page, Cursor(until, 0, following))
 
@@ -198,7 +198,7 @@ class Round:
             except StopIteration as stop:
                 return keys if stop.value else None
             keys.update(step)
-            # A round of a few keys, which is the usual one, needs no turn of its own for them.
+            # Pause only in a long block, so that the usual round of a few keys is not delayed.
             if not step and until - since > PAGE_ROWS:
                 await self._outlet.pause()
 

@@ -30,6 +30,7 @@ class LinkStatus:
     :param name: the URLs of the other site, or its id if it is the one that dials.
     :param wall: wall time in seconds since 1970.
     :param behind_since: the start of the lag that an earlier primary has stored, if any.
+    :ivar round_end: the log index up to which the latest round sends changes.
     :ivar on_lag: is called when a lag begins while the link is down.
     :ivar clock_skew: the seconds by which the clock of the other site is ahead at least; negative
         if it is behind. None until that was measured.
@@ -62,6 +63,7 @@ class LinkStatus:
         self._told: set[str] = set()
         self._told_at = 0.0
         self.on_lag: Callable[[], None] = lambda: None
+        self.round_end = 0
         self.clock_skew: float | None = None
         self._round_began_at: float | None = None
         self._has_told_skew = False
@@ -89,8 +91,9 @@ class LinkStatus:
         if not self.is_connected:
             self.on_lag()
 
-    def round_began(self) -> None:
-        """A round has begun, with all changes so far."""
+    def round_began(self, index: int) -> None:
+        """A round has begun, with all changes so far, which end at a log index."""
+        self.round_end = index
         self._unconfirmed_since = self._unconfirmed_since or self._unsent_since
         self._unsent_since, self._round_began_at = None, self._wall()
 

@@ -97,6 +97,19 @@ def test_a_key_that_has_changed_often_is_sent_once_although_the_line_breaks() ->
     assert ship.values() == main.values()
 
 
+def test_the_lag_falls_when_a_resumed_round_is_complete() -> None:
+    world, main, ship = pair()
+    world.cut(ship)
+    world.run(300.0)
+    fill(main, "a", 1_000, 1_000)
+    world.run(300.0)
+    # Each round needs more than one connection, because keys keep coming.
+    breaks_until(
+        world, lambda: "b2-0000" in ship.values(), lambda n: fill(main, f"b{n}-", 400, 1_000)
+    )
+    assert 0 < lag_of(main) < 60
+
+
 @pytest.mark.parametrize("sender", ["main", "ship"])
 @pytest.mark.parametrize("is_changing", [False, True])
 def test_a_value_of_a_megabyte_crosses_in_three_connections(sender: str, is_changing: bool) -> None:
