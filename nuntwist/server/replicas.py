@@ -151,6 +151,7 @@ class Replicas(ABC):
         :param run: tells two processes with the same node id apart.
         """
         options, clock = peers.options, peers.clock
+        self._peers = peers
         self._connections = PeerConnections(
             Peer(peers.me, options.address, run),
             options.key,
@@ -167,6 +168,11 @@ class Replicas(ABC):
         self.accept_peer = None if options.is_alone else self._connections.accept
         self.accept_worker = self._connections.accept if options.has_workers else None
         self.worker_key = options.key if options.has_workers else b""
+
+    @property
+    def has_left(self) -> bool:
+        """Whether an error has made this process leave its set for good."""
+        return self._peers.failed is not None
 
     @abstractmethod
     def start(self) -> None:

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger, globalLogBeginner
+from twisted.python.failure import Failure
 
 from nuntwist.engine.replica_set import Obstacle
 from nuntwist.errors import StartError, outcome_unknown
@@ -71,7 +72,11 @@ class WorkerService(NodeService):
             port.stopReading()
         ask_main, accept = partial(channel.call, "summarize"), partial(self._accept, channel)
         history = SameHistory(self.node, ask_main, accept, exit_with_failure, self._clock)
-        Deferred.fromCoroutine(history.run())
+        Deferred.fromCoroutine(history.run()).addErrback(self._comparison_failed)
+
+    def _comparison_failed(self, failure: Failure) -> None:
+        self._log.failure("this worker cannot compare its log, so it ends", failure=failure)
+        exit_with_failure()
 
     def _expelled(self, sentence: str) -> Deferred[None]:
         self._log.critical("{sentence}", sentence=sentence)
@@ -79,6 +84,10 @@ class WorkerService(NodeService):
 
     def _checked(self) -> str | None:
         """Answer a check of the main process with the reason why writes fail here, if any."""
+        if self._replicas.has_left:
+            # The main process keeps the data, and a new worker starts from an empty directory.
+            self._log.error("this worker has left its set, so it ends")
+            exit_with_failure()
         if self._channel.is_silent and self.running:
             self._log.warn("the main process answers again")
             self._channel.is_silent = self._monitoring.is_main_silent = False
