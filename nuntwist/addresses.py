@@ -95,6 +95,17 @@ def parse_peer(text: str) -> str:
     return address
 
 
+def worker_address(node: str, number: int) -> str:
+    """Return the name under which a worker is known in the set of its node."""
+    return f"{in_short(node)}/worker-{number}"
+
+
+def node_address(address: str) -> str:
+    """Return the short address of a node, given its own address or the name of a worker of it."""
+    node, slash, number = address.rpartition("/worker-")
+    return node if slash and number.isdigit() else in_short(address)
+
+
 def in_short(address: str) -> str:
     """The address of a node for a line in the log: without the files of a ``tls:`` address."""
     try:

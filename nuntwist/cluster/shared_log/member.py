@@ -26,7 +26,7 @@ from twisted.internet.task import LoopingCall, deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from nuntwist.addresses import in_short
+from nuntwist.addresses import in_short, node_address
 from nuntwist.cluster.full_sync.messages import SyncBegin, SyncData, SyncNeeded
 from nuntwist.cluster.full_sync.receiver import SyncReceiver
 from nuntwist.cluster.hard_state import Identity
@@ -366,7 +366,6 @@ class SharedLogMember:
 
     def _is_own(self, claimant: Claimant) -> bool:
         """Whether a claim is that of this process, or of an earlier one of this node."""
-        # A worker is a reader with the address of its main process.
         return claimant.address == self._me.address and not self.is_reader
 
     def _is_primary_gone(self) -> bool:
@@ -530,12 +529,12 @@ class SharedLogMember:
             self._wake()
 
     def _heard(self) -> set[str]:
-        """Return the addresses of the other nodes that this node hears from."""
+        """Return the short addresses of the other nodes that this node hears from. A node counts
+        once with all its workers."""
         since = self._clock.seconds() - SILENT_ROUNDS * self._round
         links = self.peers.links.values()
-        heard = {link.peer.address for link in links if link.peer and link.heard >= since}
-        # Workers have the address of their main process, so a machine counts once.
-        return heard - {self._me.address}
+        heard = {node_address(one.peer.address) for one in links if one.peer and one.heard >= since}
+        return heard - {node_address(self._me.address)}
 
     def _report_reach(self, appender: Appender) -> None:
         """Tell the nodes that cannot reach this primary that it lives, and whom it hears from."""
@@ -631,8 +630,9 @@ class SharedLogMember:
             self.services.currency.primary_lost()
 
     def _is_current_by_engine(self) -> bool:
-        """Whether the engine alone keeps this node current. A node that is current outlasts a
-        failover of the engine, as a write does; any other node must be at the end now."""
+        """Whether reading the engine keeps this node current, without a primary. A node becomes
+        current when it has read the log to its end. It stays current for ``WRITE_SECONDS`` after it
+        last did so, which is longer than a failover of the engine takes."""
         follower, last = self.follower, self.replica.last.index
         # An empty log says nothing, and records beyond the engine's may never be committed.
         if follower.lacks is not None or not 0 < last <= follower.end.index:

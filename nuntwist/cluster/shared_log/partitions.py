@@ -21,6 +21,8 @@ import random
 from collections.abc import Callable, Set
 from typing import Final
 
+from nuntwist.addresses import node_address
+
 SILENT_ROUNDS: Final = 0.5
 """After how many election timeouts of silence a node no longer counts for the reach."""
 FIRST_HEARTBEAT_ROUNDS: Final = 0.5
@@ -34,7 +36,8 @@ MINORITY_ROUNDS: Final = 3.0
 GAP_STARTS: Final = (4.0, 6.0, 8.0, 10.0)
 GAP_ROUNDS: Final = 0.25
 """When a primary of a minority pauses its appends after its reach has changed, and for how long, in
-election timeouts. A claim cannot win the end of the log against appends that follow each other."""
+election timeouts. A claim is accepted only if no entry was appended since the claimant last read
+the log, which may never be so while a busy primary appends without a pause."""
 SETTLED_ROUNDS: Final = 10.0
 """After how many election timeouts a smaller reach is taken for the new size of the set."""
 MOST_CANDIDATES: Final = 64
@@ -70,7 +73,7 @@ class Takeover:
     def entry_appeared(self) -> None:
         """The engine has a new entry of another node."""
         now = self._seconds()
-        # The limit keeps a pause of this process from counting as a long partition.
+        # A longer gap means that this process was paused, not that the primary was unreachable.
         self._unreachable_for += min(now - self._heard_at, self._patience)
         self._heard_at, self._jitter = now, self._chance.random() / 4
 
@@ -150,14 +153,14 @@ class Heartbeats:
         if len(self._candidates) > MOST_CANDIDATES:
             del self._candidates[next(iter(self._candidates))]
 
-    def is_due(self, epoch: int, heard: Set[str], appended_at: float) -> bool:
+    def is_due(self, epoch: int, heard: set[str], appended_at: float) -> bool:
         """Note which nodes the primary hears from, and return whether it appends a heartbeat now.
 
-        :param heard: the addresses of those nodes.
+        :param heard: the short addresses of those nodes.
         :param appended_at: when the last append ended; the present time while one is under way.
         """
         now, has_changed = self._seconds(), len(heard) != self._reach
-        self._misses_candidate = not self._candidates.keys() <= heard
+        self._misses_candidate = not heard.issuperset(map(node_address, self._candidates))
         if has_changed or epoch != self._epoch:
             self._epoch, self._reach, self._changed_at = epoch, len(heard), now
             self._interval = FIRST_HEARTBEAT_ROUNDS * self._timeout

@@ -21,7 +21,7 @@ from twisted.internet.protocol import ProcessProtocol
 from twisted.logger import Logger, LogLevel
 from twisted.python.failure import Failure
 
-from nuntwist.addresses import in_short
+from nuntwist.addresses import worker_address
 from nuntwist.calls.results import WorkerView
 from nuntwist.config import NodeConfig
 from nuntwist.net.http.monitoring import merged_metrics, worker_metrics
@@ -276,7 +276,7 @@ class Workers:
         self._processes = []
         for number in range(1, count + 1):
             directory = os.path.join(self._dbs_dir, DIRECTORY, str(number))
-            address = f"{in_short(plan.address)}/worker-{number}"
+            address = worker_address(plan.address, number)
             own = Plan(replace(plan.config, dbs_dir=directory), address, plan.key)
             self._processes.append(WorkerProcess(number, own, sockets, handlers, reactor, clock))
 

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from msgspec import Raw
 
+from nuntwist.addresses import worker_address
 from nuntwist.client.connection import Settings
 from nuntwist.client.requests import Kind
 from nuntwist.client.requests import Request as Call
@@ -81,6 +82,18 @@ def test_the_larger_side_takes_the_role_and_keeps_it(
     nodes.network.heal()
     nodes.until(nodes.is_formed)
     assert epoch(nodes) == settled
+
+
+def test_the_workers_of_a_primary_do_not_count_for_its_side() -> None:
+    nodes = EngineSet(3, 3)
+    for place in (4, 5, 6):
+        nodes.nodes[place].address = worker_address(address_of(1), place)
+    nodes.form()
+    nodes.run(12.0)
+    replicas = nodes.nodes[1].node.replica_set.view().replicas
+    assert sum("/worker-" in one.address for one in replicas) == 3
+    cut(nodes, 1, 4, 5, 6)
+    nodes.until(lambda: serving(nodes) == [2, 3], 15.0)
 
 
 def test_a_claim_gets_between_the_appends_of_a_busy_primary(
