@@ -62,6 +62,7 @@ class Batches:
             changes.catch_up.release_all_answers,
             self.cut_off,
             scheduler.call_later,
+            scheduler.seconds,
         )
         self._operations = operations
         self.error_listeners: list[Callable[[Session, Call, Error], None]] = []

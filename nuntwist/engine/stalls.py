@@ -43,8 +43,8 @@ class Stalls:
     :param release_parked: adds the answers that wait for their own changes to the batch.
     :param cut_off: ends all watches of a session of the JSON dialect, and tells it so.
     :param call_later: IReactorTime.callLater.
+    :param seconds: gives monotonic time, in seconds.
     :ivar election_timeout: in seconds; the set of the node sets it.
-    :ivar is_overdue: whether the stall has outlasted the timeout of a write.
     """
 
     def __init__(
@@ -56,17 +56,22 @@ class Stalls:
         release_parked: Callable[[], None],
         cut_off: Callable[[Session], None],
         call_later: Callable[..., Any],
+        seconds: Callable[[], float],
     ) -> None:
         self._journal, self._delivery, self._concerns = journal, delivery, concerns
         self._commit, self._cut_off, self._call_later = commit, cut_off, call_later
-        self._release_parked = release_parked
+        self._release_parked, self._seconds = release_parked, seconds
         self.election_timeout = 1.0
         self._timer: IDelayedCall | None = None
-        self._overdue_timer: IDelayedCall | None = None
         self._last_visible = 0
-        self.is_overdue = False
+        self._overdue_at = 0.0
 
     # -- detection ---------------------------------------------------------------------------
+
+    @property
+    def is_overdue(self) -> bool:
+        """Whether a stall has outlasted the timeout of a write."""
+        return self._journal.is_stalled and self._seconds() >= self._overdue_at
 
     def expect_commit(self) -> None:
         """Some operations are not committed: check later that the commit index has advanced."""
@@ -85,12 +90,10 @@ class Stalls:
                 self.expect_commit()
 
     def stop(self) -> None:
-        """Cancel the timers."""
-        for timer in (self._timer, self._overdue_timer):
-            if timer is not None and timer.active():
-                timer.cancel()
-        self._timer = self._overdue_timer = None
-        self.is_overdue = False
+        """Cancel the timer."""
+        if self._timer is not None and self._timer.active():
+            self._timer.cancel()
+        self._timer = None
 
     def _check(self) -> None:
         journal = self._journal
@@ -108,7 +111,7 @@ class Stalls:
             index=journal.visible,
         )
         journal.is_stalled = True
-        self._overdue_timer = self._call_later(self._rest_of_timeout(), self._become_overdue)
+        self._overdue_at = self._seconds() + self._rest_of_timeout()
         self._release_parked()
         self._commit()
         self.answer(self._delivery.holding())
@@ -118,9 +121,6 @@ class Stalls:
         """The seconds that are left of the timeout of a write when a stall is found."""
         milliseconds = self._concerns.default.milliseconds or TIMEOUT_MS
         return max(0.0, milliseconds / 1000.0 - STALL_ROUNDS * self.election_timeout)
-
-    def _become_overdue(self) -> None:
-        self.is_overdue = True
 
     # -- held answers ------------------------------------------------------------------------
 
