@@ -525,7 +525,7 @@ def go_back_with_the_engine(patch: Patch) -> None:
 
 def leave_the_role_to_a_minority(patch: Patch) -> None:
     """No node claims while the primary appends, however few nodes that primary reaches."""
-    patch.setattr(Takeover, "is_primary_in_minority", False)
+    patch.setattr(Takeover, "is_primary_in_minority", lambda self, own_reach: False)
 
 
 # -- the core of the Python client -----------------------------------------------------------------
