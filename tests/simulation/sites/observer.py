@@ -117,6 +117,9 @@ class Observer:
         writer.write = partial(self._write, node, writer.write)
         sites: Any = node.node.links.parts.sites
         sites.of = partial(self._site_of, node, sites.of)
+        # A single node leads from its start, and may have scheduled an expiry already.
+        for database in sites._sites:
+            sites.of(database)
 
     def _site_of(self, node: SimulatedNode, usual: Callable[..., Any], database: Database) -> Any:
         site = usual(database)

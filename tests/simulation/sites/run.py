@@ -55,8 +55,9 @@ REST: Final = 60.0
 """How long it may take afterwards until the sites are at rest, in seconds."""
 OVERDUE_SECONDS: Final = 65.0
 """How late an expiry may be. A node notices within a minute that its clock was set."""
-MOST_LOGGED: Final = 3_000
-"""More log entries than this after the faults are taken for endless traffic."""
+MOST_LOGGED: Final = 15_000
+"""More log entries than this after the faults are taken for endless traffic. Full rounds with one
+key a page log a bookmark for each key, which comes to about 4,000 entries in a mesh."""
 WITH_RIGHTS, WITH_BAD_LINE = 0.4, 0.25
 """The shares of the runs that end with these steps."""
 BEYOND_THE_HORIZON: Final = 31

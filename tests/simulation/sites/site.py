@@ -55,6 +55,8 @@ class Site:
         process = partial(Process, self.network.clock, step)
         node = SimulatedNode(place, config, self.network, chance, process)
         node.dial = dial
+        # As in a real node, snapshots are due long before the log is full.
+        node.limits = replace(node.limits, replay=config.max_oplog_bytes // 4)
         return node
 
     def start(self, node: SimulatedNode) -> None:
