@@ -50,7 +50,7 @@ class Request:
     :ivar once: the number of a write; 0 until it is first sent.
     :ivar sent_at: when it was first sent; None if no node can have run it.
     :ivar id: its id on the present connection; 0 while it waits.
-    :ivar is_repeated: whether it is a write that was also sent on an earlier connection.
+    :ivar is_repeated: whether it is a write that may have been done on an earlier connection.
     """
 
     method: str
@@ -134,7 +134,7 @@ class Requests:
             return
         if request.make_key is not None and not request.once:
             request.params["key"] = request.make_key()
-        again = request.is_repeated = request.once > 0
+        again = request.is_repeated = request.sent_at is not None
         params = {**request.params, "once": once, "answered": answered, "again": again}
         if self._transmit(request, params):
             request.once, self._last_number = once, max(once, self._last_number)
@@ -173,9 +173,10 @@ class Requests:
         self.take(request.id)
 
     def not_done(self, number: int | None) -> None:
-        """Note that a node has refused a request as unavailable, so it can be sent again."""
+        """Note that a node has refused a request as unavailable, so it is sent again as a new
+        one. A repeated write may still have been done on an earlier connection."""
         request = self._sent.get(number or 0)
-        if request is not None and request.kind is Kind.UNNUMBERED:
+        if request is not None and not request.is_repeated:
             request.sent_at = None
 
     def lost(self, reason: str) -> None:

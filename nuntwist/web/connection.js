@@ -12,6 +12,7 @@ import { decode, encode, publicName, random } from "./values.js";
  * @property {() => void} onOtherUser A login has named another user, so the session must end.
  * @property {() => void} onRenewal A new token was sent on the same socket, so writes may go on.
  * @property {(message: any) => void} onMessage A message has come that answers no `ask`.
+ * @property {(id: number) => void} onNotDone The node has not run a request, and asks for a retry.
  * @property {(position: string) => void} onPosition A silent node has told its position.
  * @property {() => void} onLosing The socket is about to be given up for another one.
  * @property {() => void} onDisconnect The socket is gone.
@@ -295,6 +296,7 @@ export class Connection {
     }
     const { id, method, params, result, error } = message;
     this.#heard();
+    if (error?.data.retry && error.data.kind === "unavailable") this.#events.onNotDone(id);
     // The rights have changed, the token has expired, or the node has no primary: begin again.
     if (method === "ended" || error?.data.retry) return this.reconnect();
     if (

@@ -372,6 +372,7 @@ export class Database {
       },
       onRenewal: () => requests.send(),
       onMessage: (message) => this.#receive(message),
+      onNotDone: (id) => requests.notDone(id),
       onPosition: (position) => state.change({ position, changes: [] }),
       onLosing: () => this.#watches.tell(),
       onDisconnect: () => state.disconnect(),

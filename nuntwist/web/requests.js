@@ -134,6 +134,13 @@ export class Requests {
     return request;
   }
 
+  /** Send a refused request as a new one, unless an earlier socket may have delivered it.
+   * @param {number} id */
+  notDone(id) {
+    const request = this.waiting.get(id);
+    if (request && !request.isRepeated) request.sent = undefined;
+  }
+
   /** Settle the promises of the answered requests. */
   settle() {
     for (const settle of this.#answered.splice(0)) settle();
@@ -144,7 +151,7 @@ export class Requests {
     this.settle();
     // A refusal would tell the page that a write was not done.
     const unknown = error.kind === "closed" ? error : failure("outcome_unknown", error.message);
-    for (const request of this.waiting.values()) this.fail(request, request.once ? unknown : error);
+    for (const one of this.waiting.values()) this.fail(one, one.once && one.sent ? unknown : error);
   }
 
   /** @param {Request} request */

@@ -23,6 +23,10 @@ export type ConnectionEvents = {
      */
     onMessage: (message: any) => void;
     /**
+     * The node has not run a request, and asks for a retry.
+     */
+    onNotDone: (id: number) => void;
+    /**
      * A silent node has told its position.
      */
     onPosition: (position: string) => void;

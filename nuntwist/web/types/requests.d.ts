@@ -70,6 +70,9 @@ export declare class Requests {
         result?: any;
         error?: any;
     }): Request | undefined;
+    /** Send a refused request as a new one, unless an earlier socket may have delivered it.
+     * @param {number} id */
+    notDone(id: number): void;
     /** Settle the promises of the answered requests. */
     settle(): void;
     /** Settle all promises, because no answer will come any more. @param {NuntwistError} error */
