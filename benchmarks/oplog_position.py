@@ -13,9 +13,9 @@ from collections.abc import Iterator
 
 from benchmarks.bench import Bench
 from benchmarks.figures import Row, Side
-from nuntwist.files import DiskFiles
-from nuntwist.oplog.log import FileOplog
-from nuntwist.values import INDEX, SET, Epoch
+from nuntwist.base.log_entry import INDEX, SET, Epoch
+from nuntwist.storage.files import DiskFiles
+from nuntwist.storage.oplog.log import FileOplog
 
 BYTES_A_KEY = 1024
 """Of log, for each key of the settings: 1 GB with a million."""

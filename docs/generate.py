@@ -9,10 +9,10 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
-from nuntwist.calls.call import Needs
-from nuntwist.dialects.classic.commands import TABLE, Command
+from nuntwist.base.settings import SETTINGS
 from nuntwist.operations.writes.write_kinds import KINDS
-from nuntwist.settings import SETTINGS
+from nuntwist.protocol.calls.call import Needs
+from nuntwist.protocol.classic.commands import TABLE, Command
 from nuntwist.testing import MemoryNode
 
 REGISTRY = MemoryNode().node.registry

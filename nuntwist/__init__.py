@@ -10,7 +10,7 @@ from importlib import import_module
 __version__ = "1.0.0"
 
 _MODULES = {
-    "LocalDatabase": "nuntwist.operations.local_database",
+    "LocalDatabase": "nuntwist.operations.in_process.local_database",
     "NodeConfig": "nuntwist.config",
     "NodeService": "nuntwist.server.service",
 }

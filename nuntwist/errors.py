@@ -12,7 +12,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from nuntwist.values import Op
+from nuntwist.base.log_entry import Op
 
 SHOWN: Final = 64
 """How many bytes of bad input an error message repeats."""

@@ -21,15 +21,15 @@ from twisted.internet.defer import Deferred
 from twisted.plugin import getPlugins
 from zope.interface import Attribute, Interface
 
+from nuntwist.base.log_entry import NO_EPOCH, Epoch, Op, Position
 from nuntwist.errors import StartError
-from nuntwist.values import NO_EPOCH, Epoch, Op, Position
 
 
 @dataclass(frozen=True, slots=True)
 class SnapshotHeader:
     """The description of a snapshot.
 
-    :ivar database_id: the id of the database, see :mod:`nuntwist.values`.
+    :ivar database_id: the id of the database, see :mod:`nuntwist.base.log_entry`.
     :ivar name: its name, UTF-8.
     :ivar strategy: ``none``, ``newer`` or ``arbiter``.
     :ivar index: the last index of the log when the snapshot began. Some entries are later, because
@@ -304,7 +304,7 @@ class IStorageKind(Interface):
         """Make a storage; the node opens and closes it. A node with an empty data directory begins
         with the snapshots in it.
 
-        :param setup: a :class:`nuntwist.snapshots.storage.kinds.StorageSetup`.
+        :param setup: a :class:`nuntwist.storage.snapshots.stores.kinds.StorageSetup`.
         :raise StartError: if the configuration does not allow it.
         """
 

@@ -21,5 +21,5 @@ not know::
 - ``login_throttle``  delays logins from addresses that failed too often
 
 The dispatcher asks the policy before a read, and :mod:`nuntwist.operations.writes.writer` before a
-write. :mod:`nuntwist.engine.revocation` ends watches and sessions when rights change.
+write. :mod:`nuntwist.pipeline.revocation` ends watches and sessions when rights change.
 """

@@ -1,7 +1,7 @@
 """Principals, and the one policy that decides all their rights on keys.
 
 Every read, listing, watch, delivery and write asks a :class:`Policy`, in every dialect. That of a
-visitor follows the rules of its database (:mod:`nuntwist.access.visitor_policy`); all others follow
+visitor follows the rules of its database (:mod:`nuntwist.access.rules.visitor_policy`); all others follow
 a permission list. What neither gives is denied.
 """
 

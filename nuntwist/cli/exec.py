@@ -20,9 +20,9 @@ import click
 
 from nuntwist.cli.client import INVALID, RemoteNode, word
 from nuntwist.cli.output import CliError, complain, interruptible, printable, say
-from nuntwist.dialects.classic.framing import split_commands
-from nuntwist.dialects.classic.parser import split
 from nuntwist.errors import CommandError
+from nuntwist.protocol.classic.framing import split_commands
+from nuntwist.protocol.classic.parser import split
 
 STRATEGIES = click.Choice(["none", "newer", "arbiter"])
 LARGEST_KEYS: Final = 1 << 20
@@ -84,13 +84,13 @@ def create_db(
 def _create_with_rules(node: RemoteNode, command: str, name: str, file: str) -> str:
     """Check a file of rules, create a database, and set them; return the answer to the command."""
     # The other subcommands of this module need neither the client nor the parser.
-    from nuntwist.access import rules_file
+    from nuntwist.access.rules import parser
     from nuntwist.cli.admin import read_rules
     from nuntwist.cli.session import admin, client_errors, sentence
 
     text = read_rules(file)
     try:
-        rules_file.parse(text)
+        parser.parse(text)
     except CommandError as error:
         raise CliError(sentence(error)) from None
     answer = node.expect(command, _CREATED).string
@@ -225,7 +225,7 @@ def signing_keys(
 
 def _keys_in(path: str) -> str:
     """Read and check keys before anything is sent: a private key does not leave this machine."""
-    from nuntwist.access.signed_tokens import keys_from
+    from nuntwist.access.tokens.jwt import keys_from
 
     with open(path, "rb") as file:
         content = file.read(LARGEST_KEYS + 1)

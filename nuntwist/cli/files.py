@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterator
 from typing import IO, Any, Final
 
 from nuntwist.cli.output import CliError, shown, write
-from nuntwist.files import DiskFiles, flush_to_disk
+from nuntwist.storage.files import DiskFiles, flush_to_disk
 
 STANDARD: Final = "-"
 S3: Final = "s3://"
@@ -127,7 +127,7 @@ def _object(name: str) -> Iterator[tuple[Any, tuple[str, str]]]:
         for name in ("NUN_S3_API_URL", "NUN_S3_KEY_ID", "NUN_S3_SECRET_KEY")
     )
     # This imports boto3, which takes half a second.
-    from nuntwist.snapshots.storage import s3
+    from nuntwist.storage.snapshots.stores import s3
 
     client = s3.connect(url, credentials[0], credentials[1])
     from boto3.exceptions import Boto3Error

@@ -25,10 +25,8 @@ from typing import Final
 import click
 
 from nuntwist import __version__
-from nuntwist.access.secrets import hash_secret
-from nuntwist.archives import sources
-from nuntwist.archives.entries import WrongEntry, entry
-from nuntwist.archives.format import DatabaseHead, Head, archive_of
+from nuntwist.access.tokens.secrets import hash_secret
+from nuntwist.base.log_entry import Op
 from nuntwist.cli.client import Refused, RemoteNode, batches, first_line, word
 from nuntwist.cli.exec import STRATEGIES
 from nuntwist.cli.files import STANDARD, file_errors, reading
@@ -44,7 +42,9 @@ from nuntwist.cli.transfer import (
 from nuntwist.database.catalogue import ADMIN_NAME
 from nuntwist.database.database import CONNECTIONS_KEY, TOKEN_KEY, is_secret
 from nuntwist.errors import counted
-from nuntwist.values import Op
+from nuntwist.storage.backups import sources
+from nuntwist.storage.backups.entries import WrongEntry, entry
+from nuntwist.storage.backups.format import DatabaseHead, Head, archive_of
 
 COST: Final = 14
 """The cost of scrypt for tokens, the same as a node uses."""

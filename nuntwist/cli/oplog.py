@@ -22,28 +22,7 @@ import click
 from twisted.internet.defer import execute
 from twisted.python.failure import Failure
 
-from nuntwist.cli.client import RemoteNode, batches, first_line
-from nuntwist.cli.exec import parts_of
-from nuntwist.cli.output import CliError, complain, flush, interruptible, say, shown
-from nuntwist.cluster.full_sync import state_file
-from nuntwist.cluster.hard_state import FILE_NAME, Identity
-from nuntwist.database.database import LIFETIME_PREFIX, is_secret
-from nuntwist.errors import CorruptData, counted
-from nuntwist.files import DiskFiles, Files
-from nuntwist.interfaces import SnapshotHeader
-from nuntwist.oplog.inspect import (
-    Logged,
-    SegmentReport,
-    damage_of_base,
-    operations,
-    segment_reports,
-)
-from nuntwist.oplog.record import Newer
-from nuntwist.oplog.repair import Held, Plan, carry_out, plan
-from nuntwist.oplog.segment import Segment, segments_in
-from nuntwist.snapshots.storage.disk import DiskStorage
-from nuntwist.snapshots.storage.manifest import MANIFEST, WRITTEN
-from nuntwist.values import (
+from nuntwist.base.log_entry import (
     ADMIN_ID,
     CREATE_DATABASE,
     DATABASE,
@@ -60,6 +39,27 @@ from nuntwist.values import (
     Epoch,
     Op,
 )
+from nuntwist.cli.client import RemoteNode, batches, first_line
+from nuntwist.cli.exec import parts_of
+from nuntwist.cli.output import CliError, complain, flush, interruptible, say, shown
+from nuntwist.cluster.full_sync import state_file
+from nuntwist.cluster.hard_state import FILE_NAME, Identity
+from nuntwist.database.database import LIFETIME_PREFIX, is_secret
+from nuntwist.errors import CorruptData, counted
+from nuntwist.interfaces import SnapshotHeader
+from nuntwist.storage.files import DiskFiles, Files
+from nuntwist.storage.oplog.inspect import (
+    Logged,
+    SegmentReport,
+    damage_of_base,
+    operations,
+    segment_reports,
+)
+from nuntwist.storage.oplog.record import Newer
+from nuntwist.storage.oplog.repair import Held, Plan, carry_out, plan
+from nuntwist.storage.oplog.segment import Segment, segments_in
+from nuntwist.storage.snapshots.stores.disk import DiskStorage
+from nuntwist.storage.snapshots.stores.manifest import MANIFEST, WRITTEN
 
 HIDDEN: Final = b"<hidden>"
 ASK_REPAIR: Final = "nun-db oplog repair says what can be done."

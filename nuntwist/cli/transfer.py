@@ -16,15 +16,15 @@ from typing import IO, Final
 
 import click
 
-from nuntwist.archives.entries import is_name
-from nuntwist.archives.format import DatabaseHead, Head, Reader
-from nuntwist.archives.sources import line_of
+from nuntwist.base.log_entry import KEY, Op
 from nuntwist.cli.client import Refused, RemoteNode, batches, word
 from nuntwist.cli.files import S3, STANDARD, reading, writing
 from nuntwist.cli.output import CliError, complain, interruptible, progress, remark, say, shown
 from nuntwist.database.database import CONNECTIONS_KEY, LIFETIME_PREFIX
 from nuntwist.errors import counted
-from nuntwist.values import KEY, Op
+from nuntwist.storage.backups.entries import is_name
+from nuntwist.storage.backups.format import DatabaseHead, Head, Reader
+from nuntwist.storage.backups.sources import line_of
 
 INTERRUPTED: Final = "Interrupted; nothing was changed."
 AT_ONCE: Final = 4

@@ -14,9 +14,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from nuntwist.cluster.peers import Peers
-from nuntwist.cluster.transport.frames import Message
-from nuntwist.engine.arbitration import Arbitration
+from nuntwist.cluster.peers.frames import Message
+from nuntwist.cluster.peers.table import Peers
+from nuntwist.pipeline.arbitration import Arbitration
 
 WAIT_SECONDS: Final = 1.0
 """How long a new primary waits for the lists of its members."""

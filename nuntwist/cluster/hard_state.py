@@ -18,9 +18,9 @@ from zlib import crc32
 
 from msgspec import MsgspecError, Raw, Struct, json, structs
 
+from nuntwist.base.log_entry import NO_EPOCH, Epoch
 from nuntwist.errors import StartError
-from nuntwist.files import NEW, Files, write_durably
-from nuntwist.values import NO_EPOCH, Epoch
+from nuntwist.storage.files import NEW, Files, write_durably
 
 FILE_NAME = "node.json"
 

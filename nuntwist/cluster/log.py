@@ -1,6 +1,6 @@
 """The log of a set, as the state machine of one member uses it.
 
-This is the only way from :mod:`nuntwist.engine` into the cluster. The way back is
+This is the only way from :mod:`nuntwist.pipeline` into the cluster. The way back is
 :class:`nuntwist.cluster.replica.Replica`.
 """
 
@@ -11,18 +11,18 @@ from dataclasses import dataclass
 
 from twisted.internet.defer import Deferred
 
+from nuntwist.base.log_entry import INDEX, Epoch, Op
 from nuntwist.cluster.full_sync.install import Installer
 from nuntwist.cluster.full_sync.sender import SyncSender
-from nuntwist.cluster.peers import Peers
+from nuntwist.cluster.peers.table import Peers
 from nuntwist.cluster.read_index import ReadIndex
-from nuntwist.engine.replica_set import WriteForwarder
+from nuntwist.commit.replica_set import WriteForwarder
 from nuntwist.interfaces import IOplog
-from nuntwist.values import INDEX, Epoch, Op
 
 
 @dataclass(eq=False)
 class SetLog:
-    """:class:`nuntwist.engine.replica_set.ReplicatedLog` describes the methods."""
+    """:class:`nuntwist.commit.replica_set.ReplicatedLog` describes the methods."""
 
     oplog: IOplog
     peers: Peers

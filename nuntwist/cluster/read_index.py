@@ -17,8 +17,8 @@ from typing import Final
 
 from twisted.internet.defer import Deferred, fail
 
-from nuntwist.cluster.peers import Peers
-from nuntwist.cluster.transport.frames import Message
+from nuntwist.cluster.peers.frames import Message
+from nuntwist.cluster.peers.table import Peers
 from nuntwist.errors import NO_PRIMARY, CommandError, Error, ErrorKind
 from nuntwist.interfaces import IOplog
 

@@ -14,11 +14,11 @@ from typing import Final
 from twisted.internet.task import LoopingCall
 
 from nuntwist.cluster.forwarding.service import ForwardingService
-from nuntwist.cluster.peers import Peers
-from nuntwist.cluster.transport.frames import Message
-from nuntwist.engine.journal import Journal
-from nuntwist.engine.replica_set import Obstacle
-from nuntwist.engine.stalls import Stalls
+from nuntwist.cluster.peers.frames import Message
+from nuntwist.cluster.peers.table import Peers
+from nuntwist.commit.journal import Journal
+from nuntwist.commit.replica_set import Obstacle
+from nuntwist.commit.stalls import Stalls
 from nuntwist.errors import Error, ErrorKind
 
 CHECK_SECONDS: Final = 0.25
@@ -72,7 +72,7 @@ class Readiness:
         return self._reported or (None if refusal is None else Obstacle(OWN_DISK, refusal))
 
     def impose(self, obstacle: Obstacle | None) -> None:
-        """As :meth:`nuntwist.engine.replica_set.ReplicaSet.impose`."""
+        """As :meth:`nuntwist.commit.replica_set.ReplicaSet.impose`."""
         self._imposed = obstacle
         self._hold_writes()
         if obstacle is not None and obstacle.is_stalled:

@@ -15,22 +15,7 @@ from typing import Final
 
 from twisted.logger import Logger
 
-from nuntwist.counters import Counters, NodeInfo
-from nuntwist.database.catalogue import Catalogue
-from nuntwist.database.clock_skew import ForeignStamps
-from nuntwist.database.database import MEMBERS_KEY
-from nuntwist.engine import fast_path
-from nuntwist.engine.batches import Batches
-from nuntwist.engine.journal import Journal
-from nuntwist.engine.state_machine import StateMachine
-from nuntwist.errors import (
-    NO_PRIMARY,
-    NOT_PRIMARY,
-    NeedsFullSync,
-    StorageUnavailable,
-)
-from nuntwist.interfaces import Received
-from nuntwist.values import (
+from nuntwist.base.log_entry import (
     ADMIN_ID,
     BEGIN_EPOCH,
     DATABASE,
@@ -45,6 +30,21 @@ from nuntwist.values import (
     Op,
     Position,
 )
+from nuntwist.base.metrics import Counters, NodeInfo
+from nuntwist.commit.journal import Journal
+from nuntwist.database.catalogue import Catalogue
+from nuntwist.database.clock_skew import ForeignStamps
+from nuntwist.database.database import MEMBERS_KEY
+from nuntwist.errors import (
+    NO_PRIMARY,
+    NOT_PRIMARY,
+    NeedsFullSync,
+    StorageUnavailable,
+)
+from nuntwist.interfaces import Received
+from nuntwist.pipeline import fast_path
+from nuntwist.pipeline.batches import Batches
+from nuntwist.pipeline.state_machine import StateMachine
 
 KEPT: Final = 20_000
 """Entries that are kept in memory until they are committed. If more wait, they are read from the

@@ -9,19 +9,19 @@ from typing import Protocol
 from twisted.internet.defer import Deferred, succeed
 
 from nuntwist.cluster.arbiters import ArbitersOfSet
-from nuntwist.cluster.currency import CurrencyTracker
 from nuntwist.cluster.forwarding.service import ForwardingService
 from nuntwist.cluster.full_sync.install import Installer
 from nuntwist.cluster.full_sync.messages import SyncAck, SyncRequest
 from nuntwist.cluster.full_sync.sender import SyncSender
 from nuntwist.cluster.log import SetLog
-from nuntwist.cluster.peers import Peers
+from nuntwist.cluster.peers.table import Peers
 from nuntwist.cluster.read_index import ReadIndex
 from nuntwist.cluster.readiness import Readiness
 from nuntwist.cluster.replica import Replica
-from nuntwist.engine.arbitration import Arbitration
-from nuntwist.engine.pipeline import Pipeline
-from nuntwist.engine.replica_set import Obstacle
+from nuntwist.cluster.staleness import CurrencyTracker
+from nuntwist.commit.replica_set import Obstacle
+from nuntwist.pipeline.arbitration import Arbitration
+from nuntwist.pipeline.pipeline import Pipeline
 
 
 @dataclass(frozen=True, slots=True)

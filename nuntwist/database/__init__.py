@@ -1,6 +1,6 @@
 """The data of a node, in memory: databases with their keys, versions, lifetimes and quotas.
 
-An *entry* is what a key holds: the operation that set it (:mod:`nuntwist.values`), with its value,
+An *entry* is what a key holds: the operation that set it (:mod:`nuntwist.base.log_entry`), with its value,
 version, index and stamp. A removed key leaves a *tombstone* until the removal is visible. Entries
 are replaced, never changed, so they can be read in slices while writes go on.
 
@@ -24,7 +24,7 @@ same log has the same state.
   computes the checksum that the nodes of a set compare
 - ``clock_skew``             warns if the clocks of two nodes differ
 
-Which orders exist, and their limits, is decided in :mod:`nuntwist.engine.order_cache`.
+Which orders exist, and their limits, is decided in :mod:`nuntwist.watches.order_cache`.
 
 Read ``database`` first, then ``catalogue``. Nothing here reads a clock, a file or a socket.
 """

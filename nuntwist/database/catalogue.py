@@ -15,9 +15,8 @@ databases.
 
 from __future__ import annotations
 
-from nuntwist.database.database import TOKEN_KEY, Database, local_entry
-from nuntwist.database.limits import UNLIMITED, Quota
-from nuntwist.values import (
+from nuntwist.base.limits import UNLIMITED, Quota
+from nuntwist.base.log_entry import (
     ADMIN_ID,
     CREATE_DATABASE,
     DATABASE,
@@ -32,6 +31,7 @@ from nuntwist.values import (
     VALUE,
     Op,
 )
+from nuntwist.database.database import TOKEN_KEY, Database, local_entry
 
 ADMIN_NAME = b"$admin"
 NAMED = b"{}"

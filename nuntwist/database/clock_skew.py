@@ -14,8 +14,8 @@ from typing import Final
 
 from twisted.logger import Logger
 
-from nuntwist.counters import Counters
-from nuntwist.values import STAMP, Op, StampClock
+from nuntwist.base.log_entry import STAMP, Op, StampClock
+from nuntwist.base.metrics import Counters
 
 AHEAD: Final = 10_000 << 16
 """How far a stamp may be ahead of this node's clock: 10 s."""

@@ -2,7 +2,7 @@
 
 Keys are distributed over 64 dictionaries by their hash, because a single dictionary of a million
 keys stops the reactor for 100 ms when it grows; 64 stop it for less than 3 ms. An entry is the
-operation that made it (see :mod:`nuntwist.values`), and is replaced, never changed. A removed key
+operation that made it (see :mod:`nuntwist.base.log_entry`), and is replaced, never changed. A removed key
 leaves its REMOVE operation as a tombstone until that is visible, so that a read of it knows what to
 wait for.
 
@@ -18,11 +18,11 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol, TypeAlias
 from zlib import crc32
 
+from nuntwist.base.limits import Usage
+from nuntwist.base.log_entry import INDEX, KEY, SET, STAMP, VALUE, Op, permanent_dicts
 from nuntwist.database.key_order import KeyOrder
 from nuntwist.database.lifetimes import Lifetimes
-from nuntwist.database.limits import Usage
 from nuntwist.database.link_state import DIAL_PREFIX, LINK_PREFIX, LinkState
-from nuntwist.values import INDEX, KEY, SET, STAMP, VALUE, Op, permanent_dicts
 
 SHARDS = 64
 MASK = SHARDS - 1
@@ -44,13 +44,13 @@ SIGNED = b"jwt"
 RESERVED_NAMES = frozenset((ALL_USERS, SIGNED))
 """Names that no user can have."""
 SESSION_PREFIX = b"$$session_"
-"""Keys with the answers to numbered requests (:mod:`nuntwist.engine.retries`)."""
+"""Keys with the answers to numbered requests (:mod:`nuntwist.pipeline.idempotency`)."""
 LIFETIME_PREFIX = b"$$lifetime_"
 """When a key ends; see :mod:`nuntwist.database.lifetimes`."""
 MEMBERS_KEY = b"$$members"
 """The key of ``$admin`` with the members of the set."""
 RULES_KEY = b"$$rules"
-"""The rules of a database, as a JSON string; see :mod:`nuntwist.access.rules_file`."""
+"""The rules of a database, as a JSON string; see :mod:`nuntwist.access.rules.parser`."""
 HAD_RULES_KEY = b"$$had_rules"
 """This key is set when the rules are removed. The signed tokens of former visitors are refused
 while it exists, because they would get the rights of the classic user that has their name."""
@@ -100,7 +100,7 @@ class Database:
     :ivar selected: the sessions that have selected it, in order.
     :ivar permissions: the permission lists, by user name.
     :ivar rules: None if it has none. This is their stored text until their first use, when
-        :func:`nuntwist.access.rules_file.rules_of` replaces it by the parsed rules.
+        :func:`nuntwist.access.rules.parser.rules_of` replaces it by the parsed rules.
     :ivar conflicts: by key in resolution, the keys of its open conflicts, oldest first.
     :ivar resolved: the keys of decided conflicts, until they are removed.
     :ivar arbiters: the sessions of this node that are arbiters.

@@ -17,9 +17,9 @@ from typing import Any, Final
 
 from msgspec import MsgspecError, Raw, defstruct, json
 
+from nuntwist.base.log_entry import EXPIRED, INDEX, KEY, STAMP, VALUE, VERSION, Op
 from nuntwist.database.database import CONNECTIONS_KEY, is_secret
 from nuntwist.errors import CommandError
-from nuntwist.values import EXPIRED, INDEX, KEY, STAMP, VALUE, VERSION, Op
 
 EMPTY: Final = b"<Empty>"
 """What the classic language shows for a missing key; no string is stored as this text."""

@@ -18,8 +18,8 @@ from typing import Final, Protocol
 
 from sortedcontainers import SortedList
 
+from nuntwist.base.log_entry import KEY, VALUE, Op, freeze_heap
 from nuntwist.database.ranges import NEXT, Ranges
-from nuntwist.values import KEY, VALUE, Op, freeze_heap
 
 BATCH: Final = 500
 """Items that are added to an order, or read from it, in one step: one to three milliseconds."""

@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
-from nuntwist.values import KEY, VERSION, Op
+from nuntwist.base.log_entry import KEY, VERSION, Op
 
 _STORED: Final = re.compile(rb"([0-9]{1,19}) ([0-9]{1,19}) (.*)")
 

@@ -7,9 +7,9 @@ result is not above C, the write conflicts, and the strategy of the database dec
 
 from __future__ import annotations
 
+from nuntwist.base.log_entry import IN_RESOLUTION, VALUE, VERSION, Op
 from nuntwist.database.database import TOMBSTONE_VERSION
 from nuntwist.errors import CommandError
-from nuntwist.values import IN_RESOLUTION, VALUE, VERSION, Op
 
 ANY_VERSION = -1
 VERSION_MIN, VERSION_MAX = -(2**31), 2**53 - 1

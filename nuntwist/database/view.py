@@ -18,9 +18,9 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 from zlib import crc32
 
+from nuntwist.base.log_entry import ADMIN_ID, INDEX, VALUE, Op
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import SHARDS, Database
-from nuntwist.values import ADMIN_ID, INDEX, VALUE, Op
 
 _MASK: Final = (1 << 64) - 1
 # Odd numbers with irregular bits (from the golden ratio and the roots of 2 and 3).

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from nuntwist.access import shapes
-from nuntwist.access.rules import KeyRule
-from nuntwist.access.rules_file import rules_of
+from nuntwist.access.rules import value_checks
+from nuntwist.access.rules.definitions import KeyRule
+from nuntwist.access.rules.parser import rules_of
 from nuntwist.database.database import Database
 
 
@@ -24,13 +24,13 @@ def _rule_with_counts(database: Database, key: bytes) -> KeyRule | None:
 def without_counts(database: Database, key: bytes, value: bytes | None) -> bytes | None:
     """Return the value of a key as other sites get it."""
     rule = _rule_with_counts(database, key)
-    return value if rule is None or value is None else shapes.without_counts(rule, value)
+    return value if rule is None or value is None else value_checks.without_counts(rule, value)
 
 
 def with_counts(database: Database, key: bytes, value: bytes) -> bytes:
     """Return a value of a key as clients read it. :func:`can_count` must hold."""
     rule = _rule_with_counts(database, key)
-    return value if rule is None else shapes.with_counts(rule, database, key, value)
+    return value if rule is None else value_checks.with_counts(rule, database, key, value)
 
 
 def can_count(database: Database) -> bool:
@@ -44,6 +44,6 @@ def recounted(database: Database, came_or_went: Iterable[bytes]) -> list[tuple[b
     if rules is not None and rules.counting:
         for key in {one: None for other in came_or_went for one in rules.counting_keys(other)}:
             rule = rules.of_key(key)
-            if rule and (value := shapes.recounted(rule, database, key)) is not None:
+            if rule and (value := value_checks.recounted(rule, database, key)) is not None:
                 found.append((key, value))
     return found

@@ -21,16 +21,14 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from nuntwist.archives.entries import printable
+from nuntwist.commit.journal import Journal
+from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.link_state import Seen
 from nuntwist.database.ranges import NEXT
-from nuntwist.engine.history import History
-from nuntwist.engine.journal import Journal
-from nuntwist.engine.order_cache import OrderCache
-from nuntwist.engine.scheduler import Scheduler
 from nuntwist.errors import CommandError, StorageUnavailable
-from nuntwist.links import rounds
+from nuntwist.links import sync
 from nuntwist.links.counts import can_count
+from nuntwist.links.interrupted_chunks import SentPage
 from nuntwist.links.messages import (
     LONGEST_PAGE,
     Hello,
@@ -47,7 +45,9 @@ from nuntwist.links.messages import (
 )
 from nuntwist.links.site import Site, Sites
 from nuntwist.links.status import TIME_BYTES, LinkStatus
-from nuntwist.links.transfers import SentPage
+from nuntwist.storage.backups.entries import printable
+from nuntwist.watches.order_cache import OrderCache
+from nuntwist.watches.resume import History
 
 PIECE_BYTES: Final = 32 << 10
 """Bytes of a piece. A line of 16 kbit/s still carries one before it counts as silent."""
@@ -367,9 +367,9 @@ class Exchange:
         while True:
             await self._until_writable()
             await self._until_sorted()
-            keys = self.site.keys_from(low, high, rounds.PAGE_ROWS)
+            keys = self.site.keys_from(low, high, sync.PAGE_ROWS)
             self.site.merge(page, [Row(key) for key in keys if key not in listed])
-            if len(keys) < rounds.PAGE_ROWS:
+            if len(keys) < sync.PAGE_ROWS:
                 return
             low = keys[-1] + NEXT
             await self._sleep()
@@ -431,8 +431,8 @@ class Exchange:
         after, last = self._copied
         return last if after <= index < last else index
 
-    def _round(self) -> rounds.Round:
-        outlet = rounds.Outlet(
+    def _round(self) -> sync.Round:
+        outlet = sync.Outlet(
             self._position,
             self._skip_copies,
             lambda: self._known,
@@ -441,7 +441,7 @@ class Exchange:
             self._until_sorted,
             self._send_page,
         )
-        return rounds.Round(self.site, self._journal, self._parts.history, outlet)
+        return sync.Round(self.site, self._journal, self._parts.history, outlet)
 
     async def _resume(self, theirs: Start) -> Position:
         """Complete the page and the round that the last exchange has left unfinished.

@@ -26,8 +26,8 @@ from typing import Annotated, Final, TypeVar
 
 from msgspec import Meta, MsgspecError, Struct, msgpack
 
-from nuntwist.archives.entries import WrongEntry, check, printable
 from nuntwist.links.entries import Count, Entry, Kind, Origin, ids_of
+from nuntwist.storage.backups.entries import WrongEntry, check, printable
 
 VERSION: Final = 2
 """Of all messages. ``tests/unit/test_message_shapes.py`` pins their shapes."""

@@ -21,8 +21,8 @@ from hashlib import blake2b
 from itertools import takewhile
 from typing import NamedTuple
 
-from nuntwist.access.rules import Rules
-from nuntwist.access.templates import KeyForm
+from nuntwist.access.rules.definitions import Rules
+from nuntwist.access.rules.templates import KeyForm
 from nuntwist.database.ranges import EVERYTHING, Ranges, range_of, union
 
 

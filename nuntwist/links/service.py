@@ -18,14 +18,12 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 
 from nuntwist.access.policy import Action
-from nuntwist.calls.results import LinkFrame, LinkReport, LinksReport
-from nuntwist.counters import Counters
+from nuntwist.base.log_entry import IN_RESOLUTION, KEY, REMOVE, STAMP, VALUE, stamp_milliseconds
+from nuntwist.base.metrics import Counters
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import Database
 from nuntwist.database.link_state import FAMILY_KEY, LAG_PREFIX, LINK_PREFIX, PEER_PREFIX
 from nuntwist.database.versions import version_of
-from nuntwist.engine.batches import Batches
-from nuntwist.engine.state_machine import StateMachine
 from nuntwist.errors import SORTING, CommandError, ErrorKind
 from nuntwist.links.dialer import Dial, Dialer
 from nuntwist.links.exchange import Exchange, Parts, agreed_family, check_room
@@ -33,8 +31,10 @@ from nuntwist.links.messages import Hello, LinkEnded, decode, malformed, parse_f
 from nuntwist.links.site import SHARED, Site, is_empty, record_of
 from nuntwist.links.status import LinkStatus
 from nuntwist.links.tombstones import TombstoneLimit
+from nuntwist.pipeline.batches import Batches
+from nuntwist.pipeline.state_machine import StateMachine
+from nuntwist.protocol.calls.results import LinkFrame, LinkReport, LinksReport
 from nuntwist.sessions.session import Session
-from nuntwist.values import IN_RESOLUTION, KEY, REMOVE, STAMP, VALUE, stamp_milliseconds
 
 REVIEW_SECONDS: Final = 1.0
 STORED_LAG_SECONDS: Final = 1.0

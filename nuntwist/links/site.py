@@ -18,7 +18,22 @@ from typing import Final
 from msgspec import Struct, json, structs
 from twisted.logger import Logger
 
-from nuntwist.access.rules_file import rules_of
+from nuntwist.access.rules.parser import rules_of
+from nuntwist.base.log_entry import (
+    EXPIRED,
+    IN_RESOLUTION,
+    INDEX,
+    KEY,
+    NO_EPOCH,
+    REMOVE,
+    SET,
+    STAMP,
+    VALUE,
+    Op,
+    stamp_milliseconds,
+)
+from nuntwist.base.log_entry import Position as LogPosition
+from nuntwist.commit.journal import Journal
 from nuntwist.database.database import Database
 from nuntwist.database.link_state import (
     DUE_PREFIX,
@@ -36,11 +51,10 @@ from nuntwist.database.link_state import (
 )
 from nuntwist.database.ranges import END, clip, matched_by
 from nuntwist.database.versions import version_of
-from nuntwist.engine.journal import Journal
-from nuntwist.engine.state_machine import StateMachine
 from nuntwist.errors import SORTING, CommandError
 from nuntwist.links import counts
 from nuntwist.links import entries as rules
+from nuntwist.links.arbiter_offers import offer
 from nuntwist.links.entries import Entries, Entry, Kind
 from nuntwist.links.messages import (
     LONGEST_PAGE,
@@ -52,22 +66,8 @@ from nuntwist.links.messages import (
     malformed,
     too_long,
 )
-from nuntwist.links.offers import offer
 from nuntwist.links.passes import Passes
-from nuntwist.values import (
-    EXPIRED,
-    IN_RESOLUTION,
-    INDEX,
-    KEY,
-    NO_EPOCH,
-    REMOVE,
-    SET,
-    STAMP,
-    VALUE,
-    Op,
-    stamp_milliseconds,
-)
-from nuntwist.values import Position as LogPosition
+from nuntwist.pipeline.state_machine import StateMachine
 
 HORIZON_SECONDS: Final = 30 * 86_400
 """How long the removal of a counter, or of a key that the rules look up, is kept."""

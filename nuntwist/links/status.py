@@ -7,9 +7,9 @@ from typing import Final
 
 from twisted.logger import Logger
 
-from nuntwist.archives.entries import printable
-from nuntwist.counters import Counters
-from nuntwist.links.transfers import Transfers
+from nuntwist.base.metrics import Counters
+from nuntwist.links.interrupted_chunks import Transfers
+from nuntwist.storage.backups.entries import printable
 
 MOST_TOLD: Final = 20
 """Different problems of a link that are logged before it has worked again."""

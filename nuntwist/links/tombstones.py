@@ -14,12 +14,12 @@ from typing import Final
 
 from twisted.logger import Logger
 
-from nuntwist.counters import Counters
+from nuntwist.base.log_entry import INDEX
+from nuntwist.base.metrics import Counters
 from nuntwist.database.link_state import IDS_PREFIX
 from nuntwist.database.ranges import END
 from nuntwist.links.entries import Kind
 from nuntwist.links.site import Site, record_of
-from nuntwist.values import INDEX
 
 MOST_TOMBSTONES: Final = 50_000
 """The newest tombstones of looked-up keys that a database keeps. Up to half as many more gather

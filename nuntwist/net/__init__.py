@@ -22,5 +22,5 @@ fast               transports that send at once, and a faster loop for Twisted's
 The life of a client's connection: a port accepts it (``listeners``), and the factory of its
 transport makes the protocol. After the handshake the protocol makes a
 :class:`~nuntwist.sessions.session.Session`, and is its ``connection``: the engine calls it to send,
-to pause reading, and to close. Input goes to :meth:`~nuntwist.engine.pipeline.Pipeline.receive`.
+to pause reading, and to close. Input goes to :meth:`~nuntwist.pipeline.pipeline.Pipeline.receive`.
 """

@@ -14,13 +14,13 @@ from typing import Any, Final
 from twisted.internet.interfaces import IPushProducer
 from zope.interface import implementer
 
-from nuntwist.dialects.classic.encoding import Encoding
-from nuntwist.dialects.classic.framing import Chunk
-from nuntwist.dialects.jsonrpc.encoding import JsonEncoding
-from nuntwist.engine.pipeline import Pipeline
 from nuntwist.net.fast import FastTransport
 from nuntwist.net.limits import ConnectionPolicy
 from nuntwist.net.timeouts import unsent_bytes
+from nuntwist.pipeline.pipeline import Pipeline
+from nuntwist.protocol.classic.encoding import Encoding
+from nuntwist.protocol.classic.framing import Chunk
+from nuntwist.protocol.jsonrpc.encoding import JsonEncoding
 from nuntwist.sessions.session import Audience, Inputs, Session
 
 LINE_BYTES: Final = 50

@@ -20,9 +20,9 @@ from typing import Any, Final
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from nuntwist.access.login_throttle import address_of
-from nuntwist.addresses import peer_name
-from nuntwist.counters import Counters
+from nuntwist.access.tokens.login_throttle import address_of
+from nuntwist.base.addresses import peer_name
+from nuntwist.base.metrics import Counters
 from nuntwist.net.proxy import TrustedProxies, headers_in
 from nuntwist.net.timeouts import CLOSING_SECONDS, PONG_SECONDS, Closing, Timeout, has_unread_input
 from nuntwist.net.tls import failed_tls

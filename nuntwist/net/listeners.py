@@ -24,7 +24,7 @@ from twisted.internet.protocol import Protocol, connectionDone
 from twisted.protocols.tls import TLSMemoryBIOFactory
 from twisted.python.failure import Failure
 
-from nuntwist.addresses import PROXIED, UNIX, peer_name
+from nuntwist.base.addresses import PROXIED, UNIX, peer_name
 from nuntwist.errors import StartError, reason_of
 from nuntwist.net.fast import CountedTransport, FastPort
 from nuntwist.net.limits import ConnectionPolicy

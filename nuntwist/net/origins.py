@@ -16,7 +16,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 from urllib.parse import urlsplit
 
-from nuntwist.addresses import is_loopback
+from nuntwist.base.addresses import is_loopback
 from nuntwist.net.proxy import parse_address
 
 NULL: Final = "null"

@@ -21,7 +21,7 @@ from typing import Final
 
 from twisted.internet.address import IPv4Address, IPv6Address
 
-from nuntwist.addresses import UNIX, ip_address
+from nuntwist.base.addresses import UNIX, ip_address
 
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 MAX_HOPS: Final = 16

@@ -6,7 +6,7 @@ Each chunk that arrives is cut into lines, which the pipeline runs. When the cli
 The first bytes tell which protocol the other side speaks:
 
 - ``peer``, where nodes may connect: another node. The connection is handed over to
-  :mod:`nuntwist.net.peer`.
+  :mod:`nuntwist.cluster.peers.connection`.
 - An HTTP request: refused, as the lines of its body would be commands, and any page in a browser
   can send them.
 - The first record of TLS: a client that expects TLS here.
@@ -25,11 +25,7 @@ from twisted.protocols.tls import TLSMemoryBIOProtocol
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from nuntwist.addresses import peer_name
-from nuntwist.dialects.classic.encoding import LINES
-from nuntwist.dialects.classic.framing import LineFramer
-from nuntwist.dialects.jsonrpc.encoding import line
-from nuntwist.engine.pipeline import Pipeline
+from nuntwist.base.addresses import peer_name
 from nuntwist.net.connection import ClientConnection
 from nuntwist.net.fast import FastTransport
 from nuntwist.net.limits import ConnectionPolicy
@@ -42,6 +38,10 @@ from nuntwist.net.tls import (
     has_certificate,
     switch_protocol,
 )
+from nuntwist.pipeline.pipeline import Pipeline
+from nuntwist.protocol.classic.encoding import LINES
+from nuntwist.protocol.classic.framing import LineFramer
+from nuntwist.protocol.jsonrpc.encoding import line
 from nuntwist.sessions.session import Session
 
 PEER: Final = b"peer "

@@ -27,7 +27,7 @@ from typing import Any, Final
 
 from twisted.protocols.tls import TLSMemoryBIOProtocol
 
-from nuntwist.addresses import peer_name
+from nuntwist.base.addresses import peer_name
 
 CHECKS: Final = 20
 """The most checks within one timeout period. A connection may expire one check late."""

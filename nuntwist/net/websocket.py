@@ -6,7 +6,7 @@ each chunk in one go (:func:`read_small_frames`), and replies are written to the
 framed.
 
 A long message may hold half a million commands. So input is taken a few frames, or a part of a
-message, at a time. When other work goes first (:mod:`nuntwist.engine.scheduler`), the rest waits,
+message, at a time. When other work goes first (:mod:`nuntwist.commit.scheduler`), the rest waits,
 and the connection is not read meanwhile. A partial frame at the end of a chunk waits in
 ``_pending`` until it is whole (or, if it is large, until Autobahn has begun it).
 """
@@ -27,17 +27,17 @@ from twisted.internet.protocol import connectionDone
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
-from nuntwist.addresses import peer_name
-from nuntwist.dialects.classic.encoding import FRAMES, frame
-from nuntwist.dialects.classic.framing import is_plain, is_text, parts_of, split_commands
-from nuntwist.engine.pipeline import Pipeline
+from nuntwist.base.addresses import peer_name
 from nuntwist.net.connection import ClientConnection
-from nuntwist.net.http.site import HEAD_TOO_LARGE, plain_response
+from nuntwist.net.http.server import HEAD_TOO_LARGE, plain_response
 from nuntwist.net.limits import ConnectionPolicy
 from nuntwist.net.origins import FOREIGN_HOST, Origins, sent_origin
 from nuntwist.net.proxy import headers_in
 from nuntwist.net.timeouts import has_unread_input, set_socket_options
 from nuntwist.net.tls import NO_TLS, TLS_RECORD, TLS_SPOKEN
+from nuntwist.pipeline.pipeline import Pipeline
+from nuntwist.protocol.classic.encoding import FRAMES, frame
+from nuntwist.protocol.classic.framing import is_plain, is_text, parts_of, split_commands
 from nuntwist.sessions.session import SIGNED_OUT, SILENT
 
 HEAD: Final = 6
@@ -486,7 +486,7 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
         self._policy.connection_lost(self, reason, "WebSocket")
         # Autobahn would log each of these as an error without a reason.
         super().connectionLost(Failure(ConnectionLost()) if reason.check(SSL.Error) else reason)
-        # ``is_closed`` holds this protocol; clear it to break the cycle (see nuntwist.values).
+        # ``is_closed`` holds this protocol; clear it to break the cycle (see nuntwist.base.log_entry).
         self.is_closed.addCallback(lambda _: None)
         self._pending = self.data = b""
         self.message_data = []

@@ -8,11 +8,11 @@ from typing import Final, TypeVar
 
 from twisted.internet.defer import Deferred
 
-from nuntwist.access.secrets import ScryptSecrets
-from nuntwist.calls.results import Standing
+from nuntwist.access.tokens.secrets import ScryptSecrets
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import Database
 from nuntwist.errors import NO_DATABASE, NO_SUCH_DATABASE, CommandError, ErrorKind, shorten
+from nuntwist.protocol.calls.results import Standing
 from nuntwist.sessions.session import Session
 
 _Result = TypeVar("_Result")

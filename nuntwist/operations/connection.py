@@ -5,13 +5,13 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from nuntwist.calls.call import Needs, operation
-from nuntwist.calls.requests import Concern
+from nuntwist.commit.concerns import WriteConcerns
 from nuntwist.database.json_values import whole_number
-from nuntwist.dialects.classic.commands import help_line
-from nuntwist.engine.concerns import WriteConcerns
-from nuntwist.engine.registry import Registry
 from nuntwist.errors import CommandError, shorten
+from nuntwist.pipeline.registry import Registry
+from nuntwist.protocol.calls.call import Needs, operation
+from nuntwist.protocol.calls.requests import Concern
+from nuntwist.protocol.classic.commands import help_line
 from nuntwist.sessions.session import Session
 
 LONGEST_MS: Final = 3_600_000

@@ -12,30 +12,30 @@ from twisted.internet.defer import Deferred, maybeDeferred, succeed
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from nuntwist.access import providers, user_ids
-from nuntwist.access.login_throttle import REFUSAL_SECONDS, Login, LoginThrottle, address_of
 from nuntwist.access.policy import Principal
-from nuntwist.access.rules import SIGNED_USER
-from nuntwist.access.rules_file import rules_of
-from nuntwist.access.secrets import ScryptSecrets
-from nuntwist.access.signed_tokens import Key, Keys, SigningKeys, check
-from nuntwist.calls.call import Needs, operation
-from nuntwist.calls.requests import Credentials
-from nuntwist.calls.results import Authenticated, LoggedIn
-from nuntwist.counters import Counters, NodeInfo
+from nuntwist.access.rules.definitions import SIGNED_USER
+from nuntwist.access.rules.parser import rules_of
+from nuntwist.access.tokens import openid, user_ids
+from nuntwist.access.tokens.jwt import Key, Keys, SigningKeys, check
+from nuntwist.access.tokens.login_throttle import REFUSAL_SECONDS, Login, LoginThrottle, address_of
+from nuntwist.access.tokens.secrets import ScryptSecrets
+from nuntwist.base.limits import TELL_SECONDS, Limits
+from nuntwist.base.metrics import Counters, NodeInfo
+from nuntwist.commit.journal import Currency, Journal
+from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import SIGNED, SIGNING_KEYS, Database
-from nuntwist.database.limits import TELL_SECONDS, Limits
-from nuntwist.dialects.classic.encoding import FRAMES
-from nuntwist.engine.batches import Batches
-from nuntwist.engine.journal import Currency, Journal
-from nuntwist.engine.retries import Retries
-from nuntwist.engine.revocation import Access
-from nuntwist.engine.scheduler import Scheduler
 from nuntwist.errors import NOT_CAUGHT_UP, RULES_CHANGED, CommandError, Error, ErrorKind
 from nuntwist.operations.common import named, refuse_if_dropped, selected
 from nuntwist.operations.presence import Presence
 from nuntwist.operations.visitors import NO_MORE_VISITORS, Visitors
+from nuntwist.pipeline.batches import Batches
+from nuntwist.pipeline.idempotency import Retries
+from nuntwist.pipeline.revocation import Access
+from nuntwist.protocol.calls.call import Needs, operation
+from nuntwist.protocol.calls.requests import Credentials
+from nuntwist.protocol.calls.results import Authenticated, LoggedIn
+from nuntwist.protocol.classic.encoding import FRAMES
 from nuntwist.sessions.session import Session
 
 INVALID_TOKEN = Error(ErrorKind.UNAUTHORIZED, b"Invalid token")
@@ -56,7 +56,7 @@ class Logins:
     info: NodeInfo
     secrets: ScryptSecrets
     signing_keys: SigningKeys
-    provider_keys: providers.ProviderKeys
+    provider_keys: openid.ProviderKeys
     access: Access
     throttle: LoginThrottle
     presence: Presence
@@ -262,7 +262,7 @@ class Logins:
         if database is None or self.journal.currency is Currency.STARTING:
             return None
         rules = rules_of(database)
-        if rules is None or (token := providers.token_of(text, rules.providers)) is None:
+        if rules is None or (token := openid.token_of(text, rules.providers)) is None:
             return None
 
         def select(keys: list[Key]) -> Deferred[None] | None:
@@ -271,7 +271,7 @@ class Logins:
             if current is None or current.digest != rules.digest:
                 raise CommandError(RULES_CHANGED)
             try:
-                found = providers.verify(token, keys, self.access.wall())
+                found = openid.verify(token, keys, self.access.wall())
             except CommandError as error:
                 raise CommandError(error.message, ErrorKind.UNAUTHORIZED) from None
             if found is None:

@@ -16,13 +16,13 @@ from typing import Final
 from twisted.internet.interfaces import IDelayedCall
 
 from nuntwist.access.policy import Principal
-from nuntwist.calls.call import Call, Needs, operation
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import LIFETIME_PREFIX, Database
-from nuntwist.engine.pipeline import Pipeline
 from nuntwist.operations.common import selected
-from nuntwist.operations.local import LocalSession
+from nuntwist.operations.in_process.local_session import LocalSession
 from nuntwist.operations.writes.expiry import Expiry
+from nuntwist.pipeline.pipeline import Pipeline
+from nuntwist.protocol.calls.call import Call, Needs, operation
 from nuntwist.sessions.session import Session
 
 NODE_SECONDS: Final = 10.0

@@ -9,23 +9,23 @@ from typing import Final
 from twisted.internet.defer import Deferred
 
 from nuntwist.access.policy import Action
-from nuntwist.access.visitor_policy import VisitorPolicy
-from nuntwist.calls.call import Needs, operation
-from nuntwist.calls.results import Counted, Entries, KeyLifetime
+from nuntwist.access.rules.visitor_policy import VisitorPolicy
+from nuntwist.base.limits import Limits
+from nuntwist.base.log_entry import INDEX, KEY, VALUE, Op
+from nuntwist.commit.journal import Journal
 from nuntwist.database.database import ALL_USERS, PERMISSION_PREFIX, RULES_KEY, is_secret
 from nuntwist.database.json_values import HIDDEN
-from nuntwist.database.limits import Limits
-from nuntwist.database.listing import Listing
-from nuntwist.database.member_order import LONGEST_STRING, sort_key
-from nuntwist.database.queries import MOST_IN_WINDOW, Query
+from nuntwist.database.queries.field_order import LONGEST_STRING, sort_key
+from nuntwist.database.queries.listing import Listing
+from nuntwist.database.queries.query import MOST_IN_WINDOW, Query
 from nuntwist.database.ranges import NEXT
-from nuntwist.engine.history import position_of
-from nuntwist.engine.journal import Journal
-from nuntwist.engine.order_cache import OrderCache
 from nuntwist.errors import CommandError, ErrorKind
 from nuntwist.operations.common import depends_on_all, selected
+from nuntwist.protocol.calls.call import Needs, operation
+from nuntwist.protocol.calls.results import Counted, Entries, KeyLifetime
 from nuntwist.sessions.session import Audience, Session
-from nuntwist.values import INDEX, KEY, VALUE, Op
+from nuntwist.watches.order_cache import OrderCache
+from nuntwist.watches.resume import position_of
 
 MOST_LISTED: Final = 10_000
 """Entries in the answer to a query."""

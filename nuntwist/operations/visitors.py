@@ -7,16 +7,16 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Final
 
-from nuntwist.access import user_ids
-from nuntwist.access.allowances import Allowances
-from nuntwist.access.login_throttle import address_of
 from nuntwist.access.policy import Principal
-from nuntwist.access.rules import Rules
-from nuntwist.access.rules_file import rules_of
-from nuntwist.access.visitor_policy import rule_error
+from nuntwist.access.rules.definitions import Rules
+from nuntwist.access.rules.parser import rules_of
+from nuntwist.access.rules.rate_limits import Allowances
+from nuntwist.access.rules.visitor_policy import rule_error
+from nuntwist.access.tokens import user_ids
+from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.database.database import Database
-from nuntwist.engine.revocation import Access
 from nuntwist.errors import CommandError, Error, ErrorKind
+from nuntwist.pipeline.revocation import Access
 from nuntwist.sessions.session import Session
 
 NEEDS_TOKEN: Final = Error(
@@ -81,7 +81,7 @@ class Visitors:
     ) -> None:
         """Let a visitor in whose token was verified.
 
-        :param user: as :func:`nuntwist.access.user_ids.user_id` gives it.
+        :param user: as :func:`nuntwist.access.tokens.user_ids.user_id` gives it.
         :param expires: when the token ends, in seconds since 1970.
         :raise CommandError: if there is no user, or the session is a classic one.
         """

@@ -1,7 +1,7 @@
 """The operations that begin and end watches.
 
 A classic watch sends each change from now on. One of the JSON dialect first sends what the client
-lacks, by the position that it names; :mod:`nuntwist.engine.changes` goes on from there.
+lacks, by the position that it names; :mod:`nuntwist.watches.send_changes` goes on from there.
 """
 
 from __future__ import annotations
@@ -13,16 +13,10 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from nuntwist.access.policy import Action
-from nuntwist.calls.call import Needs, operation
-from nuntwist.calls.results import Watching
-from nuntwist.database.limits import Limits
-from nuntwist.database.queries import Query
-from nuntwist.engine.batches import Batches
-from nuntwist.engine.changes import Changes
-from nuntwist.engine.history import STEP_KEYS, History, Keys, Patterns, position_of
-from nuntwist.engine.journal import Currency, Journal
-from nuntwist.engine.order_cache import OrderCache
-from nuntwist.engine.scheduler import Scheduler
+from nuntwist.base.limits import Limits
+from nuntwist.commit.journal import Currency, Journal
+from nuntwist.commit.scheduler import Scheduler
+from nuntwist.database.queries.query import Query
 from nuntwist.errors import (
     NOT_CAUGHT_UP,
     UNCOMMITTED,
@@ -40,8 +34,14 @@ from nuntwist.operations.reads import (
     check_query,
     has_had_rights,
 )
+from nuntwist.pipeline.batches import Batches
+from nuntwist.protocol.calls.call import Needs, operation
+from nuntwist.protocol.calls.results import Watching
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import AT_ONCE, Subscriptions
+from nuntwist.watches.order_cache import OrderCache
+from nuntwist.watches.resume import STEP_KEYS, History, Keys, Patterns, position_of
+from nuntwist.watches.send_changes import Changes
 
 INTERRUPTED: Final = Error(
     ErrorKind.UNAVAILABLE, b"the rights or the database have changed meanwhile", retry=True

@@ -15,14 +15,14 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 
+from nuntwist.base.log_entry import ADMIN_ID
 from nuntwist.cluster.hard_state import FILE_NAME
 from nuntwist.errors import counted
-from nuntwist.files import LOCK_NAME, Files
 from nuntwist.interfaces import IStorage
-from nuntwist.oplog.log import FileOplog
-from nuntwist.snapshots.storage.disk import DiskStorage
-from nuntwist.snapshots.storage.manifest import manifest_name
-from nuntwist.values import ADMIN_ID
+from nuntwist.storage.files import LOCK_NAME, Files
+from nuntwist.storage.oplog.log import FileOplog
+from nuntwist.storage.snapshots.stores.disk import DiskStorage
+from nuntwist.storage.snapshots.stores.manifest import manifest_name
 
 CHECK_SECONDS: Final = 2.0
 """How often the files of the log are checked. Until the next check, the node still answers

@@ -12,29 +12,19 @@ from typing import Any
 
 from twisted.logger import Logger
 
-from nuntwist.access.allowances import Allowances
-from nuntwist.access.login_throttle import LoginThrottle
-from nuntwist.access.providers import Fetch, ProviderKeys, no_network
-from nuntwist.access.secrets import ScryptSecrets
-from nuntwist.access.signed_tokens import SigningKeys
-from nuntwist.archives.restore import Restore
-from nuntwist.archives.transfers import Transfers
-from nuntwist.calls.results import WorkerView
+from nuntwist.access.rules.rate_limits import Allowances
+from nuntwist.access.tokens.jwt import SigningKeys
+from nuntwist.access.tokens.login_throttle import LoginThrottle
+from nuntwist.access.tokens.openid import Fetch, ProviderKeys, no_network
+from nuntwist.access.tokens.secrets import ScryptSecrets
+from nuntwist.base.limits import Limits
+from nuntwist.base.log_entry import Epoch, StampClock
+from nuntwist.base.metrics import Counters, NodeInfo
 from nuntwist.cluster.full_sync import state_file
-from nuntwist.counters import Counters, NodeInfo
+from nuntwist.commit.journal import Journal
+from nuntwist.commit.replica_set import ReplicaSet
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.clock_skew import ForeignStamps
-from nuntwist.database.limits import Limits
-from nuntwist.engine.arbitration import Arbitration
-from nuntwist.engine.history import History
-from nuntwist.engine.journal import Journal
-from nuntwist.engine.order_cache import OrderCache
-from nuntwist.engine.pipeline import Pipeline
-from nuntwist.engine.recovery import Recovery
-from nuntwist.engine.registry import Registry
-from nuntwist.engine.replica_set import ReplicaSet
-from nuntwist.engine.revocation import Access
-from nuntwist.files import Files
 from nuntwist.interfaces import IChangeListener, ICommandProvider, IOplog, IStorage, IWriteValidator
 from nuntwist.links import dialer
 from nuntwist.links.exchange import Parts
@@ -52,11 +42,11 @@ from nuntwist.operations.admin.status import Status
 from nuntwist.operations.admin.users import Users
 from nuntwist.operations.common import Hashing
 from nuntwist.operations.connection import Connection
-from nuntwist.operations.listeners import Listening
-from nuntwist.operations.local import NodeSession
-from nuntwist.operations.local_database import LocalDatabase, LocalRequests
+from nuntwist.operations.in_process.listeners import Listening
+from nuntwist.operations.in_process.local_database import LocalDatabase, LocalRequests
+from nuntwist.operations.in_process.local_session import NodeSession
+from nuntwist.operations.in_process.plugin_commands import PluginCommands
 from nuntwist.operations.logins import Logins
-from nuntwist.operations.plugin_commands import PluginCommands
 from nuntwist.operations.presence import Presence
 from nuntwist.operations.reads import Reads
 from nuntwist.operations.visitors import Visitors
@@ -67,9 +57,19 @@ from nuntwist.operations.writes.validators import PluginCalls, Validators
 from nuntwist.operations.writes.write_calls import Writes
 from nuntwist.operations.writes.write_kinds import KINDS, add_methods
 from nuntwist.operations.writes.writer import Writer
+from nuntwist.pipeline.arbitration import Arbitration
+from nuntwist.pipeline.pipeline import Pipeline
+from nuntwist.pipeline.registry import Registry
+from nuntwist.pipeline.revocation import Access
+from nuntwist.protocol.calls.results import WorkerView
 from nuntwist.server.plugins import check_plugins
-from nuntwist.snapshots.snapshotter import Snapshotter
-from nuntwist.values import Epoch, StampClock
+from nuntwist.storage.backups.restore import Restore
+from nuntwist.storage.backups.transfers import Transfers
+from nuntwist.storage.files import Files
+from nuntwist.storage.recovery import Recovery
+from nuntwist.storage.snapshots.snapshotter import Snapshotter
+from nuntwist.watches.order_cache import OrderCache
+from nuntwist.watches.resume import History
 
 
 class Node:

@@ -25,7 +25,7 @@ JOIN_SECONDS: Final = 30.0
 class ReadyNotice:
     """Waits until a node serves.
 
-    :param not_serving: as :meth:`nuntwist.engine.replica_set.ReplicaSet.not_serving`.
+    :param not_serving: as :meth:`nuntwist.commit.replica_set.ReplicaSet.not_serving`.
     :param notify: sends a state to the service manager.
     :param clock: IReactorTime.
     :param log: the logger of the node's service.

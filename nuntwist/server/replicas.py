@@ -11,27 +11,27 @@ from typing import Any
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
 
-from nuntwist.access.login_throttle import LoginThrottle
-from nuntwist.calls.requests import TIMEOUT_MS, Concern
+from nuntwist.access.tokens.login_throttle import LoginThrottle
 from nuntwist.cluster.bully.election.kinds import find_election
 from nuntwist.cluster.bully.member import Member
 from nuntwist.cluster.full_sync.exchange import StateSwap
 from nuntwist.cluster.full_sync.install import Installer
 from nuntwist.cluster.hard_state import Identity
-from nuntwist.cluster.peers import CHECK_SECONDS, Peers, SetOptions, Timing
+from nuntwist.cluster.peers.connection import PeerHandler, PeerProtocol
+from nuntwist.cluster.peers.connection_manager import PeerConnections, peer_endpoint
+from nuntwist.cluster.peers.handshake import Peer, peer_key
+from nuntwist.cluster.peers.table import CHECK_SECONDS, Peers, SetOptions, Timing
 from nuntwist.cluster.replica import Replica
 from nuntwist.cluster.services import Parts
 from nuntwist.cluster.shared_log.member import WRITE_SECONDS, SharedLogMember
 from nuntwist.cluster.shared_log.secret import SetSecret
 from nuntwist.cluster.shared_log.status import SharedLogStatus
-from nuntwist.cluster.transport.handshake import Peer, peer_key
 from nuntwist.config import NodeConfig
 from nuntwist.errors import StartError
-from nuntwist.files import Files, InThread
 from nuntwist.interfaces import Engine
-from nuntwist.net.peer import PeerHandler, PeerProtocol
-from nuntwist.net.peer_connections import PeerConnections, peer_endpoint
+from nuntwist.protocol.calls.requests import TIMEOUT_MS, Concern
 from nuntwist.server.node import Node
+from nuntwist.storage.files import Files, InThread
 
 CONNECT_SECONDS = 2
 """The timeout of a connection attempt."""

@@ -36,25 +36,24 @@ from twisted.logger import Logger
 from twisted.python.threadpool import ThreadPool
 from zope.interface import implementer
 
-from nuntwist.access.secrets import ScryptSecrets
-from nuntwist.addresses import listening_name
+from nuntwist.access.tokens.secrets import ScryptSecrets
+from nuntwist.base.addresses import listening_name
+from nuntwist.base.limits import OUTPUT_LIMIT, Limits, Quota
+from nuntwist.base.log_entry import NO_EPOCH, Epoch, freeze_heap, tune_heap
+from nuntwist.base.metrics import NodeInfo
 from nuntwist.client.connection import Connection, Settings
 from nuntwist.client.twisted import new_connection
 from nuntwist.cluster.full_sync import state_file
 from nuntwist.cluster.hard_state import Identity
 from nuntwist.cluster.shared_log.kinds import open_engine
+from nuntwist.commit.replica_set import Obstacle
 from nuntwist.config import NodeConfig
-from nuntwist.counters import NodeInfo
-from nuntwist.database.limits import OUTPUT_LIMIT, Limits, Quota
-from nuntwist.engine.replica_set import Obstacle
 from nuntwist.errors import CommandError, CorruptData, StartError, counted, damaged_file
-from nuntwist.files import DiskFiles, InThread
 from nuntwist.interfaces import Engine
-from nuntwist.logs import AuditFile
 from nuntwist.net.clock import ConnectingReactor, MonotonicClock
 from nuntwist.net.fast import fast_loop
 from nuntwist.net.http.monitoring import Monitoring
-from nuntwist.net.http.site import HttpResource, HttpSite
+from nuntwist.net.http.server import HttpResource, HttpSite
 from nuntwist.net.limits import ConnectionPolicy, PolicySettings
 from nuntwist.net.listeners import SPARE, Listeners, share_port
 from nuntwist.net.tcp import TcpFactory
@@ -62,11 +61,11 @@ from nuntwist.net.timeouts import PING_SECONDS
 from nuntwist.net.tls import Certificates
 from nuntwist.net.websocket import WebSocketFactory
 from nuntwist.operations.admin.figures import SAMPLE_SECONDS
-from nuntwist.operations.local_database import LocalDatabase
+from nuntwist.operations.in_process.local_database import LocalDatabase
 from nuntwist.operations.writes.conflicts import DecidedConflicts
-from nuntwist.oplog.log import FileOplog
 from nuntwist.server import notify
 from nuntwist.server.deleted_files import DeletedFiles
+from nuntwist.server.logger import AuditFile
 from nuntwist.server.node import Node
 from nuntwist.server.plugins import find_plugins
 from nuntwist.server.ready_notice import ReadyNotice
@@ -83,9 +82,10 @@ from nuntwist.server.workers.relay import run_relayed
 from nuntwist.server.workers.same_history import summarize
 from nuntwist.server.workers.supervisor import Plan, Workers, reader_config, remove_worker_data
 from nuntwist.sessions.audit import Audit
-from nuntwist.snapshots.schedule import Schedule
-from nuntwist.snapshots.storage.kinds import StorageSetup, make_storage
-from nuntwist.values import NO_EPOCH, Epoch, freeze_heap, tune_heap
+from nuntwist.storage.files import DiskFiles, InThread
+from nuntwist.storage.oplog.log import FileOplog
+from nuntwist.storage.snapshots.schedule import Schedule
+from nuntwist.storage.snapshots.stores.kinds import StorageSetup, make_storage
 
 THREADS = 2
 """Threads for each kind of work: hashing, writing snapshots, flushing the log."""

@@ -18,7 +18,7 @@ The life of a session::
 - ``output``               sends replies and events when their operations are visible
 - ``audit``                logs logins, and the commands of admins
 
-The caller is :class:`nuntwist.engine.pipeline.Pipeline`. It runs the commands of a session, which
+The caller is :class:`nuntwist.pipeline.pipeline.Pipeline`. It runs the commands of a session, which
 add to ``Session.out``; when a batch is in the log it calls ``Delivery.send_batch``. If the
 operations are not visible yet, the output waits in ``Session.held``, and ``Delivery.release`` sends
 it later.

@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Callable, Hashable
 from typing import Final, TypeAlias
 
-from nuntwist.access.secrets import Recent
+from nuntwist.access.tokens.secrets import Recent
 
 HALF_LIFE: Final = 5.0
 """Seconds after which used time counts half."""

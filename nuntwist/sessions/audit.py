@@ -22,16 +22,16 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from nuntwist.calls.call import Call, Needs, Operation
-from nuntwist.calls.results import Authenticated
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import PERMISSION_PREFIX, SIGNED
-from nuntwist.dialects.classic.commands import BY_WORD, Command, Kind
 from nuntwist.errors import SHOWN, CommandError, Error, shorten
+from nuntwist.protocol.calls.call import Call, Needs, Operation
+from nuntwist.protocol.calls.results import Authenticated
+from nuntwist.protocol.classic.commands import BY_WORD, Command, Kind
 from nuntwist.sessions.session import Session
 
 NAMESPACE: Final = "nuntwist.audit"
-"""The namespace that :mod:`nuntwist.logs` filters by."""
+"""The namespace that :mod:`nuntwist.server.logger` filters by."""
 HIDDEN: Final = "***"
 LONGEST_LIST: Final = 4_096
 """Bytes of a permission list that are logged; other arguments are cut earlier."""

@@ -2,7 +2,7 @@
 
 A condition such as ``exists members/{board}/{me}`` is decided when the watch begins. A guard then
 follows each key that was looked for, present or absent. When one comes or goes, the guard is *in
-doubt*, and :mod:`nuntwist.engine.notifications` checks it before it sends anything more.
+doubt*, and :mod:`nuntwist.watches.notifications` checks it before it sends anything more.
 
 All watches of a session that depend on a key share its guard. Otherwise a visitor with many watches
 could hold up the node by creating and removing that key.
@@ -12,10 +12,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from nuntwist.access.visitor_policy import VisitorPolicy
+from nuntwist.access.rules.visitor_policy import VisitorPolicy
+from nuntwist.base.log_entry import Op
 from nuntwist.errors import CommandError
 from nuntwist.sessions.session import Session
-from nuntwist.values import Op
 
 
 class Guard:

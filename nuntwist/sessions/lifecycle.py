@@ -21,7 +21,8 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from nuntwist.access.policy import Principal
-from nuntwist.counters import Counters
+from nuntwist.base.log_entry import Op
+from nuntwist.base.metrics import Counters
 from nuntwist.database.database import CONNECTIONS_KEY, Database, local_entry
 from nuntwist.database.versions import version_of
 from nuntwist.sessions.output import Delivery
@@ -34,7 +35,6 @@ from nuntwist.sessions.session import (
     Session,
 )
 from nuntwist.sessions.subscriptions import AT_ONCE, Subscriptions, all_watchers
-from nuntwist.values import Op
 
 MANY_WATCHERS: Final = 100
 """Watchers of ``$connections`` above which its events are sent every ``COUNT_SECONDS`` at most."""

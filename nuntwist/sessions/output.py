@@ -17,8 +17,8 @@ from typing import Final
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
-from nuntwist.counters import Counters
-from nuntwist.database.limits import Limits
+from nuntwist.base.limits import Limits
+from nuntwist.base.metrics import Counters
 from nuntwist.sessions.eviction import holder_of, victims
 from nuntwist.sessions.session import Event, Held, ParkedAnswers, ReadAnswers, Session
 

@@ -14,19 +14,19 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
 from nuntwist.access.policy import ADMIN, NO_RIGHTS, Policy, Principal, policy_of
-from nuntwist.access.visitor_policy import VisitorPolicy
+from nuntwist.access.rules.visitor_policy import VisitorPolicy
 from nuntwist.database.database import SERVER_PREFIXES
 from nuntwist.sessions.accounts import Account
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IDelayedCall
 
-    from nuntwist.calls.call import Call
-    from nuntwist.calls.requests import Concern
-    from nuntwist.calls.results import Notice
     from nuntwist.database.database import Database
-    from nuntwist.dialects.jsonrpc.encoding import Notify
     from nuntwist.errors import Error
+    from nuntwist.protocol.calls.call import Call
+    from nuntwist.protocol.calls.requests import Concern
+    from nuntwist.protocol.calls.results import Notice
+    from nuntwist.protocol.jsonrpc.encoding import Notify
     from nuntwist.sessions.topics import WindowTopic
 
 Input: TypeAlias = "bytes | Call"

@@ -24,22 +24,22 @@ from typing import Any, Final, TypeAlias
 from twisted.logger import Logger
 
 from nuntwist.access.policy import Action, Principal, policy_of
-from nuntwist.access.visitor_policy import VisitorPolicy
-from nuntwist.counters import Counters
+from nuntwist.access.rules.visitor_policy import VisitorPolicy
+from nuntwist.base.limits import Limits
+from nuntwist.base.log_entry import INDEX, KEY, VALUE, VERSION, Op
+from nuntwist.base.metrics import Counters
 from nuntwist.database.database import Database, is_secret
 from nuntwist.database.json_values import HIDDEN
 from nuntwist.database.key_order import KeyOrder, Order
-from nuntwist.database.limits import Limits
-from nuntwist.database.member_order import MemberOrder
-from nuntwist.database.queries import Selection
-from nuntwist.database.window import Window
+from nuntwist.database.queries.field_order import MemberOrder
+from nuntwist.database.queries.query import Selection
+from nuntwist.database.queries.window import Window
 from nuntwist.errors import CommandError, ErrorKind
 from nuntwist.sessions.eviction import holder_of, victims
 from nuntwist.sessions.guards import Guard
 from nuntwist.sessions.output import Delivery
 from nuntwist.sessions.session import Audience, Session
 from nuntwist.sessions.topics import ChangeTracker, KeyTopic, WindowGroup, WindowTopic
-from nuntwist.values import INDEX, KEY, VALUE, VERSION, Op
 
 AT_ONCE: Final = 1_000
 """Subscriptions that are ended in one step; 100,000 of them take 200 ms."""
@@ -86,7 +86,7 @@ def _visitor(database: Database, principal: Principal) -> tuple[Database, bytes]
 class Subscriptions:
     """The subscriptions of all sessions of a node.
 
-    :ivar tracker: the changes that :mod:`nuntwist.engine.changes` has yet to send.
+    :ivar tracker: the changes that :mod:`nuntwist.watches.send_changes` has yet to send.
     :ivar doubted: the guards of visitors that have to be checked before more is sent.
     :ivar total: bytes of all subscriptions.
     :ivar count: how many subscriptions there are; ``watchers`` is how many sessions have some.

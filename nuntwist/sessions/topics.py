@@ -1,5 +1,5 @@
 """Records what has changed for the watchers of the JSON dialect, at a cost that does not depend on
-their number. :mod:`nuntwist.engine.changes` sends it later.
+their number. :mod:`nuntwist.watches.send_changes` sends it later.
 
 A *topic* is a key, a pattern or a live query, together with the sessions that watch it with the
 same rights. Each recorded change has a *sequence number*, and each session knows all changes up to
@@ -17,10 +17,10 @@ from collections import deque
 from collections.abc import Iterator
 from typing import Any, TypeAlias
 
+from nuntwist.base.log_entry import KEY, Op
 from nuntwist.database.key_order import KeyOrder
-from nuntwist.database.member_order import MemberOrder
-from nuntwist.database.window import Window
-from nuntwist.values import KEY, Op
+from nuntwist.database.queries.field_order import MemberOrder
+from nuntwist.database.queries.window import Window
 
 Sessions: TypeAlias = dict[Any, None]
 """The class of a session is not named here, because it refers to the topics of its windows."""

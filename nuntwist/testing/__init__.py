@@ -25,29 +25,29 @@ from twisted.internet.error import ConnectionDone
 from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 
-from nuntwist.access.providers import Fetch, no_network
-from nuntwist.access.secrets import ScryptSecrets
+from nuntwist.access.tokens.openid import Fetch, no_network
+from nuntwist.access.tokens.secrets import ScryptSecrets
+from nuntwist.base.limits import Limits
+from nuntwist.base.metrics import NodeInfo
 from nuntwist.cluster.full_sync import state_file
 from nuntwist.cluster.hard_state import Identity
 from nuntwist.config import NodeConfig
-from nuntwist.counters import NodeInfo
-from nuntwist.database.limits import Limits
-from nuntwist.dialects.classic.encoding import frame
-from nuntwist.files import Files, MemoryFiles
 from nuntwist.interfaces import IOplog, IStorage
 from nuntwist.links import dialer
 from nuntwist.net.http.monitoring import Monitoring
-from nuntwist.net.http.site import HttpResource, HttpSite
+from nuntwist.net.http.server import HttpResource, HttpSite
 from nuntwist.net.limits import ConnectionPolicy, PolicySettings
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.timeouts import Timeout
 from nuntwist.net.websocket import WebSocketFactory, frame_size
-from nuntwist.operations.local_database import LocalDatabase
-from nuntwist.oplog.log import FileOplog
-from nuntwist.oplog.record import HEAD_SIZE
+from nuntwist.operations.in_process.local_database import LocalDatabase
+from nuntwist.protocol.classic.encoding import frame
 from nuntwist.server.node import Node
 from nuntwist.server.replicas import BullyReplicas, World
-from nuntwist.snapshots.storage.disk import DiskStorage
+from nuntwist.storage.files import Files, MemoryFiles
+from nuntwist.storage.oplog.log import FileOplog
+from nuntwist.storage.oplog.record import HEAD_SIZE
+from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing.clock import HeapClock as HeapClock
 from nuntwist.testing.clock import Timer
 

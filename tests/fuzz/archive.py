@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import base64
 
-from nuntwist.access import secrets as security
-from nuntwist.archives import sources
-from nuntwist.archives.entries import HIGHEST_VERSION
-from nuntwist.archives.format import DatabaseHead, Head, Piece, Reader, Writer
-from nuntwist.archives.sources import WrongLine, line_of, read_lines
+from nuntwist.access.tokens import secrets as security
+from nuntwist.base.log_entry import IN_RESOLUTION, KEY, SET, VALUE, VERSION, Op
 from nuntwist.errors import CorruptData
-from nuntwist.files import MemoryFiles
-from nuntwist.oplog.log import FileOplog
+from nuntwist.storage.backups import sources
+from nuntwist.storage.backups.entries import HIGHEST_VERSION
+from nuntwist.storage.backups.format import DatabaseHead, Head, Piece, Reader, Writer
+from nuntwist.storage.backups.sources import WrongLine, line_of, read_lines
+from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.testing import MemoryNode
-from nuntwist.values import IN_RESOLUTION, KEY, SET, VALUE, VERSION, Op
 from tests.fuzz.language import parse_number
 from tests.fuzz.oplog import CHEAP, content_of, use
 from tests.fuzz.target import nothing_fails, put, tried, unbundle, ways_to_cut

@@ -10,17 +10,17 @@ from twisted.internet.error import ConnectionDone
 from twisted.python.failure import Failure
 
 from nuntwist.access.policy import Principal
-from nuntwist.calls.results import WriteResult
 from nuntwist.cluster.bully.membership.members import MOST_MEMBERS, decode_members
 from nuntwist.cluster.forwarding.requests import ClientIdentity, Outcome
 from nuntwist.cluster.hard_state import FILE_NAME, Identity
-from nuntwist.cluster.transport.frames import FrameError, FrameReader, Message, encode
-from nuntwist.cluster.transport.handshake import Handshake, Peer
+from nuntwist.cluster.peers.connection import PeerProtocol
+from nuntwist.cluster.peers.frames import FrameError, FrameReader, Message, encode
+from nuntwist.cluster.peers.handshake import Handshake, Peer
 from nuntwist.errors import CorruptData, StartError
-from nuntwist.files import MemoryFiles
-from nuntwist.net.peer import PeerProtocol
-from nuntwist.oplog import record
+from nuntwist.protocol.calls.results import WriteResult
 from nuntwist.sessions.audit import Audit
+from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.oplog import record
 from nuntwist.testing import HeapClock, MemoryNode, MemoryTransport
 from tests.fuzz import repairs
 from tests.fuzz.target import nothing_fails, tried, ways_to_cut

@@ -10,12 +10,12 @@ import struct
 import time
 from collections.abc import Callable, Iterator
 
-from nuntwist.archives.format import DatabaseHead
+from nuntwist.base.log_entry import INDEX, SET, Epoch
 from nuntwist.cluster.bully.election.messages import Vote
-from nuntwist.cluster.transport.frames import encode
-from nuntwist.oplog import record
-from nuntwist.oplog.segment import SEGMENT_HEAD
-from nuntwist.values import INDEX, SET, Epoch
+from nuntwist.cluster.peers.frames import encode
+from nuntwist.storage.backups.format import DatabaseHead
+from nuntwist.storage.oplog import record
+from nuntwist.storage.oplog.segment import SEGMENT_HEAD
 from tests.fuzz.seeds import seeds_of
 from tests.fuzz.table import TARGETS
 from tests.fuzz.target import Target, bundle

@@ -6,12 +6,12 @@ from nuntwist.access.permissions import Permissions
 from nuntwist.database.json_values import whole_number
 from nuntwist.database.patterns import matches
 from nuntwist.database.versions import VERSION_MAX, VERSION_MIN
-from nuntwist.dialects.classic import parser
-from nuntwist.dialects.classic.commands import BY_WORD, Kind
-from nuntwist.dialects.classic.framing import TOO_LONG, LineFramer, split_commands
-from nuntwist.dialects.classic.messages import write_concern
 from nuntwist.errors import CommandError
 from nuntwist.operations.connection import LONGEST_MS, parse_concern
+from nuntwist.protocol.classic import parser
+from nuntwist.protocol.classic.commands import BY_WORD, Kind
+from nuntwist.protocol.classic.framing import TOO_LONG, LineFramer, split_commands
+from nuntwist.protocol.classic.messages import write_concern
 from tests.fuzz.target import tried, ways_to_cut
 
 LIMIT = 64

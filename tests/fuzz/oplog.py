@@ -2,17 +2,9 @@
 
 from __future__ import annotations
 
-from nuntwist.access import secrets as security
-from nuntwist.database.database import CONNECTIONS_KEY, SHARDS
-from nuntwist.database.limits import Limits
-from nuntwist.errors import CorruptData, StartError
-from nuntwist.files import MemoryFiles
-from nuntwist.oplog.inspect import Logged, operations, segment_reports
-from nuntwist.oplog.log import FileOplog
-from nuntwist.oplog.record import encode
-from nuntwist.oplog.segment import BASE, SEGMENT_HEAD, Segment, read_base, segment_name, write_base
-from nuntwist.testing import MemoryNode
-from nuntwist.values import (
+from nuntwist.access.tokens import secrets as security
+from nuntwist.base.limits import Limits
+from nuntwist.base.log_entry import (
     BEGIN_EPOCH,
     CREATE_DATABASE,
     DATABASE,
@@ -26,6 +18,21 @@ from nuntwist.values import (
     Epoch,
     Op,
 )
+from nuntwist.database.database import CONNECTIONS_KEY, SHARDS
+from nuntwist.errors import CorruptData, StartError
+from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.oplog.inspect import Logged, operations, segment_reports
+from nuntwist.storage.oplog.log import FileOplog
+from nuntwist.storage.oplog.record import encode
+from nuntwist.storage.oplog.segment import (
+    BASE,
+    SEGMENT_HEAD,
+    Segment,
+    read_base,
+    segment_name,
+    write_base,
+)
+from nuntwist.testing import MemoryNode
 from tests.fuzz.language import parse_number
 from tests.fuzz.target import nothing_fails, put, tried
 

@@ -122,9 +122,9 @@ def _guided(name: str, seconds: float, seed: int) -> None:
 
 def _let_all_be_collected() -> None:
     """A node that starts keeps all that lives from the collector; here thousands start."""
-    from nuntwist import values
+    from nuntwist.base import log_entry
 
-    values.freeze_heap = lambda: None
+    log_entry.freeze_heap = lambda: None
 
 
 def blind(name: str, seconds: float, seed: int) -> int:

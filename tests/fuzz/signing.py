@@ -7,9 +7,9 @@ import hashlib
 import hmac
 import math
 
-from nuntwist.access import rules_file
 from nuntwist.access.permissions import Permissions
-from nuntwist.access.signed_tokens import Claims, Keys, check, keys_from
+from nuntwist.access.rules import parser
+from nuntwist.access.tokens.jwt import Claims, Keys, check, keys_from
 from nuntwist.errors import CommandError
 from tests.fuzz.language import LONGEST_ERROR
 from tests.fuzz.target import tried
@@ -52,7 +52,7 @@ def token(data: bytes) -> None:
 
 def rules(data: bytes) -> None:
     """A file of rules is refused with an error, or each template finds its own rule."""
-    found = tried(CommandError, rules_file.parse, data.decode(errors="replace"))
+    found = tried(CommandError, parser.parse, data.decode(errors="replace"))
     for rule in () if found is None else found.keys:
         assert found is not None
         parts = rule.template.text.split("/")

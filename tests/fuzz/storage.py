@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from twisted.internet.defer import execute
 
+from nuntwist.base.log_entry import Op
 from nuntwist.errors import CorruptData, StartError
-from nuntwist.files import MemoryFiles
 from nuntwist.interfaces import SnapshotHeader
-from nuntwist.snapshots.storage.disk import DiskStorage
-from nuntwist.snapshots.storage.manifest import decode, encode, manifest_name
-from nuntwist.values import Op
+from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.snapshots.stores.disk import DiskStorage
+from nuntwist.storage.snapshots.stores.manifest import decode, encode, manifest_name
 from tests.fuzz.target import tried, unbundle
 
 NUMBER = 7

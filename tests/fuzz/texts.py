@@ -7,9 +7,9 @@ import math
 import re
 from typing import Any
 
-from nuntwist.access import secrets as security
-from nuntwist.access.login_throttle import address_of
-from nuntwist.addresses import (
+from nuntwist.access.tokens import secrets as security
+from nuntwist.access.tokens.login_throttle import address_of
+from nuntwist.base.addresses import (
     client_endpoint,
     host_and_port,
     is_local,

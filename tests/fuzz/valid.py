@@ -10,29 +10,29 @@ from pathlib import Path
 from twisted.internet.defer import execute
 
 from nuntwist.access.policy import Principal
-from nuntwist.access.secrets import hash_secret
-from nuntwist.access.signed_tokens import keys_from
-from nuntwist.archives import sources
-from nuntwist.archives.entries import entry
-from nuntwist.archives.format import DatabaseHead
-from nuntwist.calls.results import Written
+from nuntwist.access.tokens.jwt import keys_from
+from nuntwist.access.tokens.secrets import hash_secret
+from nuntwist.base.log_entry import DATABASE, KEY, KIND, VALUE, VERSION, Epoch, Op, Position
 from nuntwist.cluster.bully.election.messages import Alive, Heartbeat, HeartbeatReply, PreVote, Rank
 from nuntwist.cluster.bully.membership.members import Hello, MemberList, Membership
 from nuntwist.cluster.bully.replication.messages import Append, LogSummary
 from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward, Outcome
 from nuntwist.cluster.full_sync.messages import SyncBegin
 from nuntwist.cluster.hard_state import FILE_NAME, Identity
-from nuntwist.cluster.transport.frames import encode as framed
+from nuntwist.cluster.peers.frames import encode as framed
 from nuntwist.errors import Error, ErrorKind
-from nuntwist.files import MemoryFiles
 from nuntwist.interfaces import SnapshotHeader
-from nuntwist.oplog.record import encode
-from nuntwist.oplog.segment import BASE, SEGMENT_HEAD, write_base
-from nuntwist.snapshots.storage.disk import DiskStorage
-from nuntwist.snapshots.storage.manifest import Part, Snapshot
-from nuntwist.snapshots.storage.manifest import encode as encode_manifest
+from nuntwist.protocol.calls.results import Written
+from nuntwist.storage.backups import sources
+from nuntwist.storage.backups.entries import entry
+from nuntwist.storage.backups.format import DatabaseHead
+from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.oplog.record import encode
+from nuntwist.storage.oplog.segment import BASE, SEGMENT_HEAD, write_base
+from nuntwist.storage.snapshots.stores.disk import DiskStorage
+from nuntwist.storage.snapshots.stores.manifest import Part, Snapshot
+from nuntwist.storage.snapshots.stores.manifest import encode as encode_manifest
 from nuntwist.testing import client_frame
-from nuntwist.values import DATABASE, KEY, KIND, VALUE, VERSION, Epoch, Op, Position
 from tests.fuzz.cluster import handshake_lines
 from tests.fuzz.signing import NOW
 from tests.fuzz.signing import SECRET as SECRET_KEY

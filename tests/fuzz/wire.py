@@ -1,7 +1,7 @@
 """Targets: bytes as they come on a port of a whole node, in memory.
 
 What comes back does not depend on the pieces they come in, nor on whether a quick road took them:
-that of many commands at once (:mod:`nuntwist.engine.fast_path`), or that of small WebSocket frames,
+that of many commands at once (:mod:`nuntwist.pipeline.fast_path`), or that of small WebSocket frames,
 whose judge is Autobahn with no help.
 """
 
@@ -16,11 +16,11 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from nuntwist.database.limits import Limits
-from nuntwist.engine import fast_path
+from nuntwist.base.limits import Limits
 from nuntwist.net import websocket
 from nuntwist.net.limits import PolicySettings
 from nuntwist.net.websocket import AT_ONCE, frame_size, read_small_frames
+from nuntwist.pipeline import fast_path
 from nuntwist.testing import Connection, MemoryNode
 from tests.fuzz.target import cut, nothing_fails, put
 

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from nuntwist.archives.entries import entry
-from nuntwist.archives.format import DatabaseHead
+from nuntwist.storage.backups.entries import entry
+from nuntwist.storage.backups.format import DatabaseHead
 from tests.support.archives import archive_of
 from tests.support.cases import CAMPAIGN
 from tests.support.command_line import CREDENTIALS, NUN_DB, Ended, is_refused, nun_db, url

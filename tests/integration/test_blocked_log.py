@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from nuntwist.logs import QUEUED_LINES
+from nuntwist.server.logger import QUEUED_LINES
 from tests.support.fixtures import Start
 from tests.support.harness import (
     LIMIT,

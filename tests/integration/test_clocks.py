@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from nuntwist.files import DiskFiles
-from nuntwist.oplog.inspect import operations
-from nuntwist.values import STAMP
+from nuntwist.base.log_entry import STAMP
+from nuntwist.storage.files import DiskFiles
+from nuntwist.storage.oplog.inspect import operations
 from tests.support.harness import no_trace_of_trouble
 from tests.support.replica_set import Nodes
 from tests.support.steady import steadily

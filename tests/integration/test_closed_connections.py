@@ -22,7 +22,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from nuntwist.net.peer import PeerProtocol
+from nuntwist.cluster.peers.connection import PeerProtocol
 from nuntwist.testing import UPGRADE
 from tests.support.certificates import Authority
 from tests.support.harness import (

@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from nuntwist.archives.sources import read_lines
+from nuntwist.base.log_entry import KEY, VALUE
 from nuntwist.client import connect
-from nuntwist.values import KEY, VALUE
+from nuntwist.storage.backups.sources import read_lines
 from tests.support.browser import browser as browser  # a fixture
 from tests.support.browser import expect
 from tests.support.browser import pytestmark as pytestmark

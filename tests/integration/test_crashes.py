@@ -16,9 +16,9 @@ from pathlib import Path
 
 import pytest
 
-from nuntwist.files import DiskFiles
-from nuntwist.oplog.record import records
-from nuntwist.oplog.segment import SEGMENT_HEAD, segments_in
+from nuntwist.storage.files import DiskFiles
+from nuntwist.storage.oplog.record import records
+from nuntwist.storage.oplog.segment import SEGMENT_HEAD, segments_in
 from tests.support.cases import CAMPAIGN
 from tests.support.crashes import DURABILITIES, KINDS, Campaign, Plan, schedule
 from tests.support.writers import Author, Churner, Record, State, Step, apply, check

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from nuntwist.files import DiskFiles
-from nuntwist.oplog.inspect import Logged, operations
-from nuntwist.values import KEY
+from nuntwist.base.log_entry import KEY
+from nuntwist.storage.files import DiskFiles
+from nuntwist.storage.oplog.inspect import Logged, operations
 from tests.support.harness import LIMIT, Lines, no_trace_of_trouble, wait_until
 from tests.support.replica_set import Nodes
 

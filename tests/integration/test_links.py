@@ -24,23 +24,23 @@ from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 from twisted.logger import LogEvent, globalLogPublisher
 
+from nuntwist.base.log_entry import Epoch, Position
 from nuntwist.cluster.bully.election.messages import Vote
 from nuntwist.cluster.bully.replication.messages import Append
-from nuntwist.cluster.transport.handshake import Peer
-from nuntwist.net.limits import ConnectionPolicy
-from nuntwist.net.listeners import ListeningReactor
-from nuntwist.net.peer import CLOSING_SECONDS, QUIET_SHARE, PeerProtocol
-from nuntwist.net.peer_connections import (
+from nuntwist.cluster.peers.connection import CLOSING_SECONDS, QUIET_SHARE, PeerProtocol
+from nuntwist.cluster.peers.connection_manager import (
     LASTING_SECONDS,
     LONGEST_DELAY,
     PeerConnections,
     peer_endpoint,
 )
+from nuntwist.cluster.peers.handshake import Peer
+from nuntwist.net.limits import ConnectionPolicy
+from nuntwist.net.listeners import ListeningReactor
 from nuntwist.net.tcp import TcpFactory, TcpProtocol
 from nuntwist.net.timeouts import LINGER_SECONDS
 from nuntwist.sessions.session import GONE, takes_nothing
 from nuntwist.testing import MemoryNode
-from nuntwist.values import Epoch, Position
 from tests.support.certificates import Authority
 from tests.support.harness import Lines
 from tests.support.replica_set import Switch

@@ -14,7 +14,7 @@ from tests.support.steady import steadily
 
 REACHED_AGAIN = 2.5
 """Seconds from the end of a partition until all are linked, at most (see
-``nuntwist.net.peer_connections``). On a quiet machine it is some 0.5 s on average, and little more
+``nuntwist.cluster.peers.connection_manager``). On a quiet machine it is some 0.5 s on average, and little more
 than 1 s at worst."""
 PARTED = 1.6
 """Seconds of a partition: connections have been given up, and attempted in vain."""

@@ -20,7 +20,7 @@ import pytest
 from botocore.exceptions import ConnectionClosedError
 
 from nuntwist.errors import StorageUnavailable
-from nuntwist.snapshots.storage.s3 import Prefix, connect
+from nuntwist.storage.snapshots.stores.s3 import Prefix, connect
 from tests.support.cases import CAMPAIGN
 from tests.support.fixtures import Start
 from tests.support.harness import (

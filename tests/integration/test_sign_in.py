@@ -22,7 +22,7 @@ from twisted.internet import reactor
 from twisted.internet.threads import deferToThread
 from websockets.sync.client import connect
 
-from nuntwist.access.providers import FetchError
+from nuntwist.access.tokens.openid import FetchError
 from nuntwist.net.http.fetch import LARGEST_DOCUMENT, fetch
 from tests.support.harness import LIMIT, PASSWORD, USER, Process
 from tests.support.rules import QA

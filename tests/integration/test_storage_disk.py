@@ -15,16 +15,16 @@ from pathlib import Path
 import pytest
 from twisted.internet.defer import maybeDeferred
 
+from nuntwist.base.log_entry import Epoch
 from nuntwist.cluster.hard_state import Identity
 from nuntwist.errors import StartError
-from nuntwist.files import DiskFiles, replace_durably, write_all
 from nuntwist.interfaces import IOplog, IStorage
-from nuntwist.oplog.log import FileOplog
-from nuntwist.oplog.segment import segment_name
-from nuntwist.snapshots.storage.disk import DiskStorage
+from nuntwist.storage.files import DiskFiles, replace_durably, write_all
+from nuntwist.storage.oplog.log import FileOplog
+from nuntwist.storage.oplog.segment import segment_name
+from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing.conformance.oplog import EPOCH, OplogConformance, all_of, run
 from nuntwist.testing.conformance.storage import StorageConformance, entries, header, load
-from nuntwist.values import Epoch
 
 
 class TestFileOplogOnDisk(OplogConformance):
@@ -141,7 +141,7 @@ def test_a_copy_of_a_file_was_made_later(tmp_path: Path) -> None:
 
 HOLD = """
 import sys
-from nuntwist.files import DiskFiles
+from nuntwist.storage.files import DiskFiles
 DiskFiles(sys.argv[1]).lock()
 print("locked", flush=True)
 sys.stdin.read()
@@ -194,9 +194,9 @@ _LIMITED = f"""
 import resource, signal, sys
 from twisted.internet.defer import maybeDeferred
 from nuntwist.errors import LogFailed, StorageUnavailable
-from nuntwist.files import DiskFiles
-from nuntwist.oplog.log import FileOplog
-from nuntwist.snapshots.storage.disk import DiskStorage
+from nuntwist.storage.files import DiskFiles
+from nuntwist.storage.oplog.log import FileOplog
+from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing.conformance.oplog import EPOCH, run
 from nuntwist.testing.conformance.storage import entries, header, save
 signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
@@ -265,8 +265,8 @@ writer.abort()
 def test_a_log_of_a_killed_process_holds_what_it_returned_from(tmp_path: Path) -> None:
     program = """
 import sys
-from nuntwist.files import DiskFiles
-from nuntwist.oplog.log import FileOplog
+from nuntwist.storage.files import DiskFiles
+from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.testing.conformance.oplog import EPOCH, run
 log = FileOplog(DiskFiles(sys.argv[1]), 1)
 log.open()

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from nuntwist.counters import Counters
-from nuntwist.database.limits import Limits
-from nuntwist.dialects.classic.encoding import LINES
+from nuntwist.base.limits import Limits
+from nuntwist.base.metrics import Counters
+from nuntwist.protocol.classic.encoding import LINES
 from nuntwist.sessions.output import Delivery
 from nuntwist.sessions.session import Session
 from tests.support.fixtures import Start

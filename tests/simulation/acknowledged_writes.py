@@ -14,11 +14,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
+from nuntwist.base.log_entry import KEY, KIND, SET, VALUE
 from nuntwist.database.database import CONFLICT_PREFIX
-from nuntwist.files import Files
 from nuntwist.interfaces import Received
-from nuntwist.oplog.inspect import Logged, operations
-from nuntwist.values import KEY, KIND, SET, VALUE
+from nuntwist.storage.files import Files
+from nuntwist.storage.oplog.inspect import Logged, operations
 
 
 class Violation(AssertionError):

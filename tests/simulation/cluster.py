@@ -11,7 +11,7 @@ import random
 from dataclasses import replace
 from typing import Final, cast
 
-from nuntwist.engine.scheduler import Scheduler
+from nuntwist.commit.scheduler import Scheduler
 from nuntwist.errors import LogFailed, StartError
 from nuntwist.testing import HeapClock
 from nuntwist.testing.clock import Process

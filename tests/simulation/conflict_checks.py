@@ -11,9 +11,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from nuntwist.base.log_entry import CREATE_DATABASE, IN_RESOLUTION, KEY, KIND, VALUE, VERSION, Op
+from nuntwist.base.log_entry import DATABASE as DATABASE_ID
 from nuntwist.database.database import CONFLICT_PREFIX, RESOLVED
-from nuntwist.values import CREATE_DATABASE, IN_RESOLUTION, KEY, KIND, VALUE, VERSION, Op
-from nuntwist.values import DATABASE as DATABASE_ID
 from tests.simulation.acknowledged_writes import Violation
 from tests.simulation.node import SimulatedNode
 

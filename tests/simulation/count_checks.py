@@ -11,9 +11,9 @@ from typing import Any, Final
 
 from twisted.internet.task import deferLater
 
+from nuntwist.base.log_entry import DATABASE, INDEX, KEY, VALUE
 from nuntwist.database.database import RECOUNT_KEY, RULES_KEY
 from nuntwist.interfaces import Received
-from nuntwist.values import DATABASE, INDEX, KEY, VALUE
 from tests.simulation.acknowledged_writes import Violation
 from tests.simulation.node import SimulatedNode
 from tests.simulation.states import States

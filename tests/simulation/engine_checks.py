@@ -16,11 +16,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from nuntwist.base.log_entry import INDEX, NO_EPOCH
 from nuntwist.cluster.shared_log.entries import Entry, decode
-from nuntwist.engine.journal import Currency
-from nuntwist.oplog.record import split
+from nuntwist.commit.journal import Currency
+from nuntwist.storage.oplog.record import split
 from nuntwist.testing.engine import StoredLog
-from nuntwist.values import INDEX, NO_EPOCH
 from tests.simulation.acknowledged_writes import Violation
 from tests.simulation.invariants import Invariants
 from tests.simulation.node import SimulatedNode

@@ -4,7 +4,7 @@
 - A reader is never primary, a member or a learner.
 - Logs that have the same epoch at the same index are equal up to there. So each record has one hash
   of everything up to it, on all nodes.
-- The indexes of a journal are in the order that :mod:`nuntwist.engine.journal` gives.
+- The indexes of a journal are in the order that :mod:`nuntwist.commit.journal` gives.
 - A node that was not primary since its start has applied committed operations only, beside those of
   a full sync.
 - A write that was answered after a majority had it is in the log of every later primary
@@ -28,12 +28,12 @@ from hashlib import blake2b
 from operator import itemgetter
 from typing import Final
 
+from nuntwist.base.log_entry import INDEX, NO_EPOCH, START, VALUE, Epoch, Op, Position
 from nuntwist.cluster.bully.election.states import State
 from nuntwist.database.database import SERVER_PREFIXES
 from nuntwist.database.ranges import EVERYTHING
 from nuntwist.database.view import checksum
-from nuntwist.oplog.record import split
-from nuntwist.values import INDEX, NO_EPOCH, START, VALUE, Epoch, Op, Position
+from nuntwist.storage.oplog.record import split
 from tests.simulation.acknowledged_writes import AcknowledgedWrites, Violation
 from tests.simulation.count_checks import CountChecks
 from tests.simulation.node import SimulatedNode

@@ -12,25 +12,25 @@ from typing import Any, TypeAlias
 
 from twisted.internet.defer import Deferred, execute
 
-from nuntwist.access.secrets import ScryptSecrets
+from nuntwist.access.tokens.secrets import ScryptSecrets
+from nuntwist.base.limits import Limits
+from nuntwist.base.metrics import NodeInfo
 from nuntwist.cluster.bully.election.bully import Bully
 from nuntwist.cluster.bully.election.kinds import BullyElection
 from nuntwist.cluster.full_sync import state_file
 from nuntwist.cluster.hard_state import Identity
 from nuntwist.config import NodeConfig
-from nuntwist.counters import NodeInfo
-from nuntwist.database.limits import Limits
 from nuntwist.errors import CommandError
-from nuntwist.files import MemoryFiles
 from nuntwist.interfaces import IOplog
 from nuntwist.links.dialer import Dial, no_network
 from nuntwist.net.limits import ConnectionPolicy
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.websocket import WebSocketFactory
-from nuntwist.oplog.log import FileOplog
 from nuntwist.server.node import Node
 from nuntwist.server.replicas import BullyReplicas, Replicas, SharedLogReplicas, World
-from nuntwist.snapshots.storage.disk import DiskStorage
+from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.oplog.log import FileOplog
+from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import EPOCH_2026, PASSWORD, USER
 from nuntwist.testing.clock import Process
 from nuntwist.testing.engine import MemoryEngine

@@ -26,10 +26,10 @@ from typing import Any
 
 from twisted.logger import globalLogBeginner, globalLogPublisher
 
+from nuntwist.base.log_entry import tune_heap
 from nuntwist.cluster.shared_log.member import WRITE_SECONDS
 from nuntwist.errors import LogFailed
 from nuntwist.testing import PASSWORD, USER
-from nuntwist.values import tune_heap
 from tests.simulation.acknowledged_writes import Violation, values_in_tails
 from tests.simulation.adversary import FAULTS, Adversary
 from tests.simulation.clients.client import DATABASE, OPERATOR, TOKEN, Client, ask

@@ -10,9 +10,9 @@ from typing import Any, Final, TypeAlias
 
 from msgspec import json
 
+from nuntwist.base.log_entry import DATABASE, INDEX, KEY, KIND, REMOVE, SET, VALUE
 from nuntwist.database.json_values import to_json, version_of
 from nuntwist.interfaces import Received
-from nuntwist.values import DATABASE, INDEX, KEY, KIND, REMOVE, SET, VALUE
 
 Picture: TypeAlias = dict[str, tuple[str, Any]]
 """The version and the value of each key."""

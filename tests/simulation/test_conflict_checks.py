@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from nuntwist.base.log_entry import IN_RESOLUTION, REMOVE, SET, Op
 from nuntwist.database.database import CONFLICT_PREFIX, RESOLVED
-from nuntwist.values import IN_RESOLUTION, REMOVE, SET, Op
 from tests.simulation.acknowledged_writes import Violation
 from tests.simulation.conflict_checks import Decisions
 

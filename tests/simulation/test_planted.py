@@ -16,7 +16,7 @@ import pytest
 from msgspec import structs
 from twisted.internet.defer import succeed
 
-from nuntwist.calls.call import Operation
+from nuntwist.base.log_entry import KEY, NO_EPOCH, SET, VALUE, Epoch, Op, Position
 from nuntwist.client.requests import Requests
 from nuntwist.client.state import Watch
 from nuntwist.cluster.bully.election.bully import Bully
@@ -35,27 +35,27 @@ from nuntwist.cluster.shared_log.appender import Appender
 from nuntwist.cluster.shared_log.entries import Entry, checksum_of, decode
 from nuntwist.cluster.shared_log.follower import Follower
 from nuntwist.cluster.shared_log.partitions import Takeover
+from nuntwist.commit.concerns import WriteConcerns
+from nuntwist.commit.journal import Journal
 from nuntwist.database.key_order import KeyOrder
-from nuntwist.database.queries import Selection
-from nuntwist.database.window import Window
-from nuntwist.engine.arbitration import Arbitration
-from nuntwist.engine.concerns import WriteConcerns
-from nuntwist.engine.history import History
-from nuntwist.engine.journal import Journal
-from nuntwist.engine.notifications import Notifications
-from nuntwist.engine.pipeline import Pipeline
-from nuntwist.engine.recovery import Recovery
-from nuntwist.engine.retries import Kept
-from nuntwist.engine.state_machine import StateMachine
+from nuntwist.database.queries.query import Selection
+from nuntwist.database.queries.window import Window
 from nuntwist.errors import CommandError
-from nuntwist.files import Files, MemoryFiles
 from nuntwist.interfaces import IOplog, Received
 from nuntwist.net.tcp import TcpProtocol
 from nuntwist.operations.writes.conflicts import Conflicts
-from nuntwist.oplog.segment import Segment
+from nuntwist.pipeline.arbitration import Arbitration
+from nuntwist.pipeline.idempotency import Kept
+from nuntwist.pipeline.pipeline import Pipeline
+from nuntwist.pipeline.state_machine import StateMachine
+from nuntwist.protocol.calls.call import Operation
 from nuntwist.sessions.session import Audience, Session
+from nuntwist.storage.files import Files, MemoryFiles
+from nuntwist.storage.oplog.segment import Segment
+from nuntwist.storage.recovery import Recovery
 from nuntwist.testing.engine import StoredLog
-from nuntwist.values import KEY, NO_EPOCH, SET, VALUE, Epoch, Op, Position
+from nuntwist.watches.notifications import Notifications
+from nuntwist.watches.resume import History
 from tests.simulation.clients.pages import Page
 from tests.simulation.plan import PLANS, Plan
 from tests.simulation.run import Run, simulate
@@ -190,7 +190,7 @@ def forget_the_tail(patch: Patch) -> None:
     def copy_nothing(files: Files, segments: Sequence[Segment], index: int, name: str) -> int:
         return next(one for one in segments if one.last > index).span(index)[0]
 
-    patch.setattr("nuntwist.oplog.log.copy_tail", copy_nothing)
+    patch.setattr("nuntwist.storage.oplog.log.copy_tail", copy_nothing)
 
 
 def apply_before_commit(patch: Patch) -> None:

@@ -16,11 +16,11 @@ from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from nuntwist.base.log_entry import SET, Epoch
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.interfaces import Received
 from nuntwist.testing import HeapClock
 from nuntwist.testing.clock import Process
-from nuntwist.values import SET, Epoch
 from tests.simulation.__main__ import PROGRAM, main
 from tests.simulation.acknowledged_writes import AcknowledgedWrites, Violation
 from tests.simulation.adversary import FAULTS, Adversary

@@ -8,9 +8,9 @@ from collections.abc import Callable
 
 import pytest
 
+from nuntwist.base.log_entry import SET
 from nuntwist.cluster.bully.election.bully import Bully
 from nuntwist.cluster.bully.election.states import Event, State
-from nuntwist.values import SET
 from tests.support.faulty import FaultyFiles
 from tests.support.quiet_set import QuietSet
 
@@ -82,7 +82,7 @@ def a_write_after_a_failed_flush_survives_a_loss_of_power() -> bool:
 
 
 def without_rewriting_the_segment(patch: Patch) -> None:
-    patch.setattr("nuntwist.oplog.log.rewrite_unflushed", lambda files, name: None)
+    patch.setattr("nuntwist.storage.oplog.log.rewrite_unflushed", lambda files, name: None)
 
 
 @pytest.mark.parametrize(

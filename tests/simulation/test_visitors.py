@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from nuntwist.engine.retries import Kept
 from nuntwist.operations.admin.rules import RuleOperations
 from nuntwist.operations.writes.writer import NODE, Writer
+from nuntwist.pipeline.idempotency import Kept
 from nuntwist.sessions.guards import Guard
 from tests.simulation.clients.visitors import Visitor
 from tests.simulation.plan import PLANS, Plan

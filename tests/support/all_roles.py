@@ -9,8 +9,8 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final, cast
 
+from nuntwist.commit.journal import Currency
 from nuntwist.config import NodeConfig
-from nuntwist.engine.journal import Currency
 from nuntwist.net.limits import ConnectionPolicy
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.websocket import WebSocketFactory

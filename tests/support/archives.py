@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 
-from nuntwist.archives.format import DatabaseHead, Head
-from nuntwist.archives.format import archive_of as write
-from nuntwist.values import Op
+from nuntwist.base.log_entry import Op
+from nuntwist.storage.backups.format import DatabaseHead, Head
+from nuntwist.storage.backups.format import archive_of as write
 
 
 def archive_of(

@@ -5,9 +5,9 @@ from __future__ import annotations
 import base64
 from collections.abc import Sequence
 
-from nuntwist.archives.format import DatabaseHead, Head, Writer
+from nuntwist.base.log_entry import SET, Op
+from nuntwist.storage.backups.format import DatabaseHead, Head, Writer
 from nuntwist.testing import LineConnection, MemoryNode
-from nuntwist.values import SET, Op
 
 
 def begin(admin: LineConnection, names: str = "") -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nuntwist.values import INDEX, KEY, VALUE, VERSION
+from nuntwist.base.log_entry import INDEX, KEY, VALUE, VERSION
 from tests.support.memory_set import MemorySet
 
 SETUP = ("create-db d t", "use-db d t", "set a 1", "set b 1", "set gone 1")

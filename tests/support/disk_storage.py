@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from twisted.internet.defer import maybeDeferred
 
-from nuntwist.files import MemoryFiles
-from nuntwist.snapshots.storage.disk import DiskStorage
-from nuntwist.snapshots.storage.manifest import manifest_name
+from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.snapshots.stores.disk import DiskStorage
+from nuntwist.storage.snapshots.stores.manifest import manifest_name
 from nuntwist.testing.conformance.storage import (
     done,
 )

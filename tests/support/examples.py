@@ -12,12 +12,12 @@ import json
 from dataclasses import dataclass
 from typing import Any, Final
 
-from nuntwist.calls.call import Call
-from nuntwist.dialects.classic import parser as classic
-from nuntwist.dialects.classic.commands import Command, Kind
-from nuntwist.dialects.jsonrpc import parser as jsonrpc
-from nuntwist.dialects.jsonrpc.methods import Method
-from nuntwist.engine.registry import Registry
+from nuntwist.pipeline.registry import Registry
+from nuntwist.protocol.calls.call import Call
+from nuntwist.protocol.classic import parser as classic
+from nuntwist.protocol.classic.commands import Command, Kind
+from nuntwist.protocol.jsonrpc import parser as jsonrpc
+from nuntwist.protocol.jsonrpc.methods import Method
 
 DATABASE: Final = "@database"
 """Stands for the name of the database in the text of an example."""

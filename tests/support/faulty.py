@@ -16,8 +16,8 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from nuntwist.files import MemoryFiles
-from nuntwist.oplog.segment import UNFLUSHED
+from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.oplog.segment import UNFLUSHED
 from nuntwist.testing import MemoryOplog
 
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import cache
 
-from nuntwist.calls.results import WriteResult
 from nuntwist.cluster.forwarding.executor import Executor
 from nuntwist.cluster.forwarding.forwarder import Forwarder
 from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward, encode_call
-from nuntwist.dialects.classic import parser as classic
-from nuntwist.dialects.jsonrpc import parser as jsonrpc
-from nuntwist.engine.registry import Registry
+from nuntwist.pipeline.registry import Registry
+from nuntwist.protocol.calls.results import WriteResult
+from nuntwist.protocol.classic import parser as classic
+from nuntwist.protocol.jsonrpc import parser as jsonrpc
 from nuntwist.testing import LineConnection, MemoryNode
 from tests.support.memory_set import MemorySet
 

@@ -8,6 +8,7 @@ from collections.abc import Callable
 import pytest
 from twisted.internet.defer import maybeDeferred
 
+from nuntwist.base.log_entry import INDEX, VALUE, Epoch, Op
 from nuntwist.cluster.bully.replication.messages import (
     Append,
     AppendReply,
@@ -28,15 +29,14 @@ from nuntwist.cluster.full_sync.receiver import SyncReceiver
 from nuntwist.cluster.full_sync.sender import WINDOW, SyncSender
 from nuntwist.cluster.full_sync.state_file import NAME
 from nuntwist.cluster.log import SetLog
-from nuntwist.cluster.transport.frames import FrameReader, Message, encode
-from nuntwist.files import MemoryFiles
+from nuntwist.cluster.peers.frames import FrameReader, Message, encode
 from nuntwist.interfaces import IOplog
-from nuntwist.oplog.log import FileOplog
 from nuntwist.server.replicas import installer_of, replica_of
-from nuntwist.snapshots.schedule import Schedule
-from nuntwist.snapshots.storage.disk import DiskStorage
+from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.oplog.log import FileOplog
+from nuntwist.storage.snapshots.schedule import Schedule
+from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import HeapClock, MemoryNode
-from nuntwist.values import INDEX, VALUE, Epoch, Op
 
 NUMBER = 7
 """Of the epoch, as messages say it."""

@@ -7,10 +7,10 @@ from typing import Any
 
 from twisted.internet.defer import Deferred, execute
 
-from nuntwist.database.limits import Limits
-from nuntwist.files import MemoryFiles
+from nuntwist.base.limits import Limits
 from nuntwist.interfaces import IOplog
-from nuntwist.oplog.log import FileOplog
+from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.testing import LineConnection, MemoryNode
 
 FULL = "error storage unavailable: No space left on device \n"

@@ -8,21 +8,21 @@ from collections.abc import Callable, Sequence
 from twisted.internet.error import ConnectionDone
 from twisted.python.failure import Failure
 
-from nuntwist.access.providers import Fetch, no_network
-from nuntwist.calls.requests import Concern
+from nuntwist.access.tokens.openid import Fetch, no_network
+from nuntwist.base.limits import Limits
 from nuntwist.cluster.bully.election.kinds import BULLY
 from nuntwist.cluster.bully.election.states import State
 from nuntwist.cluster.bully.member import Member
 from nuntwist.cluster.hard_state import Identity
-from nuntwist.cluster.peers import CHECK_SECONDS, SetOptions, Timing
-from nuntwist.cluster.transport.handshake import Handshake, Peer
-from nuntwist.database.limits import Limits
-from nuntwist.files import MemoryFiles
+from nuntwist.cluster.peers.connection import PeerProtocol
+from nuntwist.cluster.peers.handshake import Handshake, Peer
+from nuntwist.cluster.peers.table import CHECK_SECONDS, SetOptions, Timing
 from nuntwist.interfaces import IElectionKind, IOplog
-from nuntwist.net.peer import PeerProtocol
-from nuntwist.oplog.log import FileOplog
+from nuntwist.protocol.calls.requests import Concern
 from nuntwist.server.replicas import parts_of
-from nuntwist.snapshots.storage.disk import DiskStorage
+from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.oplog.log import FileOplog
+from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import HeapClock, MemoryNode, MemoryTransport
 from tests.support.held_threads import Threads
 

@@ -17,8 +17,8 @@ from typing import Any, NamedTuple, TypeAlias
 from msgspec import NODEFAULT, inspect, structs
 
 from nuntwist.cluster.forwarding.requests import _SentCall
-from nuntwist.cluster.transport import handshake
-from nuntwist.cluster.transport.frames import Message
+from nuntwist.cluster.peers import handshake
+from nuntwist.cluster.peers.frames import Message
 from nuntwist.links import messages as links
 from nuntwist.server import replicas
 

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from twisted.internet.defer import Deferred, execute
 
-from nuntwist.files import MemoryFiles
-from nuntwist.oplog.log import FileOplog
+from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.oplog.log import FileOplog
 
 LIMIT = 3_000
 ENDS = pytest.mark.parametrize("power_lost", [False, True], ids=["killed", "power lost"])

@@ -7,16 +7,16 @@ import random
 from twisted.internet.defer import maybeDeferred
 from twisted.python.failure import Failure
 
-from nuntwist.access.secrets import ScryptSecrets
-from nuntwist.counters import NodeInfo
-from nuntwist.database.limits import Limits
-from nuntwist.files import MemoryFiles
-from nuntwist.oplog.log import FileOplog
-from nuntwist.oplog.segment import segment_name
+from nuntwist.access.tokens.secrets import ScryptSecrets
+from nuntwist.base.limits import Limits
+from nuntwist.base.log_entry import VALUE, VERSION
+from nuntwist.base.metrics import NodeInfo
 from nuntwist.server.node import Node
-from nuntwist.snapshots.storage.disk import DiskStorage
+from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.oplog.log import FileOplog
+from nuntwist.storage.oplog.segment import segment_name
+from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import LineConnection, MemoryNode
-from nuntwist.values import VALUE, VERSION
 
 LOG = segment_name(1)
 State = dict[bytes, dict[bytes, tuple[bytes | None, int]]]

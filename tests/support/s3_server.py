@@ -15,14 +15,14 @@ from typing import Any, Self
 
 from twisted.internet.defer import execute
 
-from nuntwist.access.secrets import hash_secret
-from nuntwist.archives.format import Reader
-from nuntwist.files import MemoryFiles
+from nuntwist.access.tokens.secrets import hash_secret
+from nuntwist.base.log_entry import KEY, SET, VALUE, Epoch
 from nuntwist.interfaces import SnapshotHeader
-from nuntwist.snapshots.storage.disk import DiskStorage
-from nuntwist.snapshots.storage.manifest import Snapshot, decode
-from nuntwist.snapshots.storage.s3 import MANIFEST, BucketCopy, Prefix, connect
-from nuntwist.values import KEY, SET, VALUE, Epoch
+from nuntwist.storage.backups.format import Reader
+from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.snapshots.stores.disk import DiskStorage
+from nuntwist.storage.snapshots.stores.manifest import Snapshot, decode
+from nuntwist.storage.snapshots.stores.s3 import MANIFEST, BucketCopy, Prefix, connect
 from tests.support.harness import wait_until
 from tests.support.ports import free_ports
 

@@ -14,9 +14,9 @@ from twisted.python.failure import Failure
 
 from nuntwist.client.connection import Connection, Settings, Timer
 from nuntwist.client.requests import Reply
-from nuntwist.files import MemoryFiles
-from nuntwist.oplog.log import FileOplog
-from nuntwist.snapshots.storage.disk import DiskStorage
+from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.oplog.log import FileOplog
+from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import (
     PASSWORD,
     UPGRADE,

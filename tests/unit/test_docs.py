@@ -11,22 +11,22 @@ import pytest
 
 from docs import generate
 from nuntwist import __version__
-from nuntwist.access import rules_file
-from nuntwist.calls.call import Needs
-from nuntwist.calls.requests import TIMEOUT_MS
+from nuntwist.access.rules import parser
+from nuntwist.base.limits import OUTPUT_LIMIT, Limits
 from nuntwist.config import ELSEWHERE, OF_NUNDB, SETTINGS
-from nuntwist.database.limits import OUTPUT_LIMIT, Limits
-from nuntwist.database.member_order import LONGEST_STRING
-from nuntwist.database.queries import MOST_IN_WINDOW
-from nuntwist.dialects.classic.commands import BY_WORD, TABLE
-from nuntwist.engine.order_cache import IDLE_SECONDS, OF_KEY, WORK
+from nuntwist.database.queries.field_order import LONGEST_STRING
+from nuntwist.database.queries.query import MOST_IN_WINDOW
 from nuntwist.errors import CommandError
 from nuntwist.links.exchange import MOST_SITES, SILENCE_SECONDS
 from nuntwist.links.messages import LONGEST_PAGE
 from nuntwist.net.limits import PolicySettings
 from nuntwist.operations.admin.links import LONGEST_URLS
 from nuntwist.operations.reads import LONGEST_ANSWER, MOST_LISTED
+from nuntwist.protocol.calls.call import Needs
+from nuntwist.protocol.calls.requests import TIMEOUT_MS
+from nuntwist.protocol.classic.commands import BY_WORD, TABLE
 from nuntwist.testing import EPOCH_2026, LineConnection, MemoryNode
+from nuntwist.watches.order_cache import IDLE_SECONDS, OF_KEY, WORK
 from tests.support.documents import ROOT, blocks
 from tests.support.rules import Site
 
@@ -137,14 +137,14 @@ def test_the_sessions_are_so(part: int, least: int) -> None:
 def test_the_rules_in_the_documents_are_valid(page: Path) -> None:
     for block in blocks(page, "toml"):
         if "[keys." in block or "[auth" in block:
-            rules_file.parse(block)
+            parser.parse(block)
 
 
 def test_the_reference_of_rules_has_every_setting() -> None:
     text = (ROOT / "docs/reference/rules.md").read_text()
     for table in ("auth", 'keys."a"'):
         with pytest.raises(CommandError) as caught:
-            rules_file.parse(f"[{table}]\nzzz = 1")
+            parser.parse(f"[{table}]\nzzz = 1")
         settings = str(caught.value).partition("there are ")[2].split(", ")
         assert [name for name in settings if f"| `{name}` |" not in text] == []
 

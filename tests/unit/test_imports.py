@@ -16,61 +16,53 @@ pytestmark = pytest.mark.many_cases
 ROOT = Path(__file__).parents[2]
 PACKAGE = ROOT / "nuntwist"
 
-BASE = {"", "errors", "values", "interfaces", "files", "addresses", "config", "counters"}
-PURE = BASE | {"database", "access", "calls", "dialects"}
-ENGINE = PURE | {"sessions", "engine"}
-MIDDLE = ENGINE | {
-    "client",
-    "links",
-    "plugins",
-    "operations",
-    "snapshots",
-    "archives",
-    "oplog",
-    "cluster",
-}
-TOP = MIDDLE | {"net", "logs", "server"}
+BASE = {"", "base", "errors", "interfaces", "config"}
+PURE = BASE | {"database", "access", "protocol"}
+PIPELINE = PURE | {"sessions", "commit", "watches", "pipeline"}
+OPERATIONS = PIPELINE | {"client", "links", "plugins", "storage", "operations"}
+TOP = OPERATIONS | {"net", "cluster", "server"}
 
 MAY_IMPORT = {
-    "values": set(),
-    "errors": {"values"},
-    "addresses": set(),
-    "counters": set(),
-    "interfaces": {"values", "errors"},
-    "files": {"errors"},
-    "settings": {"addresses"},
-    "config": {"settings", "addresses", "errors"},
-    "logs": {"config"},
+    "base": set(),
+    "errors": {"base"},
+    "interfaces": {"base", "errors"},
+    "config": {"base", "errors"},
     "database": BASE,
     "access": BASE | {"database"},
-    "calls": BASE | {"database", "access"},
+    "protocol": BASE | {"database", "access"},
     "plugins": BASE | {"database", "access"},
-    "dialects": PURE - {"access"},
     "sessions": PURE,
-    "engine": PURE | {"sessions"},
-    "archives": ENGINE,
-    "snapshots": ENGINE | {"archives"},
-    "links": ENGINE | {"archives", "client"},
-    "operations": ENGINE | {"plugins", "archives", "snapshots", "links", "client"},
-    "oplog": BASE,
-    "cluster": ENGINE | {"archives", "snapshots", "oplog"},
-    "net": ENGINE | {"operations", "cluster"},
+    "commit": PURE | {"sessions"},
+    "watches": PURE | {"sessions", "commit"},
+    "pipeline": PIPELINE,
+    "storage": PIPELINE,
+    "links": PIPELINE | {"storage", "client"},
+    "operations": OPERATIONS,
+    "net": PIPELINE | {"operations"},
+    "cluster": PIPELINE | {"storage", "net"},
     "web": set(),
     "client": set(),
     "pytest_plugin": {"client"},
     "server": TOP,
     "testing": TOP,
-    "tap": TOP | {"settings"},
-    "cli": TOP | {"tap", "client"},
+    "tap": TOP,
+    "cli": TOP | {"tap"},
     "": set(),
 }
 """Part of nuntwist ("" is the package itself) to the parts it may import, besides itself."""
+NARROWER = {
+    "protocol.classic": PURE - {"access"},
+    "protocol.jsonrpc": PURE - {"access"},
+    "storage.oplog": BASE,
+    "storage.files": BASE,
+}
+"""Subpackages and modules that may import less than the rest of their part."""
 
 MODULES = sorted(PACKAGE.rglob("*.py"))
 
 
 def part_of(module: str) -> str:
-    """``nuntwist.engine.pipeline`` is of the part ``engine``."""
+    """``nuntwist.pipeline.pipeline`` is of the part ``engine``."""
     return [*module.split("."), ""][1]
 
 
@@ -102,7 +94,7 @@ def at_load_time(node: ast.AST) -> Iterator[ast.AST]:
 
 def wrong_imports(source: str, module: str, package: str) -> list[str]:
     part = part_of(module)
-    allowed = MAY_IMPORT[part] | {part}
+    allowed = NARROWER.get(".".join(module.split(".")[1:3]), MAY_IMPORT[part]) | {part}
     return [
         name
         for name in imported(ast.parse(source), package)
@@ -159,13 +151,13 @@ def test_there_is_no_import_circle() -> None:
 @pytest.mark.parametrize(
     ("module", "source"),
     [
-        ("nuntwist.engine.x", "import nuntwist.net.tcp"),
-        ("nuntwist.engine.x", "from nuntwist.oplog import files"),
-        ("nuntwist.engine.x", "from nuntwist import cluster"),
-        ("nuntwist.engine.x", "from ..oplog import files"),
-        ("nuntwist.engine.x", "def f():\n    from nuntwist.server import x"),
-        ("nuntwist.dialects.x", "from nuntwist.engine.pipeline import Pipeline"),
-        ("nuntwist.values", "from nuntwist.errors import X"),
+        ("nuntwist.pipeline.x", "import nuntwist.net.tcp"),
+        ("nuntwist.pipeline.x", "from nuntwist.storage.oplog import files"),
+        ("nuntwist.pipeline.x", "from nuntwist import cluster"),
+        ("nuntwist.pipeline.x", "from ..oplog import files"),
+        ("nuntwist.pipeline.x", "def f():\n    from nuntwist.server import x"),
+        ("nuntwist.protocol.x", "from nuntwist.pipeline.pipeline import Pipeline"),
+        ("nuntwist.base.log_entry", "from nuntwist.errors import X"),
     ],
 )
 def test_a_wrong_import_is_seen(module: str, source: str) -> None:

@@ -32,7 +32,7 @@ def test_nothing_imports_a_test() -> None:
 @pytest.mark.parametrize(
     "source",
     [
-        "from tests.unit.engine.test_recovery import state",
+        "from tests.unit.storage.test_recovery import state",
         "from tests.integration import (\n    test_browser,\n)",
         "def f():\n    import tests.unit.test_docs as docs",
         "from .conftest import Start",

@@ -10,7 +10,7 @@ from msgspec import Struct, defstruct, msgpack
 
 from nuntwist.access.policy import Principal
 from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward
-from nuntwist.cluster.transport.frames import _decoder
+from nuntwist.cluster.peers.frames import _decoder
 from tests.support.message_shapes import (
     COMMAND,
     PROTOCOLS,

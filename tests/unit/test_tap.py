@@ -21,7 +21,7 @@ from zope.interface.verify import verifyObject
 from nuntwist import tap
 from nuntwist.config import SETTINGS, NodeConfig
 from nuntwist.errors import ConfigError, StartError
-from nuntwist.logs import make_observer
+from nuntwist.server.logger import make_observer
 
 
 class FakeNode(Service):

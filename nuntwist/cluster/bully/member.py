@@ -19,7 +19,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 
-from nuntwist.addresses import in_short
+from nuntwist.base.addresses import in_short
 from nuntwist.cluster.bully.election.kinds import Unopposed
 from nuntwist.cluster.bully.election.reader import READER
 from nuntwist.cluster.bully.election.voter import Voter
@@ -33,9 +33,9 @@ from nuntwist.cluster.bully.replication.state_check import StateCheck
 from nuntwist.cluster.bully.status import ClusterStatus
 from nuntwist.cluster.bully.waiting_messages import WaitingMessages
 from nuntwist.cluster.hard_state import Identity
-from nuntwist.cluster.peers import Link, SetOptions
+from nuntwist.cluster.peers.handshake import Peer
+from nuntwist.cluster.peers.table import Link, SetOptions
 from nuntwist.cluster.services import Parts, Services
-from nuntwist.cluster.transport.handshake import Peer
 from nuntwist.interfaces import IElectionKind
 
 _CHANCE_BITS: Final = 20

@@ -10,7 +10,7 @@ from typing import Final
 from twisted.internet.defer import Deferred, inlineCallbacks
 from twisted.internet.task import deferLater
 
-from nuntwist.calls.results import ReplicaView, SetView
+from nuntwist.base.log_entry import DATABASE, INDEX, KEY, KIND, KIND_NAMES, REMOVE, STAMP, Op
 from nuntwist.cluster.bully.election.voter import Voter
 from nuntwist.cluster.bully.hand_over import HandOver
 from nuntwist.cluster.bully.membership.discovery import Discovery
@@ -20,10 +20,10 @@ from nuntwist.cluster.bully.replication.secondary import Secondary
 from nuntwist.cluster.bully.replication.sender import LogSender
 from nuntwist.cluster.readiness import Readiness
 from nuntwist.cluster.replica import Replica
-from nuntwist.engine.journal import Currency
-from nuntwist.engine.replica_set import Obstacle
+from nuntwist.commit.journal import Currency
+from nuntwist.commit.replica_set import Obstacle
 from nuntwist.errors import NO_PRIMARY, CommandError, Error, ErrorKind
-from nuntwist.values import DATABASE, INDEX, KEY, KIND, KIND_NAMES, REMOVE, STAMP, Op
+from nuntwist.protocol.calls.results import ReplicaView, SetView
 
 ALONE: Final = b"this node is alone: start it with NUN_REPLICATE_ADDR to be in a set"
 MOST_SHOWN: Final = 100
@@ -36,7 +36,7 @@ CHECK_SECONDS: Final = 0.05
 
 @dataclass(eq=False)
 class ClusterStatus:
-    """The replica set of a member; :class:`nuntwist.engine.replica_set.ReplicaSet` describes the
+    """The replica set of a member; :class:`nuntwist.commit.replica_set.ReplicaSet` describes the
     methods."""
 
     voter: Voter

@@ -10,7 +10,7 @@ from typing import Final
 
 from twisted.logger import Logger, LogLevel
 
-from nuntwist.addresses import in_short
+from nuntwist.base.addresses import in_short
 from nuntwist.cluster.bully.election.voter import Voter
 from nuntwist.cluster.bully.membership.discovery import Discovery
 from nuntwist.cluster.bully.replication.secondary import Secondary

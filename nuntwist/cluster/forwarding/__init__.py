@@ -7,7 +7,7 @@
 
 The secondary answers when it has applied its log up to that index, so the client can read its write
 there. A write runs once, though it may be sent again after a connection or a primary was lost
-(:mod:`nuntwist.engine.retries`).
+(:mod:`nuntwist.pipeline.idempotency`).
 
 Reading order: ``requests`` (the messages), ``forwarder`` (the secondary), ``executor`` (the
 primary), ``checks`` (which calls it runs), ``service`` (both on one node).

@@ -10,12 +10,12 @@ import inspect
 from collections.abc import Container
 from typing import Final
 
-from nuntwist.calls.call import Call, Operation
-from nuntwist.calls.requests import Transaction, Write
 from nuntwist.cluster.forwarding.requests import decode_call
-from nuntwist.dialects.classic.commands import BY_WORD, Kind
-from nuntwist.dialects.classic.framing import is_text
-from nuntwist.engine.registry import Registry
+from nuntwist.pipeline.registry import Registry
+from nuntwist.protocol.calls.call import Call, Operation
+from nuntwist.protocol.calls.requests import Transaction, Write
+from nuntwist.protocol.classic.commands import BY_WORD, Kind
+from nuntwist.protocol.classic.framing import is_text
 
 _NUMBERS: Final = (Kind.VERSION, Kind.NUMBER)
 

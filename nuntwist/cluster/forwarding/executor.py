@@ -2,7 +2,7 @@
 
 For each client in a request a session without a connection is made. Its commands are authorised and
 decided like those of any other client. The results are kept with the changes
-(:mod:`nuntwist.engine.retries`), and are sent back at once, with the index of the last operation:
+(:mod:`nuntwist.pipeline.idempotency`), and are sent back at once, with the index of the last operation:
 the secondary answers its clients when it has applied that.
 
 A request has the limits of a turn on the direct path. When its time or its room for results is used
@@ -20,19 +20,19 @@ from typing import Final
 from twisted.internet.defer import Deferred
 
 from nuntwist.access.policy import Principal
-from nuntwist.calls.results import WriteResult, Written
+from nuntwist.base.limits import Limits
+from nuntwist.base.log_entry import VALUE, stamp_milliseconds
 from nuntwist.cluster.forwarding.checks import CallChecker
 from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward
+from nuntwist.commit.journal import Journal
+from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.database.limits import Limits
-from nuntwist.dialects.classic.encoding import LINES
-from nuntwist.engine.dispatch import Dispatcher, error_of
-from nuntwist.engine.journal import Journal
-from nuntwist.engine.retries import Kept, Retries, encode_results
-from nuntwist.engine.scheduler import Scheduler
 from nuntwist.errors import CommandError, Error, ErrorKind
+from nuntwist.pipeline.dispatch import Dispatcher, error_of
+from nuntwist.pipeline.idempotency import Kept, Retries, encode_results
+from nuntwist.protocol.calls.results import WriteResult, Written
+from nuntwist.protocol.classic.encoding import LINES
 from nuntwist.sessions.session import GONE, Session
-from nuntwist.values import VALUE, stamp_milliseconds
 
 Answer = Callable[[int, int, tuple[WriteResult, ...], tuple[int, ...]], None]
 """Called with the session, the index that the results depend on, the results, and the microseconds

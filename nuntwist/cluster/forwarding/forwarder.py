@@ -7,7 +7,7 @@ run only the beginning of a request: the rest returns to the backlogs, and keeps
 
 Commands that come in one turn are sent as one request, if their clients wait equally long for a
 write concern; a blocking command is sent alone. Requests
-are numbered in a session of this node on the primary (:mod:`nuntwist.engine.retries`), and up to
+are numbered in a session of this node on the primary (:mod:`nuntwist.pipeline.idempotency`), and up to
 ``OPEN_REQUESTS`` are open::
 
     queued ──▶ sent ──Outcome──▶ decided there ──applied here──▶ answered
@@ -15,7 +15,7 @@ are numbered in a session of this node on the primary (:mod:`nuntwist.engine.ret
                 └── another primary ───┘   (the same request again, which runs once)
 
 Visitors pay for the time that the primary reports. The commands of heavy ones
-(:mod:`nuntwist.engine.scheduler`) go into separate requests, only one of which is open, so others
+(:mod:`nuntwist.commit.scheduler`) go into separate requests, only one of which is open, so others
 never wait behind many of them. After each such request the primary may ask for a pause.
 
 The clients are answered when their changes are applied *here*, so a client can read its own writes
@@ -35,9 +35,6 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from twisted.internet.interfaces import IDelayedCall
 
-from nuntwist.calls.call import Call, Operation
-from nuntwist.calls.requests import Write
-from nuntwist.calls.results import WriteResult
 from nuntwist.cluster.forwarding.requests import (
     REQUEST_BYTES,
     REQUEST_ITEMS,
@@ -47,11 +44,14 @@ from nuntwist.cluster.forwarding.requests import (
     encode_call,
     identity_of,
 )
-from nuntwist.engine.concerns import not_met
-from nuntwist.engine.dispatch import unmet_need
-from nuntwist.engine.pipeline import Pipeline
-from nuntwist.engine.replica_set import WriteForwarder
+from nuntwist.commit.concerns import not_met
+from nuntwist.commit.replica_set import WriteForwarder
 from nuntwist.errors import NO_PRIMARY, NOT_PRIMARY, Error, ErrorKind, outcome_unknown
+from nuntwist.pipeline.dispatch import unmet_need
+from nuntwist.pipeline.pipeline import Pipeline
+from nuntwist.protocol.calls.call import Call, Operation
+from nuntwist.protocol.calls.requests import Write
+from nuntwist.protocol.calls.results import WriteResult
 from nuntwist.sessions.session import ForwardedCommands, Inputs, Session
 
 NOT_KEPT: Final = outcome_unknown(b"the primary does not know this node any more")

@@ -11,11 +11,11 @@ from cryptography.hazmat.primitives.ciphers.aead import AESSIV
 from msgspec import MsgspecError, Struct, msgpack, structs
 
 from nuntwist.access.policy import Principal
-from nuntwist.calls.call import Call, Operation
-from nuntwist.calls.requests import Numbering, Transaction, Write
-from nuntwist.calls.results import WriteResult
-from nuntwist.cluster.transport.frames import Message
+from nuntwist.cluster.peers.frames import Message
 from nuntwist.errors import Error
+from nuntwist.protocol.calls.call import Call, Operation
+from nuntwist.protocol.calls.requests import Numbering, Transaction, Write
+from nuntwist.protocol.calls.results import WriteResult
 from nuntwist.sessions.audit import is_audited
 from nuntwist.sessions.session import Session
 
@@ -91,12 +91,12 @@ def decode_call(data: bytes) -> Call | None:
 class Forward(Message):
     """Secondary to primary: run these commands of my clients.
 
-    :ivar session: of this node (:mod:`nuntwist.engine.retries`); 0 to open one.
+    :ivar session: of this node (:mod:`nuntwist.pipeline.idempotency`); 0 to open one.
     :ivar request: its number in that session.
     :ivar lowest: the lowest request that is not answered yet.
     :ivar items: the encoded calls, in order, each with its client.
     :ivar encrypted: whether their texts are; see :class:`RequestCipher`.
-    :ivar is_heavy: whether its clients have used much time (:mod:`nuntwist.engine.scheduler`).
+    :ivar is_heavy: whether its clients have used much time (:mod:`nuntwist.commit.scheduler`).
     """
 
     session: int

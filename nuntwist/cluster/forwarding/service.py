@@ -12,14 +12,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from nuntwist.calls.results import WriteResult
 from nuntwist.cluster.forwarding.executor import Executor
 from nuntwist.cluster.forwarding.forwarder import Forwarder, Items
 from nuntwist.cluster.forwarding.requests import Forward, Outcome, RequestCipher
-from nuntwist.cluster.peers import Link, Peers
+from nuntwist.cluster.peers.table import Link, Peers
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.engine.pipeline import Pipeline
 from nuntwist.errors import Error, ErrorKind, storage_unavailable
+from nuntwist.pipeline.pipeline import Pipeline
+from nuntwist.protocol.calls.results import WriteResult
 
 WAIT_ROUNDS: Final = 1.0
 """How long a write waits for a primary, in election timeouts."""

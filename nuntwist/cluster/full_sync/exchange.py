@@ -13,17 +13,17 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import chain
 
+from nuntwist.base.log_entry import IN_RESOLUTION, INDEX, REMOVE, STAMP, VALUE, VERSION, Op
 from nuntwist.cluster.full_sync.state_file import StateLoader
+from nuntwist.commit.journal import Journal
+from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.clock_skew import ForeignStamps
 from nuntwist.database.database import CONNECTIONS_KEY, Database
-from nuntwist.engine.batches import Batches
-from nuntwist.engine.journal import Journal
-from nuntwist.engine.order_cache import OrderCache
-from nuntwist.engine.revocation import Access
-from nuntwist.engine.scheduler import Scheduler
+from nuntwist.pipeline.batches import Batches
+from nuntwist.pipeline.revocation import Access
 from nuntwist.sessions.lifecycle import Connections
-from nuntwist.values import IN_RESOLUTION, INDEX, REMOVE, STAMP, VALUE, VERSION, Op
+from nuntwist.watches.order_cache import OrderCache
 
 
 @dataclass(eq=False)

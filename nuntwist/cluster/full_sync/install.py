@@ -19,17 +19,17 @@ from typing import Any
 from twisted.internet.defer import Deferred, inlineCallbacks
 from twisted.logger import Logger
 
+from nuntwist.base.limits import Limits
+from nuntwist.base.log_entry import NO_EPOCH
+from nuntwist.base.metrics import Counters
 from nuntwist.cluster.full_sync.exchange import StateSwap
 from nuntwist.cluster.full_sync.messages import SyncBegin
 from nuntwist.cluster.full_sync.state_file import NAME, StagedState
-from nuntwist.counters import Counters
+from nuntwist.commit.journal import Journal
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.database.limits import Limits
-from nuntwist.engine.journal import Journal
 from nuntwist.errors import StorageUnavailable
-from nuntwist.files import Files, InThread
-from nuntwist.snapshots.snapshotter import Snapshotter
-from nuntwist.values import NO_EPOCH
+from nuntwist.storage.files import Files, InThread
+from nuntwist.storage.snapshots.snapshotter import Snapshotter
 
 _log = Logger()
 

@@ -1,12 +1,12 @@
 """Messages of a full sync. Each carries the *number* of the epoch that the primary serves.
 
-The state is sent as an archive (:mod:`nuntwist.archives.format`), in pieces of any size.
+The state is sent as an archive (:mod:`nuntwist.storage.backups.format`), in pieces of any size.
 """
 
 from __future__ import annotations
 
-from nuntwist.cluster.transport.frames import Message
-from nuntwist.values import Position
+from nuntwist.base.log_entry import Position
+from nuntwist.cluster.peers.frames import Message
 
 
 class SyncNeeded(Message):

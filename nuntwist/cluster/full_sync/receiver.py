@@ -30,7 +30,7 @@ from nuntwist.cluster.full_sync.messages import (
     SyncRequest,
 )
 from nuntwist.cluster.full_sync.state_file import StagedState
-from nuntwist.engine.scheduler import Scheduler
+from nuntwist.commit.scheduler import Scheduler
 from nuntwist.errors import CorruptData, StorageUnavailable
 
 RETRY_SECONDS: Final = 5.0

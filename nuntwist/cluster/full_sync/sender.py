@@ -17,7 +17,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 
-from nuntwist.archives.backup import Backup
+from nuntwist.base.limits import Limits
 from nuntwist.cluster.full_sync.messages import (
     SyncAck,
     SyncBegin,
@@ -25,12 +25,12 @@ from nuntwist.cluster.full_sync.messages import (
     SyncNeeded,
     SyncRequest,
 )
-from nuntwist.cluster.transport.frames import Message
+from nuntwist.cluster.peers.frames import Message
+from nuntwist.commit.journal import Journal
+from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.database.limits import Limits
-from nuntwist.engine.journal import Journal
-from nuntwist.engine.scheduler import Scheduler
 from nuntwist.errors import StorageUnavailable
+from nuntwist.storage.backups.backup import Backup
 
 PIECE: Final = 64 << 10
 """Bytes that are sent at once: a millisecond of work at either end."""

@@ -22,12 +22,12 @@ from zlib import crc32
 from msgspec import json
 from twisted.internet.defer import Deferred
 
-from nuntwist.archives.format import DatabaseHead, Head, Reader
 from nuntwist.cluster.full_sync.messages import SyncBegin
 from nuntwist.database.catalogue import ADMIN_NAME, Catalogue
 from nuntwist.errors import CorruptData, StartError
-from nuntwist.files import COPIED_AT_ONCE, NEW, Files, InThread, WriteBack, write_all
-from nuntwist.oplog.segment import read_base, remove_log, segments_in
+from nuntwist.storage.backups.format import DatabaseHead, Head, Reader
+from nuntwist.storage.files import COPIED_AT_ONCE, NEW, Files, InThread, WriteBack, write_all
+from nuntwist.storage.oplog.segment import read_base, remove_log, segments_in
 
 NAME: Final = "full-sync"
 

@@ -11,12 +11,12 @@ from typing import Any, Final
 
 from twisted.internet.defer import Deferred
 
+from nuntwist.base.log_entry import INDEX, NO_EPOCH, Position
 from nuntwist.cluster.replica import Replica
 from nuntwist.cluster.shared_log.entries import PIECE, Claimant, TimedLog, encode
 from nuntwist.cluster.shared_log.follower import Follower
 from nuntwist.errors import NO_PRIMARY, CommandError, EngineUnavailable
-from nuntwist.oplog.record import split
-from nuntwist.values import INDEX, NO_EPOCH, Position
+from nuntwist.storage.oplog.record import split
 
 BATCH: Final = 4 << 20
 """Bytes of a batch, unless one record is longer."""

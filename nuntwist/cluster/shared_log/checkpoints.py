@@ -19,7 +19,7 @@ from msgspec import Struct, structs
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
-from nuntwist.archives.backup import Backup
+from nuntwist.base.log_entry import ADMIN_ID, NO_EPOCH, START, Epoch, Position
 from nuntwist.cluster.full_sync.messages import SyncBegin
 from nuntwist.cluster.full_sync.sender import whole_state
 from nuntwist.cluster.full_sync.state_file import StagedState
@@ -28,7 +28,7 @@ from nuntwist.cluster.shared_log.entries import PIECE, Contradiction, TimedLog, 
 from nuntwist.cluster.shared_log.follower import Follower
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.errors import CorruptData, EngineUnavailable
-from nuntwist.values import ADMIN_ID, NO_EPOCH, START, Epoch, Position
+from nuntwist.storage.backups.backup import Backup
 
 SLICE: Final = 64 << 10
 """Bytes of an archive that are made or loaded in one turn: about a millisecond of work."""

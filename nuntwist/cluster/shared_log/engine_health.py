@@ -11,9 +11,9 @@ from typing import Final
 
 from twisted.logger import Logger
 
+from nuntwist.base.metrics import Counters
 from nuntwist.cluster.shared_log.appender import REFUSED
-from nuntwist.counters import Counters
-from nuntwist.engine.replica_set import Obstacle
+from nuntwist.commit.replica_set import Obstacle
 
 MOST_REASONS: Final = 16
 """How many different reasons are logged during one outage."""

@@ -17,9 +17,9 @@ from twisted.internet.defer import Deferred
 from twisted.internet.defer import TimeoutError as TimedOut
 from twisted.python.failure import Failure
 
+from nuntwist.base.log_entry import Position
 from nuntwist.errors import EngineRefuses, EngineUnavailable, NuntwistError
 from nuntwist.interfaces import ISharedLog, LogPage
-from nuntwist.values import Position
 
 PIECE: Final = 512 << 10
 """Bytes of data in one entry. NATS does not answer a message above 1 MiB."""

@@ -12,6 +12,7 @@ from typing import Final
 
 from twisted.logger import Logger
 
+from nuntwist.base.log_entry import INDEX, START, Position
 from nuntwist.cluster.hard_state import Identity
 from nuntwist.cluster.replica import Replica
 from nuntwist.cluster.shared_log.entries import (
@@ -24,8 +25,7 @@ from nuntwist.cluster.shared_log.entries import (
 )
 from nuntwist.cluster.shared_log.secret import SetSecret
 from nuntwist.errors import CorruptData, EngineUnavailable, NeedsFullSync
-from nuntwist.oplog.record import split
-from nuntwist.values import INDEX, START, Position
+from nuntwist.storage.oplog.record import split
 
 PAGE: Final = 256
 """Entries that are read at once."""

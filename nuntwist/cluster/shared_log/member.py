@@ -26,11 +26,13 @@ from twisted.internet.task import LoopingCall, deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from nuntwist.addresses import in_short, node_address
+from nuntwist.base.addresses import in_short, node_address
+from nuntwist.base.log_entry import Epoch, stamp_milliseconds
 from nuntwist.cluster.full_sync.messages import SyncBegin, SyncData, SyncNeeded
 from nuntwist.cluster.full_sync.receiver import SyncReceiver
 from nuntwist.cluster.hard_state import Identity
-from nuntwist.cluster.peers import Link, Peers, SetOptions
+from nuntwist.cluster.peers.frames import Message
+from nuntwist.cluster.peers.table import Link, Peers, SetOptions
 from nuntwist.cluster.services import Parts, Services
 from nuntwist.cluster.shared_log.appender import Appender
 from nuntwist.cluster.shared_log.checkpoints import Checkpoints
@@ -39,9 +41,8 @@ from nuntwist.cluster.shared_log.entries import Claimant, Contradiction, TimedLo
 from nuntwist.cluster.shared_log.follower import Follower
 from nuntwist.cluster.shared_log.partitions import SILENT_ROUNDS, Heartbeats, Takeover
 from nuntwist.cluster.shared_log.secret import OtherSecret, SetSecret
-from nuntwist.cluster.transport.frames import Message
-from nuntwist.engine.journal import Currency
-from nuntwist.engine.replica_set import Obstacle
+from nuntwist.commit.journal import Currency
+from nuntwist.commit.replica_set import Obstacle
 from nuntwist.errors import (
     NO_PRIMARY,
     CommandError,
@@ -53,7 +54,6 @@ from nuntwist.errors import (
 from nuntwist.interfaces import Engine
 from nuntwist.sessions.session import FULL_SYNC
 from nuntwist.sessions.subscriptions import all_watchers
-from nuntwist.values import Epoch, stamp_milliseconds
 
 WRITE_SECONDS: Final = 10.0
 """How long a write waits for the engine. A failover of JetStream takes up to seven seconds."""

@@ -21,7 +21,7 @@ import random
 from collections.abc import Callable, Set
 from typing import Final
 
-from nuntwist.addresses import node_address
+from nuntwist.base.addresses import node_address
 
 SILENT_ROUNDS: Final = 0.5
 """After how many election timeouts of silence a node no longer counts for the reach."""

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from nuntwist.access.secrets import derive
+from nuntwist.access.tokens.secrets import derive
 from nuntwist.cluster.shared_log.entries import Entry
 from nuntwist.errors import StartError
 

@@ -12,18 +12,18 @@ from typing import Final
 
 from twisted.internet.defer import Deferred
 
-from nuntwist.calls.results import ReplicaView, SetView
 from nuntwist.cluster.shared_log.member import SharedLogMember, Standing
-from nuntwist.engine.journal import Currency
-from nuntwist.engine.replica_set import Obstacle
+from nuntwist.commit.journal import Currency
+from nuntwist.commit.replica_set import Obstacle
 from nuntwist.errors import CommandError
+from nuntwist.protocol.calls.results import ReplicaView, SetView
 
 NO_MEMBERS: Final = b"a set on an engine has no list of members: start or stop that node"
 
 
 @dataclass(eq=False)
 class SharedLogStatus:
-    """:class:`nuntwist.engine.replica_set.ReplicaSet` describes the methods."""
+    """:class:`nuntwist.commit.replica_set.ReplicaSet` describes the methods."""
 
     member: SharedLogMember
 

@@ -17,7 +17,7 @@ from twisted.python.failure import Failure
 from twisted.web.client import Agent, HTTPConnectionPool
 from twisted.web.iweb import IResponse
 
-from nuntwist.access.providers import FetchError, may_follow
+from nuntwist.access.tokens.openid import FetchError, may_follow
 
 FETCH_SECONDS: Final = 5.0
 """How long a fetch may take, from the look-up of the name to the end of the last body."""

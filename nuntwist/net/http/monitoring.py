@@ -41,16 +41,16 @@ from twisted.web.resource import Resource
 from twisted.web.server import NOT_DONE_YET, Request
 
 from nuntwist import __version__
-from nuntwist.addresses import in_short, is_loopback
-from nuntwist.calls.results import LinksReport, SetView
-from nuntwist.counters import BOUNDS, EVENTS
+from nuntwist.base.addresses import in_short, is_loopback
+from nuntwist.base.log_entry import stamp_milliseconds
+from nuntwist.base.metrics import BOUNDS, EVENTS
+from nuntwist.commit.replica_set import ReplicaSet
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.engine.replica_set import ReplicaSet
-from nuntwist.net.http.site import PLAIN_TEXT, answer
+from nuntwist.net.http.server import PLAIN_TEXT, answer
 from nuntwist.net.proxy import TrustedProxies
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.websocket import WebSocketFactory
-from nuntwist.values import stamp_milliseconds
+from nuntwist.protocol.calls.results import LinksReport, SetView
 
 CONTENT_TYPE: Final = b"text/plain; version=0.0.4; charset=utf-8"
 """The content type of the text format that every release of Prometheus reads."""

@@ -14,10 +14,10 @@ from typing import Any, Final, Union, get_args, get_origin
 
 from msgspec import Raw, json, structs
 
-from nuntwist.calls.requests import MOST_WRITES
-from nuntwist.dialects.jsonrpc.methods import Change, Method
-from nuntwist.dialects.jsonrpc.queries import QueryParams
 from nuntwist.operations.writes.write_kinds import KINDS
+from nuntwist.protocol.calls.requests import MOST_WRITES
+from nuntwist.protocol.jsonrpc.methods import Change, Method
+from nuntwist.protocol.jsonrpc.queries import QueryParams
 
 OPENAPI: Final = b"/v1/openapi.json"
 OPENAPI_HEADERS: Final = (

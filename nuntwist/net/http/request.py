@@ -19,18 +19,18 @@ from twisted.internet.interfaces import IPushProducer
 from twisted.web.server import Request
 from zope.interface import implementer
 
-from nuntwist.calls.call import Call
-from nuntwist.calls.results import Notice, Watching
+from nuntwist.base.log_entry import VALUE
 from nuntwist.database.json_values import to_json, version_of
-from nuntwist.dialects.jsonrpc import methods
-from nuntwist.dialects.jsonrpc.encoding import ended, error_members, notification_of, result_of
-from nuntwist.engine.pipeline import Pipeline
 from nuntwist.errors import Error, ErrorKind
 from nuntwist.net.connection import RateLimiter
 from nuntwist.net.limits import ConnectionPolicy
 from nuntwist.net.timeouts import PING_SECONDS
-from nuntwist.operations.local import LocalSession
-from nuntwist.values import VALUE
+from nuntwist.operations.in_process.local_session import LocalSession
+from nuntwist.pipeline.pipeline import Pipeline
+from nuntwist.protocol.calls.call import Call
+from nuntwist.protocol.calls.results import Notice, Watching
+from nuntwist.protocol.jsonrpc import methods
+from nuntwist.protocol.jsonrpc.encoding import ended, error_members, notification_of, result_of
 
 EVENT_STREAM: Final = b"text/event-stream"
 REFUSED: Final = b"refused"

@@ -21,14 +21,7 @@ from urllib.parse import unquote_to_bytes
 from msgspec import MsgspecError, Raw, ValidationError, json, structs
 from twisted.web.server import Request
 
-from nuntwist.calls.call import Call
-from nuntwist.calls.requests import Write
 from nuntwist.database.json_values import to_json
-from nuntwist.dialects.jsonrpc import methods
-from nuntwist.dialects.jsonrpc.parser import call_of
-from nuntwist.dialects.jsonrpc.queries import QueryParams
-from nuntwist.engine.pipeline import Pipeline
-from nuntwist.engine.registry import Registry
 from nuntwist.errors import SHOWN, CommandError, ErrorKind
 from nuntwist.net.http.request import (
     REFUSED,
@@ -39,6 +32,13 @@ from nuntwist.net.http.request import (
     respond,
     tags_in,
 )
+from nuntwist.pipeline.pipeline import Pipeline
+from nuntwist.pipeline.registry import Registry
+from nuntwist.protocol.calls.call import Call
+from nuntwist.protocol.calls.requests import Write
+from nuntwist.protocol.jsonrpc import methods
+from nuntwist.protocol.jsonrpc.parser import call_of
+from nuntwist.protocol.jsonrpc.queries import QueryParams
 
 ROOT: Final = b"/v1/db/"
 PREFLIGHT: Final = (

@@ -10,12 +10,8 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from nuntwist.archives.backup import Backup
-from nuntwist.archives.restore import MODES, Restore
-from nuntwist.archives.transfers import Transfers
-from nuntwist.calls.call import Needs, operation
+from nuntwist.commit.journal import Journal
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.engine.journal import Journal
 from nuntwist.errors import (
     CommandError,
     StorageUnavailable,
@@ -23,7 +19,11 @@ from nuntwist.errors import (
     storage_unavailable,
 )
 from nuntwist.operations.common import all_named, names_in
+from nuntwist.protocol.calls.call import Needs, operation
 from nuntwist.sessions.session import Session
+from nuntwist.storage.backups.backup import Backup
+from nuntwist.storage.backups.restore import MODES, Restore
+from nuntwist.storage.backups.transfers import Transfers
 
 
 @dataclass(eq=False)

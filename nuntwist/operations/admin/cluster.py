@@ -11,10 +11,10 @@ from dataclasses import dataclass
 
 from twisted.internet.defer import Deferred
 
-from nuntwist.addresses import parse_peer
-from nuntwist.calls.call import Needs, operation
-from nuntwist.engine.replica_set import ReplicaSet
+from nuntwist.base.addresses import parse_peer
+from nuntwist.commit.replica_set import ReplicaSet
 from nuntwist.errors import CommandError, shorten
+from nuntwist.protocol.calls.call import Needs, operation
 from nuntwist.sessions.session import Session
 
 

@@ -6,18 +6,18 @@ from dataclasses import dataclass
 
 from twisted.internet.defer import Deferred
 
-from nuntwist.calls.call import Needs, operation
-from nuntwist.calls.results import DatabaseList, DatabaseReport
+from nuntwist.base.limits import Limits
+from nuntwist.base.log_entry import CREATE_DATABASE, DROP_DATABASE
 from nuntwist.database.catalogue import STRATEGIES, Catalogue
-from nuntwist.database.limits import Limits
 from nuntwist.database.ranges import matched_by
-from nuntwist.engine.order_cache import OrderCache
-from nuntwist.engine.state_machine import StateMachine
 from nuntwist.errors import CommandError, ErrorKind, shorten
 from nuntwist.operations.common import Hashing, all_named, depends_on_all, named
+from nuntwist.pipeline.state_machine import StateMachine
+from nuntwist.protocol.calls.call import Needs, operation
+from nuntwist.protocol.calls.results import DatabaseList, DatabaseReport
 from nuntwist.sessions.session import Session
-from nuntwist.snapshots.snapshotter import Snapshotter
-from nuntwist.values import CREATE_DATABASE, DROP_DATABASE
+from nuntwist.storage.snapshots.snapshotter import Snapshotter
+from nuntwist.watches.order_cache import OrderCache
 
 
 @dataclass(eq=False)

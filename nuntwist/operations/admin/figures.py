@@ -11,11 +11,11 @@ from collections.abc import Callable
 from itertools import accumulate
 from typing import Final, NamedTuple
 
-from nuntwist.calls.call import Needs, operation
-from nuntwist.calls.results import Figures, Sample
-from nuntwist.counters import BOUNDS
-from nuntwist.dialects.classic.commands import TABLE
-from nuntwist.engine.pipeline import Pipeline
+from nuntwist.base.metrics import BOUNDS
+from nuntwist.pipeline.pipeline import Pipeline
+from nuntwist.protocol.calls.call import Needs, operation
+from nuntwist.protocol.calls.results import Figures, Sample
+from nuntwist.protocol.classic.commands import TABLE
 from nuntwist.sessions.session import Session
 
 SAMPLE_SECONDS: Final = 5.0

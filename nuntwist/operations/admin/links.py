@@ -11,10 +11,9 @@ from msgspec import Raw, json
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
-from nuntwist.access.secrets import ScryptSecrets
-from nuntwist.addresses import is_loopback
-from nuntwist.calls.call import Needs, operation
-from nuntwist.calls.results import Candidate, Conflict, ConflictList, Written
+from nuntwist.access.tokens.secrets import ScryptSecrets
+from nuntwist.base.addresses import is_loopback
+from nuntwist.base.log_entry import stamp_milliseconds
 from nuntwist.client.connection import websocket_url
 from nuntwist.client.errors import Invalid
 from nuntwist.database import json_values
@@ -26,8 +25,9 @@ from nuntwist.links.entries import Entry, ranked
 from nuntwist.links.service import Links
 from nuntwist.links.site import record_of
 from nuntwist.operations.common import depends_on_all, named, refuse_if_dropped, selected
+from nuntwist.protocol.calls.call import Needs, operation
+from nuntwist.protocol.calls.results import Candidate, Conflict, ConflictList, Written
 from nuntwist.sessions.session import Session
-from nuntwist.values import stamp_milliseconds
 
 ALL: Final = b"all"
 LONGEST_URLS: Final = 2_000

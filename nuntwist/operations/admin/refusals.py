@@ -12,16 +12,16 @@ from typing import Final
 
 from msgspec import structs
 
-from nuntwist.access.login_throttle import address_of
 from nuntwist.access.policy import Action
-from nuntwist.calls.call import Call, Needs, operation
-from nuntwist.calls.requests import Credentials, Transaction, Write
-from nuntwist.calls.results import Refusal, RefusalList
+from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import SIGNED
-from nuntwist.database.queries import Query
+from nuntwist.database.queries.query import Query
 from nuntwist.errors import CommandError, Error, ErrorKind
 from nuntwist.operations.common import shown, standing_of
+from nuntwist.protocol.calls.call import Call, Needs, operation
+from nuntwist.protocol.calls.requests import Credentials, Transaction, Write
+from nuntwist.protocol.calls.results import Refusal, RefusalList
 from nuntwist.sessions.session import Session
 
 KEPT: Final = 100

@@ -9,24 +9,29 @@ from typing import Final
 
 from twisted.internet.defer import Deferred
 
-from nuntwist.access import rules_file, shapes
 from nuntwist.access.policy import Action, Principal
-from nuntwist.access.rules import Condition, KeyRule, Rules, ranges_of
-from nuntwist.access.rules_file import rules_of
-from nuntwist.access.visitor_policy import Attempt, VisitorPolicy, refuse_unbounded, rule_error
-from nuntwist.calls.call import Needs, operation
-from nuntwist.calls.requests import Question
-from nuntwist.calls.results import InvalidValues, RulesText, Verdict
+from nuntwist.access.rules import parser, value_checks
+from nuntwist.access.rules.definitions import Condition, KeyRule, Rules, ranges_of
+from nuntwist.access.rules.parser import rules_of
+from nuntwist.access.rules.visitor_policy import (
+    Attempt,
+    VisitorPolicy,
+    refuse_unbounded,
+    rule_error,
+)
+from nuntwist.commit.journal import Journal
+from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import HAD_RULES_KEY, RECOUNT_KEY, RULES_KEY, Database
 from nuntwist.database.json_values import to_text
-from nuntwist.engine.journal import Journal
-from nuntwist.engine.order_cache import OrderCache
-from nuntwist.engine.scheduler import Scheduler
 from nuntwist.errors import CommandError, Error, ErrorKind
 from nuntwist.operations.common import depends_on_all, selected
 from nuntwist.operations.writes.writer import Writer
+from nuntwist.protocol.calls.call import Needs, operation
+from nuntwist.protocol.calls.requests import Question
+from nuntwist.protocol.calls.results import InvalidValues, RulesText, Verdict
 from nuntwist.sessions.session import Session
+from nuntwist.watches.order_cache import OrderCache
 
 STEP_KEYS: Final = 100
 STEP_BYTES: Final = 128 << 10
@@ -56,8 +61,8 @@ class RuleOperations:
         database = selected(client)
         if database is self.catalogue.admin:
             raise CommandError(b"$admin has no rules")
-        rules_file.parse(text.decode())
-        stored = rules_file.stored_form(text.decode())
+        parser.parse(text.decode())
+        stored = parser.stored_form(text.decode())
         # The same rules again, as with each deployment, do not disturb the visitors.
         if stored != database.value(RULES_KEY):
             self.writer.decide(database, RULES_KEY, stored)
@@ -75,7 +80,7 @@ class RuleOperations:
     def get_rules(self, client: Session) -> RulesText:
         """Return the rules of the selected database as they were set."""
         depends_on_all(client, selected(client))
-        return RulesText(rules_file.text_of(selected(client)))
+        return RulesText(parser.text_of(selected(client)))
 
     @operation(Needs.ADMIN | Needs.DATABASE)
     def check_access(self, client: Session, question: Question) -> Verdict:
@@ -121,7 +126,7 @@ class RuleOperations:
                     yield step
                     continue
                 key, rule = step
-                error = shapes.failure_of(rule, database.value(key) or b"", "write")
+                error = value_checks.failure_of(rule, database.value(key) or b"", "write")
                 found.invalid += error is not None
                 if error is not None and len(found.examples) < NAMED:
                     found.examples[key.decode()] = error.text
@@ -240,5 +245,5 @@ def _try(policy: VisitorPolicy, action: str, key: bytes, value: bytes | None) ->
         if not policy.check_write(attempt):
             raise CommandError(rule_error(rule, action))
     if value is not None and action != "delete":
-        shapes.Meter().add(rule, value, action)
-        shapes.check(rule, to_text(value), action, is_limited=True)
+        value_checks.Meter().add(rule, value, action)
+        value_checks.check(rule, to_text(value), action, is_limited=True)

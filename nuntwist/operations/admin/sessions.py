@@ -7,12 +7,12 @@ from itertools import count
 from typing import Final
 from zlib import crc32
 
-from nuntwist.calls.call import Needs, operation
-from nuntwist.calls.requests import SessionFilter
-from nuntwist.calls.results import SessionList, SessionReport
-from nuntwist.counters import NodeInfo
+from nuntwist.base.metrics import NodeInfo
 from nuntwist.errors import CommandError, ErrorKind
 from nuntwist.operations.common import shown, standing_of
+from nuntwist.protocol.calls.call import Needs, operation
+from nuntwist.protocol.calls.requests import SessionFilter
+from nuntwist.protocol.calls.results import SessionList, SessionReport
 from nuntwist.sessions.lifecycle import Connections
 from nuntwist.sessions.session import Session
 

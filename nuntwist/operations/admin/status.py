@@ -8,19 +8,19 @@ from typing import Any, Final
 
 from twisted.internet.defer import Deferred
 
-from nuntwist.calls.call import Needs, operation
-from nuntwist.calls.results import DatabaseState, LogState, Metrics, SetState, WorkerView
-from nuntwist.counters import EVENTS, Counters, NodeInfo
+from nuntwist.base.log_entry import INDEX, KEY, STAMP, VALUE, VERSION, stamp_milliseconds
+from nuntwist.base.metrics import EVENTS, Counters, NodeInfo
+from nuntwist.commit.journal import Journal
+from nuntwist.commit.replica_set import ReplicaSet
+from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import MEMBERS_KEY, Database
-from nuntwist.engine.journal import Journal
-from nuntwist.engine.replica_set import ReplicaSet
-from nuntwist.engine.scheduler import Scheduler
 from nuntwist.errors import CommandError, shorten
 from nuntwist.operations.common import depends_on_all, selected
+from nuntwist.protocol.calls.call import Needs, operation
+from nuntwist.protocol.calls.results import DatabaseState, LogState, Metrics, SetState, WorkerView
 from nuntwist.sessions.session import Session
-from nuntwist.snapshots.snapshotter import Snapshotter
-from nuntwist.values import INDEX, KEY, STAMP, VALUE, VERSION, stamp_milliseconds
+from nuntwist.storage.snapshots.snapshotter import Snapshotter
 
 SLICE: Final = 10_000
 """About so many entries are counted in one turn."""

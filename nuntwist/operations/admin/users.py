@@ -7,9 +7,8 @@ from typing import Any
 
 from twisted.internet.defer import Deferred, succeed
 
-from nuntwist.access.signed_tokens import Keys, SigningKeys, keys_from
-from nuntwist.calls.call import Needs, operation
-from nuntwist.calls.requests import Write
+from nuntwist.access.tokens.jwt import Keys, SigningKeys, keys_from
+from nuntwist.base.limits import Limits
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import (
     PERMISSION_PREFIX,
@@ -21,9 +20,7 @@ from nuntwist.database.database import (
     USER_PREFIX,
     Database,
 )
-from nuntwist.database.limits import Limits
 from nuntwist.database.ranges import matched_by
-from nuntwist.engine.order_cache import OrderCache
 from nuntwist.errors import CommandError, ErrorKind, shorten
 from nuntwist.operations.common import (
     Hashing,
@@ -33,7 +30,10 @@ from nuntwist.operations.common import (
 )
 from nuntwist.operations.writes.write_calls import Outcome, Writes
 from nuntwist.operations.writes.writer import Author, Writer
+from nuntwist.protocol.calls.call import Needs, operation
+from nuntwist.protocol.calls.requests import Write
 from nuntwist.sessions.session import Session
+from nuntwist.watches.order_cache import OrderCache
 
 NO_SUCH_USER = b"no such user: "
 NONE = b"none"

@@ -9,7 +9,7 @@ conflicts are decided by then.
 A value that has lost against that of another site is offered in the same way. Its key stays
 writable, and the answer is an ordinary write (:mod:`nuntwist.links.site`).
 
-The writer opens a conflict, and :mod:`nuntwist.engine.arbitration` sends it to the arbiters.
+The writer opens a conflict, and :mod:`nuntwist.pipeline.arbitration` sends it to the arbiters.
 """
 
 from __future__ import annotations
@@ -21,20 +21,20 @@ from typing import Any, Final
 from twisted.internet.task import LoopingCall
 
 from nuntwist.access.policy import Action
-from nuntwist.calls.call import Needs, operation
-from nuntwist.calls.requests import Write
-from nuntwist.calls.results import Written
+from nuntwist.base.limits import RESOLVED_SECONDS, Limits
+from nuntwist.base.log_entry import IN_RESOLUTION, STAMP, Op, stamp_milliseconds
+from nuntwist.commit.journal import Journal
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import CONFLICT_PREFIX, RESOLVED, Database
-from nuntwist.database.limits import RESOLVED_SECONDS, Limits
 from nuntwist.database.versions import refuse_jump, version_of
-from nuntwist.engine.arbitration import AT_ONCE, Arbitration
-from nuntwist.engine.journal import Journal
 from nuntwist.errors import DENIED, NO_DATABASE, CommandError, Error, ErrorKind, shorten
 from nuntwist.operations.common import depends_on_all, named, selected
 from nuntwist.operations.writes.writer import Author, Writer
+from nuntwist.pipeline.arbitration import AT_ONCE, Arbitration
+from nuntwist.protocol.calls.call import Needs, operation
+from nuntwist.protocol.calls.requests import Write
+from nuntwist.protocol.calls.results import Written
 from nuntwist.sessions.session import Session
-from nuntwist.values import IN_RESOLUTION, STAMP, Op, stamp_milliseconds
 
 CHECK_SECONDS: Final = 1.0
 

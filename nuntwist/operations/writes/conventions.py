@@ -30,10 +30,10 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from nuntwist.access.policy import Action
-from nuntwist.calls.requests import Source
 from nuntwist.database.database import CONFLICT_PREFIX, CONNECTIONS_KEY
 from nuntwist.database.json_values import key_of, to_text, writable_key_of
 from nuntwist.errors import CommandError, ErrorKind
+from nuntwist.protocol.calls.requests import Source
 
 
 def _check_json_key(key: bytes, gets_value: bool) -> None:

@@ -13,16 +13,16 @@ from typing import Any, Final
 
 from twisted.internet.interfaces import IDelayedCall
 
+from nuntwist.base.log_entry import EXPIRED, INDEX, KEY, Op
+from nuntwist.commit.journal import Journal
+from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import LIFETIME_PREFIX, Database
 from nuntwist.database.link_state import IDS_PREFIX
-from nuntwist.engine.journal import Journal
-from nuntwist.engine.scheduler import Scheduler
-from nuntwist.engine.state_machine import Feed
 from nuntwist.errors import CommandError
 from nuntwist.links.site import Site
 from nuntwist.operations.writes.writer import Writer
-from nuntwist.values import EXPIRED, INDEX, KEY, Op
+from nuntwist.pipeline.state_machine import Feed
 
 AT_ONCE: Final = 100
 """Keys removed in one turn: about a millisecond of work."""

@@ -13,13 +13,13 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from nuntwist.access.policy import Principal
-from nuntwist.calls.requests import Write
-from nuntwist.counters import Counters
+from nuntwist.base.limits import TELL_SECONDS
+from nuntwist.base.metrics import Counters
 from nuntwist.database.database import Database
-from nuntwist.database.limits import TELL_SECONDS
 from nuntwist.errors import CommandError, ErrorKind
 from nuntwist.interfaces import IWriteValidator
 from nuntwist.plugins import ProposedWrite
+from nuntwist.protocol.calls.requests import Write
 
 _Result = TypeVar("_Result")
 _log = Logger()

@@ -9,15 +9,13 @@ from typing import Final
 from msgspec import Raw, json, structs
 from twisted.internet.defer import Deferred
 
-from nuntwist.access import shapes
 from nuntwist.access.permissions import check_list
 from nuntwist.access.policy import UNRESTRICTED, Action
-from nuntwist.access.rules import Rules
-from nuntwist.access.rules_file import rules_of
-from nuntwist.access.visitor_policy import VisitorPolicy
-from nuntwist.calls.call import Needs, operation
-from nuntwist.calls.requests import MOST_WRITES, Published, Transaction, Write
-from nuntwist.calls.results import Written
+from nuntwist.access.rules import value_checks
+from nuntwist.access.rules.definitions import Rules
+from nuntwist.access.rules.parser import rules_of
+from nuntwist.access.rules.visitor_policy import VisitorPolicy
+from nuntwist.base.log_entry import PUBLISH, STAMP
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import (
     PERMISSION_PREFIX,
@@ -30,15 +28,17 @@ from nuntwist.database.json_values import to_json
 from nuntwist.database.lifetimes import Lifetime
 from nuntwist.database.ranges import matched_by
 from nuntwist.database.versions import ANY_VERSION
-from nuntwist.engine.order_cache import OrderCache
-from nuntwist.engine.state_machine import StateMachine
 from nuntwist.errors import DENIED, SORTING, CommandError, Error, ErrorKind, shorten
 from nuntwist.operations.common import Hashing, named, selected
 from nuntwist.operations.writes.conventions import CONVENTIONS
 from nuntwist.operations.writes.write_kinds import given_text
 from nuntwist.operations.writes.writer import Author, Writer, sent_size
+from nuntwist.pipeline.state_machine import StateMachine
+from nuntwist.protocol.calls.call import Needs, operation
+from nuntwist.protocol.calls.requests import MOST_WRITES, Published, Transaction, Write
+from nuntwist.protocol.calls.results import Written
 from nuntwist.sessions.session import Session
-from nuntwist.values import PUBLISH, STAMP
+from nuntwist.watches.order_cache import OrderCache
 
 Outcome = Written | Error | Deferred[Written | Error]
 CONFLICTING: Final = ANY_VERSION - 1
@@ -179,12 +179,12 @@ class Writes:
                 )
 
         if rule is not None and is_visitor:
-            shapes.Meter().add(rule, sent, "publish")
+            value_checks.Meter().add(rule, sent, "publish")
         spend(only_asks=True)
         text = given_text(as_set)
         self.writer.check_size(text)
         if rule is not None:
-            shapes.check(rule, text, "publish", is_limited=is_visitor)
+            value_checks.check(rule, text, "publish", is_limited=is_visitor)
         spend(only_asks=False)
         return text
 

@@ -11,11 +11,11 @@ from dataclasses import dataclass
 from typing import Final, TypeAlias
 
 from nuntwist.access.policy import Action
-from nuntwist.calls.requests import Write
 from nuntwist.database.json_values import merge, to_json, whole_number
-from nuntwist.dialects.jsonrpc.methods import Method, transaction_method, write_method
 from nuntwist.errors import CommandError, ErrorKind
 from nuntwist.operations.writes.conventions import CONVENTIONS
+from nuntwist.protocol.calls.requests import Write
+from nuntwist.protocol.jsonrpc.methods import Method, transaction_method, write_method
 
 Compute: TypeAlias = Callable[[bytes | None, Write], bytes]
 """Takes the stored text of the key, or None if it has none, and the write. It returns the text to

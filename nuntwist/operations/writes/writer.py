@@ -24,15 +24,20 @@ from typing import Final
 from msgspec import Struct, structs
 from twisted.logger import Logger
 
-from nuntwist.access import shapes
-from nuntwist.access.allowances import Allowances
 from nuntwist.access.policy import ADMIN, Action, Policy, Principal
-from nuntwist.access.rules import Rules
-from nuntwist.access.rules_file import rules_of
-from nuntwist.access.visitor_policy import Attempt, VisitorPolicy, refuse_unbounded, rule_error
-from nuntwist.calls.requests import MOST_WRITES, Write
-from nuntwist.calls.results import Written
-from nuntwist.counters import Counters
+from nuntwist.access.rules import value_checks
+from nuntwist.access.rules.definitions import Rules
+from nuntwist.access.rules.parser import rules_of
+from nuntwist.access.rules.rate_limits import Allowances
+from nuntwist.access.rules.visitor_policy import (
+    Attempt,
+    VisitorPolicy,
+    refuse_unbounded,
+    rule_error,
+)
+from nuntwist.base.limits import TELL_SECONDS, Limits
+from nuntwist.base.log_entry import IN_RESOLUTION, INDEX, REMOVE, SET, VALUE, Op, StampClock
+from nuntwist.base.metrics import Counters
 from nuntwist.database import json_values
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import (
@@ -44,17 +49,17 @@ from nuntwist.database.database import (
     TOKEN_KEY,
     Database,
 )
-from nuntwist.database.limits import TELL_SECONDS, Limits
 from nuntwist.database.versions import ANY_VERSION, next_version, refuse_jump, version_of
-from nuntwist.engine.arbitration import Arbitration
-from nuntwist.engine.state_machine import StateMachine
 from nuntwist.errors import SORTING, CommandError, Error, ErrorKind
 from nuntwist.links.site import Sites
 from nuntwist.operations.writes.conventions import CONVENTIONS
 from nuntwist.operations.writes.validators import Validators
 from nuntwist.operations.writes.write_kinds import KINDS
+from nuntwist.pipeline.arbitration import Arbitration
+from nuntwist.pipeline.state_machine import StateMachine
+from nuntwist.protocol.calls.requests import MOST_WRITES, Write
+from nuntwist.protocol.calls.results import Written
 from nuntwist.sessions.session import Session
-from nuntwist.values import IN_RESOLUTION, INDEX, REMOVE, SET, VALUE, Op, StampClock
 
 FEW_WRITES: Final = 100
 """Writes of a visitor's transaction above which even their rights are checked after the rates."""
@@ -189,7 +194,7 @@ class Writer:
                     raise CommandError(b"a transaction may have one operation a key")
                 plan.allowed[write.key] = self.authorise(author, database, write)
             if limiting is not None:
-                meter = shapes.Meter()
+                meter = value_checks.Meter()
                 for index, write in enumerate(writes):  # noqa: B007
                     _measure(author, database, limiting, write, meter, plan)
                 index = None
@@ -406,11 +411,13 @@ class Writer:
         is_own = isinstance(author.policy, VisitorPolicy)
         if author.principal.rules:
             refuse_unbounded(rule, "write")
-        shapes.check(rule, value, "write", is_limited=is_own)
+        value_checks.check(rule, value, "write", is_limited=is_own)
         if not rule.members:
             return value
         user = author.principal.user if author.principal.rules else None
-        return shapes.with_members(rule, database, key, value, old, user, self.wall(), not is_own)
+        return value_checks.with_members(
+            rule, database, key, value, old, user, self.wall(), not is_own
+        )
 
     def _last_refusal(
         self, author: Author, database: Database, rules: Rules, writes: Sequence[Write], plan: _Plan
@@ -458,7 +465,7 @@ class Writer:
         """
         rules, entry = rules_of(database), database.find(key)
         rule = rules and rules.of_key(key)
-        if rule and (value := shapes.recounted(rule, database, key)) is not None:
+        if rule and (value := value_checks.recounted(rule, database, key)) is not None:
             if (site := self.sites.of(database)) is not None:
                 site.recount(key, value)
                 return
@@ -569,7 +576,7 @@ def _measure(
     database: Database,
     rules: Rules,
     write: Write,
-    meter: shapes.Meter,
+    meter: value_checks.Meter,
     plan: _Plan,
 ) -> None:
     """Note the size of a visitor's authorised write in a plan, without decoding its value.

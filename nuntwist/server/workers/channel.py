@@ -16,8 +16,8 @@ from twisted.internet.protocol import Factory, connectionDone
 from twisted.protocols.basic import Int32StringReceiver
 from twisted.python.failure import Failure
 
-from nuntwist.engine.dispatch import error_of
 from nuntwist.errors import CommandError, Error, ErrorKind
+from nuntwist.pipeline.dispatch import error_of
 
 MOST_WAITING: Final = 256
 """Calls in one direction that may be unanswered."""

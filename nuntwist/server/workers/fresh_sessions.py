@@ -8,9 +8,9 @@ share the next one.
 
 from __future__ import annotations
 
-from nuntwist.counters import NodeInfo
-from nuntwist.engine.pipeline import Pipeline
+from nuntwist.base.metrics import NodeInfo
 from nuntwist.errors import CommandError
+from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.sessions.session import Session
 
 

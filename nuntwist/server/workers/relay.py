@@ -13,13 +13,13 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from nuntwist.access.policy import Principal
-from nuntwist.calls.call import Call
-from nuntwist.calls.requests import Concern
-from nuntwist.engine.registry import Registry
 from nuntwist.operations.admin.archives import Archives
 from nuntwist.operations.admin.cluster import Cluster
 from nuntwist.operations.admin.status import Status
-from nuntwist.operations.local import LocalSession
+from nuntwist.operations.in_process.local_session import LocalSession
+from nuntwist.pipeline.registry import Registry
+from nuntwist.protocol.calls.call import Call
+from nuntwist.protocol.calls.requests import Concern
 from nuntwist.server.node import Node
 from nuntwist.server.workers.channel import Channel
 from nuntwist.sessions.session import Session

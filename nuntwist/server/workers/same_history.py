@@ -19,9 +19,9 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
+from nuntwist.base.log_entry import Epoch
 from nuntwist.errors import CommandError
 from nuntwist.server.node import Node
-from nuntwist.values import Epoch
 
 START_SECONDS: Final = 0.05
 """The time between two comparisons while a worker starts."""

@@ -21,10 +21,10 @@ from twisted.internet.protocol import ProcessProtocol
 from twisted.logger import Logger, LogLevel
 from twisted.python.failure import Failure
 
-from nuntwist.addresses import worker_address
-from nuntwist.calls.results import WorkerView
+from nuntwist.base.addresses import worker_address
 from nuntwist.config import NodeConfig
 from nuntwist.net.http.monitoring import merged_metrics, worker_metrics
+from nuntwist.protocol.calls.results import WorkerView
 from nuntwist.server.workers.channel import Channel
 from nuntwist.server.workers.watchdog import TICK_SECONDS, Watchdog
 

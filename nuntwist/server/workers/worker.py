@@ -15,9 +15,10 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger, globalLogBeginner
 from twisted.python.failure import Failure
 
-from nuntwist.engine.replica_set import Obstacle
+from nuntwist.base.log_entry import tune_heap
+from nuntwist.commit.replica_set import Obstacle
 from nuntwist.errors import StartError, outcome_unknown
-from nuntwist.logs import LineWriter, make_observer, renderer, write_unbuffered
+from nuntwist.server.logger import LineWriter, make_observer, renderer, write_unbuffered
 from nuntwist.server.replicas import World
 from nuntwist.server.service import NodeService, exit_with_failure
 from nuntwist.server.workers.channel import Channel
@@ -26,7 +27,6 @@ from nuntwist.server.workers.relay import relay_operations
 from nuntwist.server.workers.same_history import SameHistory
 from nuntwist.server.workers.supervisor import CHANNEL, Plan
 from nuntwist.server.workers.watchdog import Watchdog
-from nuntwist.values import tune_heap
 
 SILENT_SECONDS: Final = 3.0
 """After this time without a check, the main process counts as paused or hung. A write that waits

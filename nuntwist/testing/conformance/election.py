@@ -14,10 +14,10 @@ import pytest
 from twisted.internet.defer import Deferred
 from zope.interface.verify import verifyObject
 
-from nuntwist.cluster.peers import SetOptions
+from nuntwist.base.log_entry import NO_EPOCH, Epoch, Position
+from nuntwist.cluster.peers.table import SetOptions
 from nuntwist.interfaces import IElection, IElectionKind
 from nuntwist.testing import HeapClock
-from nuntwist.values import NO_EPOCH, Epoch, Position
 
 
 def at(index: int) -> Position:

@@ -7,9 +7,7 @@ from collections.abc import Sequence
 import pytest
 from zope.interface.verify import verifyObject
 
-from nuntwist.errors import StorageUnavailable
-from nuntwist.interfaces import IOplog
-from nuntwist.values import (
+from nuntwist.base.log_entry import (
     CREATE_DATABASE,
     DROP_DATABASE,
     INDEX,
@@ -21,6 +19,8 @@ from nuntwist.values import (
     Op,
     Position,
 )
+from nuntwist.errors import StorageUnavailable
+from nuntwist.interfaces import IOplog
 
 EPOCH = Epoch(3, 0xABCDEF)
 LATER = Epoch(4, 0x123456)

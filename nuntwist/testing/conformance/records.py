@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 from twisted.internet.defer import Deferred
 
+from nuntwist.base.log_entry import NO_EPOCH, Epoch, Position
 from nuntwist.errors import StorageUnavailable
-from nuntwist.files import MemoryFiles
 from nuntwist.interfaces import IOplog, Received
-from nuntwist.oplog.record import encode, split
-from nuntwist.oplog.segment import SEGMENT_HEAD
+from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.oplog.record import encode, split
+from nuntwist.storage.oplog.segment import SEGMENT_HEAD
 from nuntwist.testing.conformance.oplog import EPOCH, LATER, OplogConformance, all_of, run
-from nuntwist.values import NO_EPOCH, Epoch, Position
 
 OTHER_NODE = 0x77
 

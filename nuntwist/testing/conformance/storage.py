@@ -9,8 +9,8 @@ import pytest
 from twisted.internet.defer import Deferred
 from zope.interface.verify import verifyObject
 
+from nuntwist.base.log_entry import SET, Epoch, Op
 from nuntwist.interfaces import ISnapshotWriter, IStorage, SnapshotHeader
-from nuntwist.values import SET, Epoch, Op
 
 Found = dict[int, tuple[SnapshotHeader, list[Op]]]
 

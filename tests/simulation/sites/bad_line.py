@@ -16,7 +16,7 @@ from unittest.mock import patch
 
 from nuntwist.client.requests import Kind, Request
 from nuntwist.client.values import encode
-from nuntwist.links import exchange, rounds
+from nuntwist.links import exchange, sync
 from tests.simulation.acknowledged_writes import Violation
 from tests.simulation.clients.host import Host
 from tests.simulation.sites.site import Site, database_of
@@ -64,7 +64,7 @@ class BadLine:
         self._write_backlog()
         with ExitStack() as stack:
             stack.enter_context(patch.multiple(exchange, PIECE_BYTES=1_000, WINDOW=16))
-            stack.enter_context(patch.multiple(rounds, PAGE_ROWS=100, PAGE_BYTES=2_000))
+            stack.enter_context(patch.multiple(sync, PAGE_ROWS=100, PAGE_BYTES=2_000))
             network.rates.update(dict.fromkeys(self._line, RATE))
             network.restore_ways(self._line)
             self._keep_breaking()

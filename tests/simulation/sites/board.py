@@ -12,14 +12,14 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
-from nuntwist.access.rules_file import stored_form, text_of
-from nuntwist.calls import requests
+from nuntwist.access.rules.parser import stored_form, text_of
+from nuntwist.base.log_entry import Epoch
 from nuntwist.client.requests import Kind, Request
 from nuntwist.client.values import encode
 from nuntwist.database.database import RULES_KEY, Database
 from nuntwist.links.entries import Entry
 from nuntwist.links.site import record_of
-from nuntwist.values import Epoch
+from nuntwist.protocol.calls import requests
 from tests.simulation.acknowledged_writes import Violation
 from tests.simulation.clients.host import Host
 from tests.simulation.node import SimulatedNode

@@ -11,12 +11,12 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Literal
 
-from nuntwist.calls import requests
-from nuntwist.calls.results import Written
+from nuntwist.base.log_entry import EXPIRED, VALUE, Epoch
 from nuntwist.database.database import Database
 from nuntwist.links.entries import ranked
 from nuntwist.links.site import record_of
-from nuntwist.values import EXPIRED, VALUE, Epoch
+from nuntwist.protocol.calls import requests
+from nuntwist.protocol.calls.results import Written
 from tests.simulation.acknowledged_writes import Violation
 from tests.simulation.node import SimulatedNode
 from tests.simulation.sites.pages import SET_UNIT

@@ -24,11 +24,11 @@ from twisted.logger import LogLevel, formatEvent, globalLogPublisher
 
 from nuntwist.config import NodeConfig
 from nuntwist.database.database import Database
-from nuntwist.engine.history import MOST_READ
-from nuntwist.links import dialer, exchange, rounds
+from nuntwist.links import dialer, exchange, sync
 from nuntwist.links.entries import next_deadline
 from nuntwist.links.site import record_of
 from nuntwist.testing import PASSWORD, USER, HeapClock
+from nuntwist.watches.resume import MOST_READ
 from tests.simulation.acknowledged_writes import Violation
 from tests.simulation.clients.client import DATABASE, OPERATOR, TOKEN, ask
 from tests.simulation.network import Network
@@ -141,10 +141,10 @@ class SitesRun:
             limits |= {"HEARTBEAT_SECONDS": 1.0, "SILENCE_SECONDS": 2.5}
             stack.enter_context(patch.object(dialer, "LONGEST_DELAY", 0.5))
         # The segments are so small that a snapshot lets most of the log go.
-        stack.enter_context(patch("nuntwist.oplog.log.SEGMENTS", 500))
+        stack.enter_context(patch("nuntwist.storage.oplog.log.SEGMENTS", 500))
         for name, value in limits.items():
             stack.enter_context(
-                patch.object(rounds if name == "PAGE_ROWS" else exchange, name, value)
+                patch.object(sync if name == "PAGE_ROWS" else exchange, name, value)
             )
         self._trace(f"limits {limits}")
 
@@ -218,7 +218,7 @@ class SitesRun:
         # A primary looks for old counters when it begins.
         faults = [*self._faults, *["crash"] * (4 if days else 0)]
         # In some runs a site gets a full round although it is hardly behind.
-        with patch.object(rounds, "MOST_READ", chance.choice((MOST_READ, MOST_READ, -100))):
+        with patch.object(sync, "MOST_READ", chance.choice((MOST_READ, MOST_READ, -100))):
             Faults(self._sites, self._edges, chance, self._trace, days).run(faults, seconds)
 
     def _change_rights(self, chance: random.Random) -> None:
@@ -228,7 +228,7 @@ class SitesRun:
         self._flush()
         rights.write_during(SECONDS, 30)
         faults = [*self._faults, "cut", "cut", "isolate"]
-        with patch.object(rounds, "MOST_READ", chance.choice((MOST_READ, -10_000))):
+        with patch.object(sync, "MOST_READ", chance.choice((MOST_READ, -10_000))):
             Faults(self._sites, self._edges, chance, self._trace, self._days[-1]).run(
                 faults, SECONDS
             )

@@ -12,10 +12,10 @@ from typing import Any, Final
 
 import pytest
 
+from nuntwist.base.log_entry import SET
 from nuntwist.links import counts
 from nuntwist.links import entries as rules
 from nuntwist.links.site import Site
-from nuntwist.values import SET
 from tests.simulation.run import prepare_campaign
 from tests.simulation.sites.run import sites_in_campaign
 

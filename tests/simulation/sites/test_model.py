@@ -24,8 +24,8 @@ from tests.simulation.sites.model import (
     shown,
     shown_deadline,
 )
-from tests.simulation.sites.model_rounds import OrderedRun, OrderedSite, Round, Without
 from tests.simulation.sites.model_run import ModelRun, main
+from tests.simulation.sites.model_sync import OrderedRun, OrderedSite, Round, Without
 
 pytestmark = pytest.mark.many_cases
 

@@ -1,7 +1,7 @@
 """Real sites agree under faults, and the simulation notices each rule that is taken out of them.
 
 The planted faults are those of :class:`tests.simulation.sites.model.Switch` and
-:class:`tests.simulation.sites.model_rounds.Without`. Most are found by a seed, and the others by a
+:class:`tests.simulation.sites.model_sync.Without`. Most are found by a seed, and the others by a
 scenario here or in ``tests/unit/links``.
 A change of the messages or their timing may need another seed, and
 ``python -m tests.simulation.sites.test_sites FAULT`` looks for one.
@@ -19,18 +19,18 @@ from typing import Any, Final
 import pytest
 from msgspec import structs
 
+from nuntwist.base.log_entry import INDEX, KEY, VALUE, Op
 from nuntwist.database.database import Database
 from nuntwist.database.link_state import IDS_PREFIX, OWN_PREFIX, SEEN_PREFIX, LinkState, Seen
 from nuntwist.database.ranges import END
 from nuntwist.links import entries as rules
 from nuntwist.links.entries import Entries, Entry, Kind
 from nuntwist.links.exchange import Exchange
+from nuntwist.links.interrupted_chunks import Transfers
 from nuntwist.links.messages import Bookmark, Cursor, Finish, Page, Position
 from nuntwist.links.passes import Passes
-from nuntwist.links.rounds import Round
 from nuntwist.links.site import Site, Sites
-from nuntwist.links.transfers import Transfers
-from nuntwist.values import INDEX, KEY, VALUE, Op
+from nuntwist.links.sync import Round
 from tests.simulation.__main__ import main
 from tests.simulation.run import prepare_campaign
 from tests.simulation.sites import rights

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from nuntwist.archives import sources
+from nuntwist.storage.backups import sources
 from nuntwist.testing import MemoryNode
 from tests.support.fake_node import FakeNunDB, Network, Run, behind, is_refused, run
 from tests.support.nundb_files import files

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from nuntwist.oplog.record import encode
-from nuntwist.oplog.segment import SEGMENT_HEAD
+from nuntwist.base.log_entry import SET, Epoch, Op
+from nuntwist.storage.oplog.record import encode
+from nuntwist.storage.oplog.segment import SEGMENT_HEAD
 from nuntwist.testing import EPOCH_2026, MemoryNode
-from nuntwist.values import SET, Epoch, Op
 from tests.support.fake_node import Network, Run, behind, run
 
 __all__ = ["run"]

@@ -9,15 +9,15 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from nuntwist.archives.sources import (
+from nuntwist.base.log_entry import KEY, VALUE, VERSION
+from nuntwist.errors import CorruptData
+from nuntwist.storage.backups.sources import (
     OLD,
     databases_in,
     entries_in,
     of_admin,
     strategy_in,
 )
-from nuntwist.errors import CorruptData
-from nuntwist.values import KEY, VALUE, VERSION
 from tests.support.nundb_files import files, key_record, value_record
 
 

@@ -13,14 +13,7 @@ from typing import NamedTuple
 
 import pytest
 
-from nuntwist.cli import main
-from nuntwist.cli.oplog import json_line, text_line
-from nuntwist.cluster.hard_state import Identity
-from nuntwist.files import DiskFiles
-from nuntwist.oplog.inspect import Logged
-from nuntwist.oplog.record import encode
-from nuntwist.oplog.segment import SEGMENT_HEAD, segment_name
-from nuntwist.values import (
+from nuntwist.base.log_entry import (
     CHECK_STATE,
     CREATE_DATABASE,
     DROP_DATABASE,
@@ -31,6 +24,13 @@ from nuntwist.values import (
     Epoch,
     Op,
 )
+from nuntwist.cli import main
+from nuntwist.cli.oplog import json_line, text_line
+from nuntwist.cluster.hard_state import Identity
+from nuntwist.storage.files import DiskFiles
+from nuntwist.storage.oplog.inspect import Logged
+from nuntwist.storage.oplog.record import encode
+from nuntwist.storage.oplog.segment import SEGMENT_HEAD, segment_name
 
 ONE, TWO, THREE = segment_name(1), segment_name(5), segment_name(6)
 EPOCH = Epoch(3, 0xABC)

@@ -12,9 +12,9 @@ import pytest
 from nuntwist.cli import main
 from nuntwist.cluster.hard_state import FILE_NAME, Identity
 from nuntwist.errors import StartError
-from nuntwist.files import MemoryFiles, Stopped
-from nuntwist.oplog.repair import Held, carry_out, plan
-from nuntwist.oplog.segment import BASE, segment_name
+from nuntwist.storage.files import MemoryFiles, Stopped
+from nuntwist.storage.oplog.repair import Held, carry_out, plan
+from nuntwist.storage.oplog.segment import BASE, segment_name
 from tests.support.memory_set import MemorySet
 from tests.support.restarts import LOG, killed, recover, snapshot, start, state, using
 

@@ -53,7 +53,7 @@ def net() -> Network:
 @pytest.fixture
 def objects(monkeypatch: pytest.MonkeyPatch) -> Objects:
     found = Objects()
-    monkeypatch.setattr("nuntwist.snapshots.storage.s3.connect", lambda *_: found)
+    monkeypatch.setattr("nuntwist.storage.snapshots.stores.s3.connect", lambda *_: found)
     return found
 
 
@@ -95,7 +95,8 @@ def test_what_names_no_object(run: Run, name: str) -> None:
 def test_who_asks_s3_and_where(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     asked: list[tuple[str, ...]] = []
     monkeypatch.setattr(
-        "nuntwist.snapshots.storage.s3.connect", lambda *access: asked.append(access) or Objects()
+        "nuntwist.storage.snapshots.stores.s3.connect",
+        lambda *access: asked.append(access) or Objects(),
     )
     run("restore", OBJECT, NUN_S3_API_URL="http://s3", NUN_S3_KEY_ID="id", NUN_S3_SECRET_KEY="key")
     run("restore", OBJECT)

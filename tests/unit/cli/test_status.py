@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from nuntwist.calls.results import WorkerView
 from nuntwist.cli.admin import members, without_writes
+from nuntwist.protocol.calls.results import WorkerView
 from tests.support.memory_set import MemorySet
 
 

@@ -12,12 +12,12 @@ from pathlib import Path
 
 import pytest
 
+from nuntwist.base.log_entry import REMOVE, SET, Epoch, Op
 from nuntwist.cli import main
 from nuntwist.cli.transfer import AT_ONCE
-from nuntwist.oplog.record import encode
-from nuntwist.oplog.segment import SEGMENT_HEAD
+from nuntwist.storage.oplog.record import encode
+from nuntwist.storage.oplog.segment import SEGMENT_HEAD
 from nuntwist.testing import MemoryNode
-from nuntwist.values import REMOVE, SET, Epoch, Op
 from tests.support.fake_node import Network, Run, behind, is_refused, run
 
 __all__ = ["run"]

@@ -10,10 +10,10 @@ from zlib import crc32
 
 import pytest
 
+from nuntwist.base.log_entry import NO_EPOCH, Epoch
 from nuntwist.cluster.hard_state import FILE_NAME, Identity
 from nuntwist.errors import StartError
-from nuntwist.files import MemoryFiles, Stopped
-from nuntwist.values import NO_EPOCH, Epoch
+from nuntwist.storage.files import MemoryFiles, Stopped
 from tests.support.cases import bits
 
 

@@ -12,7 +12,7 @@ from twisted.logger import capturedLogs, formatEvent
 from nuntwist.cli.admin import without_writes
 from nuntwist.cluster.shared_log import appender
 from nuntwist.cluster.shared_log.member import WRITE_SECONDS
-from nuntwist.engine.replica_set import Obstacle
+from nuntwist.commit.replica_set import Obstacle
 from nuntwist.errors import EngineUnavailable
 from nuntwist.interfaces import LARGEST_ENTRY
 from nuntwist.testing import PASSWORD, USER, MemoryNode

@@ -7,13 +7,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from nuntwist.base.log_entry import VALUE
 from nuntwist.database.database import SHARDS
 from nuntwist.database.view import View
 from nuntwist.errors import StorageUnavailable
-from nuntwist.oplog.record import split
 from nuntwist.server.replicas import replica_of
+from nuntwist.storage.oplog.record import split
 from nuntwist.testing import LineConnection, MemoryNode
-from nuntwist.values import VALUE
 from tests.support.restarts import state
 
 

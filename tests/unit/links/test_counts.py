@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from nuntwist.database.limits import Limits
+from nuntwist.base.limits import Limits
 from tests.support.board import BOARD_RULES
 from tests.support.sites import MemorySite, World
 

@@ -7,10 +7,9 @@ from typing import Any
 import pytest
 from msgspec import msgpack
 
-from nuntwist.database.limits import Limits
-from nuntwist.engine.history import BLOCK
+from nuntwist.base.limits import Limits
 from nuntwist.errors import CommandError
-from nuntwist.links import exchange, rounds
+from nuntwist.links import exchange, sync
 from nuntwist.links.entries import Entry, Kind
 from nuntwist.links.messages import (
     Finish,
@@ -26,6 +25,7 @@ from nuntwist.links.messages import (
 )
 from nuntwist.links.site import Site
 from nuntwist.testing import PageConnection
+from nuntwist.watches.resume import BLOCK
 from tests.support.sites import MemorySite, World
 
 OTHER = "0" * 16
@@ -288,7 +288,7 @@ def test_a_page_ends_before_it_has_too_many_notes() -> None:
     keys = [b"k%d" % number for number in range(110)]
     for index, key in enumerate(keys, 1):
         site.merge(Page(seen | {OTHER: index}), [Row(key, [Entry(OTHER, index, 1, b"v")])])
-    page = site.page(keys, {}, rounds.PAGE_BYTES)
+    page = site.page(keys, {}, sync.PAGE_BYTES)
     assert decode(msgpack.encode(page), Page) == page
 
 

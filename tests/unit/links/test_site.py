@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from nuntwist.database.limits import Limits, Quota
-from nuntwist.files import MemoryFiles
-from nuntwist.links import rounds
+from nuntwist.base.limits import Limits, Quota
+from nuntwist.links import sync
 from nuntwist.links.site import HORIZON_SECONDS
 from nuntwist.server.node import Node
+from nuntwist.storage.files import MemoryFiles
 from tests.support.backups import backup, restore
 from tests.support.plugins import Validator
 from tests.support.restarts import killed
@@ -119,7 +119,7 @@ def test_increments_add_up_in_both_dialects() -> None:
 
 
 def test_plain_writes_and_removed_keys_leave_no_records(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(rounds, "PAGE_ROWS", 2)
+    monkeypatch.setattr(sync, "PAGE_ROWS", 2)
     world, main, ship = pair()
     main.do(*(f"set k{number} v" for number in range(7)))
     world.run()

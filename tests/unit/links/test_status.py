@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from twisted.logger import LogLevel, capturedLogs, formatEvent
 
-from nuntwist.counters import Counters
+from nuntwist.base.metrics import Counters
 from nuntwist.links.status import TIME_BYTES, LinkStatus
 from tests.support.backups import backup, restore
 from tests.support.sites import MemorySite, World

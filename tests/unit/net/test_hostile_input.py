@@ -10,8 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.logger import LogEvent, LogLevel, globalLogPublisher
 
-from nuntwist.database.limits import Limits
-from nuntwist.dialects.classic.commands import BY_WORD
+from nuntwist.base.limits import Limits
+from nuntwist.protocol.classic.commands import BY_WORD
 from nuntwist.testing import Connection, FrameConnection, LineConnection, MemoryNode, client_frame
 from tests.support.cases import CAMPAIGN
 

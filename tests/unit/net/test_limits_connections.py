@@ -10,7 +10,7 @@ from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.task import Clock
 from twisted.logger import LogEvent, globalLogPublisher
 
-from nuntwist.counters import Counters
+from nuntwist.base.metrics import Counters
 from nuntwist.net.limits import LOG_SECONDS, ConnectionLimit, ConnectionPolicy, PolicySettings
 from nuntwist.net.listeners import SPARE, PortFactory
 from nuntwist.net.tcp import TcpFactory

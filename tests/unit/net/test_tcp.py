@@ -6,7 +6,7 @@ import pytest
 from twisted.internet.interfaces import IHalfCloseableProtocol
 from zope.interface.verify import verifyObject
 
-from nuntwist.database.limits import Limits
+from nuntwist.base.limits import Limits
 from nuntwist.testing import Connection, LineConnection, MemoryNode
 
 LIMIT = 1_000

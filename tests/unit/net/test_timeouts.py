@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterator
 import pytest
 from twisted.logger import LogEvent, globalLogPublisher
 
+from nuntwist.base.limits import Limits
 from nuntwist.config import make_config
-from nuntwist.database.limits import Limits
 from nuntwist.net.limits import PolicySettings
 from nuntwist.net.timeouts import set_socket_options
 from nuntwist.server.service import policy_settings

@@ -12,9 +12,9 @@ from twisted.internet.error import ConnectionLost
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
-from nuntwist.calls.call import Operation
 from nuntwist.net.limits import PolicySettings
 from nuntwist.net.timeouts import CLOSING_SECONDS, EXPIRED_AT_ONCE, Closing, Timeout
+from nuntwist.protocol.calls.call import Operation
 from nuntwist.testing import Connection, HeapClock, MemoryNode, MemoryTransport, client_frame
 
 

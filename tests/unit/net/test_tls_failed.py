@@ -15,7 +15,7 @@ from twisted.logger import LogEvent, formatEvent, globalLogPublisher
 from twisted.protocols.tls import TLSMemoryBIOFactory
 from twisted.python.failure import Failure
 
-from nuntwist.net.http.site import HttpResource, HttpSite
+from nuntwist.net.http.server import HttpResource, HttpSite
 from nuntwist.net.limits import LOG_SECONDS, ConnectionPolicy
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.tls import ReloadableContext, error_text

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nuntwist.database.limits import Limits
+from nuntwist.base.limits import Limits
 from nuntwist.net import websocket
 from nuntwist.testing import Connection, FrameConnection, MemoryNode, client_frame
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from twisted.internet.defer import fail
 
-from nuntwist.access.secrets import ScryptSecrets
+from nuntwist.access.tokens.secrets import ScryptSecrets
 from nuntwist.errors import CommandError
 from nuntwist.testing import PASSWORD, USER, MemoryNode
 from tests.support.json_node import kind, node

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nuntwist.database.limits import Limits
+from nuntwist.base.limits import Limits
 from nuntwist.testing import MemoryNode, PageConnection
 from tests.support.forwarding_set import at, formed
 from tests.support.json_node import kind, node

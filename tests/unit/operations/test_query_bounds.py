@@ -6,8 +6,8 @@ import base64
 
 import pytest
 
-from nuntwist.database.limits import Limits
-from nuntwist.database.member_order import sort_key
+from nuntwist.base.limits import Limits
+from nuntwist.database.queries.field_order import sort_key
 from tests.support.deployments import Deployment
 from tests.support.deployments import deployment as deployment
 from tests.support.json_node import kind

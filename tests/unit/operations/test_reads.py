@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from nuntwist.database.limits import Limits
+from nuntwist.base.limits import Limits
 from nuntwist.testing import EPOCH_2026, PASSWORD, USER, MemoryNode
 from tests.support.forwarding_set import at, formed
 from tests.support.memory_set import MemorySet

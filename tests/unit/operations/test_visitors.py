@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from nuntwist.database.limits import Limits
+from nuntwist.base.limits import Limits
 from nuntwist.testing import PASSWORD, USER, MemoryNode, PageConnection, client_frame
 from tests.support.json_node import kind
 from tests.support.rules import BOARDS, QA, Site, refused, token_of

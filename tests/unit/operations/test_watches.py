@@ -10,11 +10,11 @@ import jwt
 import pytest
 from twisted.logger import capturedLogs
 
-from nuntwist.database.limits import Limits
-from nuntwist.engine import catch_up, history
+from nuntwist.base.limits import Limits
 from nuntwist.errors import CorruptData
 from nuntwist.net.limits import PolicySettings
 from nuntwist.testing import EPOCH_2026, MemoryNode, PageConnection, client_frame
+from nuntwist.watches import catch_up, resume
 from tests.support.json_node import kind
 from tests.support.json_node import node as node  # a fixture
 
@@ -154,7 +154,7 @@ def test_returning_clients_share_one_read_of_the_log(
 ) -> None:
     write(node, "set k1 old", "set k2 old", "set k3 old")
     position = node.page("board").call("watch", patterns=[])["position"]
-    write(node, "set k1 new", *["set other 1"] * 3 * history.BLOCK, "remove k2")
+    write(node, "set k1 new", *["set other 1"] * 3 * resume.BLOCK, "remove k2")
     for _ in range(2):
         page = node.page("board")
         assert page.call("watch", patterns=["k*"], since=position)["reset"] is False
@@ -165,8 +165,8 @@ def test_returning_clients_share_one_read_of_the_log(
 def test_only_the_oldest_blocks_of_the_log_are_dropped_for_room(
     node: MemoryNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(history, "BLOCK", 10)
-    monkeypatch.setattr(history, "KEPT_BYTES", 9_000)
+    monkeypatch.setattr(resume, "BLOCK", 10)
+    monkeypatch.setattr(resume, "KEPT_BYTES", 9_000)
     positions = []
     for _ in range(2):
         positions.append(node.page("board").call("watch", patterns=[])["position"])

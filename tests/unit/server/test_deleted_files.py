@@ -9,11 +9,11 @@ from twisted.internet.defer import maybeDeferred
 from twisted.logger import LogLevel, capturedLogs, formatEvent
 
 from nuntwist.cluster.hard_state import FILE_NAME, Identity
-from nuntwist.files import MemoryFiles
-from nuntwist.oplog.log import FileOplog
 from nuntwist.server.deleted_files import CHECK_SECONDS, SNAPSHOTS_EVERY, DeletedFiles
-from nuntwist.snapshots.schedule import Schedule
-from nuntwist.snapshots.storage.disk import DiskStorage
+from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.oplog.log import FileOplog
+from nuntwist.storage.snapshots.schedule import Schedule
+from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import MemoryNode
 from tests.support.restarts import snapshot, using
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from nuntwist.files import MemoryFiles
+from nuntwist.storage.files import MemoryFiles
 from nuntwist.testing import MemoryNode
 from tests.support.backups import restore
 from tests.support.restarts import start

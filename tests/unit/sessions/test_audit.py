@@ -13,8 +13,8 @@ import pytest
 from twisted.internet.task import Clock
 from twisted.logger import LogEvent, Logger, globalLogPublisher
 
-from nuntwist.dialects.classic.commands import BY_WORD, TABLE, Kind
-from nuntwist.logs import AUDIT_AGAIN_SECONDS, AuditFile
+from nuntwist.protocol.classic.commands import BY_WORD, TABLE, Kind
+from nuntwist.server.logger import AUDIT_AGAIN_SECONDS, AuditFile
 from nuntwist.sessions.audit import Audit, shown
 from nuntwist.testing import MemoryNode
 from tests.support.forwarding_set import answers, formed

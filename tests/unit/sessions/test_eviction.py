@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from nuntwist.database.limits import Limits
+from nuntwist.base.limits import Limits
 from nuntwist.net.limits import PolicySettings
 from nuntwist.sessions.eviction import ADMIN, TOKEN, VISITOR, Holder, victims
 from nuntwist.testing import Connection, MemoryNode, client_frame

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from nuntwist.dialects.classic.encoding import LINES
+from nuntwist.protocol.classic.encoding import LINES
 from nuntwist.sessions.lifecycle import Connections
 from nuntwist.sessions.session import GONE, SIGNED_OUT, Session
 from nuntwist.testing import MemoryNode

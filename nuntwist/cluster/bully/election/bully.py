@@ -36,6 +36,7 @@ import random
 from collections.abc import Callable, Collection
 from typing import Any, Final
 
+from nuntwist.base.log_entry import Position
 from nuntwist.cluster.bully.election.messages import (
     Alive,
     Heartbeat,
@@ -59,9 +60,8 @@ from nuntwist.cluster.bully.election.states import (
     State,
     StateChanged,
 )
-from nuntwist.cluster.peers import Timing
-from nuntwist.cluster.transport.frames import Message
-from nuntwist.values import Position
+from nuntwist.cluster.peers.frames import Message
+from nuntwist.cluster.peers.table import Timing
 
 LEAST_SENIOR: Final = -(1 << 62)
 """The seniority of a reluctant node."""

@@ -15,13 +15,13 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger, LogLevel
 from zope.interface import implementer
 
+from nuntwist.base.log_entry import Epoch
 from nuntwist.cluster.bully.election.bully import HANDLERS, Bully
 from nuntwist.cluster.bully.election.messages import Rank
 from nuntwist.cluster.bully.election.states import Effect, Persist, Send, State, StateChanged
 from nuntwist.cluster.bully.election.voter import Voter
 from nuntwist.errors import NO_PRIMARY, CommandError
 from nuntwist.interfaces import IElection, IElectionEvents, IElectionKind, find_plugin
-from nuntwist.values import Epoch
 
 _ROLES: Final = frozenset((State.PRIMARY, State.FOLLOWING))
 

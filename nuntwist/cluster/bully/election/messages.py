@@ -21,8 +21,8 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from nuntwist.cluster.transport.frames import Message
-from nuntwist.values import Position
+from nuntwist.base.log_entry import Position
+from nuntwist.cluster.peers.frames import Message
 
 
 class Rank(Struct, frozen=True, order=True, array_like=True):

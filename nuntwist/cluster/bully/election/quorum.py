@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Set
 from typing import Final
 
-from nuntwist.values import Position
+from nuntwist.base.log_entry import Position
 
 _NEVER: Final = float("-inf")
 

@@ -7,7 +7,7 @@ from enum import Enum
 from typing import Final
 
 from nuntwist.cluster.bully.election.messages import Rank
-from nuntwist.cluster.transport.frames import Message
+from nuntwist.cluster.peers.frames import Message
 
 
 class State(Enum):

@@ -10,10 +10,10 @@ from typing import Final
 
 from twisted.logger import Logger, LogLevel
 
+from nuntwist.base.log_entry import Epoch, Position
 from nuntwist.cluster.bully.membership.peers import BullyPeers
 from nuntwist.cluster.hard_state import Identity
 from nuntwist.interfaces import IElection, IElectionEvents, IOplog
-from nuntwist.values import Epoch, Position
 
 TRANSITIONS: Final = 100
 """How many lines ``debug elections`` shows."""

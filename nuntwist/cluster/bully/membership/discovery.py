@@ -28,7 +28,7 @@ from typing import Any, Final, Protocol
 
 from twisted.logger import Logger
 
-from nuntwist.addresses import in_short
+from nuntwist.base.addresses import in_short
 from nuntwist.cluster.bully.election.voter import Voter
 from nuntwist.cluster.bully.membership.members import (
     Hello,

@@ -22,9 +22,9 @@ from collections.abc import Callable
 
 from twisted.logger import Logger
 
+from nuntwist.base.log_entry import Position
 from nuntwist.cluster.hard_state import Identity
 from nuntwist.cluster.replica import Replica
-from nuntwist.values import Position
 
 
 class LogIntegrity:

@@ -19,7 +19,7 @@ from collections.abc import Callable, Container, Mapping
 from twisted.internet.defer import Deferred, fail
 from twisted.logger import Logger
 
-from nuntwist.addresses import in_short
+from nuntwist.base.addresses import in_short
 from nuntwist.cluster.bully.membership.members import MOST_MEMBERS, Membership
 from nuntwist.errors import NO_LONGER_PRIMARY, CommandError
 

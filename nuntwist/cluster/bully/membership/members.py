@@ -34,8 +34,8 @@ from typing import Annotated, Final
 
 from msgspec import Meta, MsgspecError, Struct, json
 
-from nuntwist.cluster.transport.frames import Message
-from nuntwist.values import Position
+from nuntwist.base.log_entry import Position
+from nuntwist.cluster.peers.frames import Message
 
 MOST_MEMBERS: Final = 32
 """How many members a set may have."""

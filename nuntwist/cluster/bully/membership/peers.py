@@ -8,7 +8,7 @@ from typing import Any
 
 from nuntwist.cluster.bully.membership.members import Hello, Membership
 from nuntwist.cluster.bully.replication.sender import Progress
-from nuntwist.cluster.peers import Peers, SetOptions
+from nuntwist.cluster.peers.table import Peers, SetOptions
 
 
 class BullyPeers(Peers):

@@ -14,8 +14,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from nuntwist.cluster.transport.frames import Message
-from nuntwist.values import Epoch, Position
+from nuntwist.base.log_entry import Epoch, Position
+from nuntwist.cluster.peers.frames import Message
 
 MOST_EPOCHS: Final = 64
 """How many epochs a ``LogSummary`` has at most. Each start and each election begins one. Where the

@@ -18,6 +18,7 @@ from functools import partial
 
 from twisted.logger import Logger
 
+from nuntwist.base.log_entry import Epoch, Position
 from nuntwist.cluster.bully.election.voter import Voter
 from nuntwist.cluster.bully.membership.member_changes import MemberChanges
 from nuntwist.cluster.bully.membership.members import Hello, LogRecovered, LogShortened
@@ -25,7 +26,6 @@ from nuntwist.cluster.bully.replication.messages import AppendReply, LogSummary
 from nuntwist.cluster.bully.replication.sender import LogSender, Progress
 from nuntwist.cluster.replica import Replica
 from nuntwist.errors import StorageUnavailable
-from nuntwist.values import Epoch, Position
 
 _log = Logger()
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from nuntwist.base.log_entry import INDEX
 from nuntwist.cluster.bully.replication.messages import (
     MOST_EPOCHS,
     Append,
@@ -20,8 +21,7 @@ from nuntwist.cluster.bully.replication.messages import (
     Truncate,
 )
 from nuntwist.cluster.replica import Replica
-from nuntwist.oplog.record import split
-from nuntwist.values import INDEX
+from nuntwist.storage.oplog.record import split
 
 
 class LogReceiver:

@@ -20,9 +20,9 @@ from nuntwist.cluster.bully.replication.receiver import LogReceiver
 from nuntwist.cluster.full_sync.install import Installer
 from nuntwist.cluster.full_sync.messages import SyncBegin, SyncData, SyncNeeded
 from nuntwist.cluster.full_sync.receiver import SyncReceiver
+from nuntwist.cluster.peers.frames import Message
 from nuntwist.cluster.replica import Replica
-from nuntwist.cluster.transport.frames import Message
-from nuntwist.engine.scheduler import Scheduler
+from nuntwist.commit.scheduler import Scheduler
 from nuntwist.errors import (
     CorruptData,
     NeedsFullSync,

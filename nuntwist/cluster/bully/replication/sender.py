@@ -24,10 +24,10 @@ from dataclasses import dataclass
 from io import BytesIO
 from typing import Final
 
+from nuntwist.base.log_entry import NO_EPOCH, Position
 from nuntwist.cluster.bully.replication.messages import Append, AppendReply, LogSummary, Truncate
 from nuntwist.interfaces import IOplog
-from nuntwist.oplog.record import records
-from nuntwist.values import NO_EPOCH, Position
+from nuntwist.storage.oplog.record import records
 
 WINDOW: Final = 4 << 20
 """Bytes of records in flight to one secondary, at most."""

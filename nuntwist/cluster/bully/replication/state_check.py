@@ -15,12 +15,12 @@ from collections.abc import Iterator
 
 from twisted.logger import Logger
 
+from nuntwist.base.log_entry import ADMIN_ID, CHECK_STATE
 from nuntwist.cluster.bully.membership.peers import BullyPeers
+from nuntwist.cluster.peers.frames import Message
 from nuntwist.cluster.replica import Replica
-from nuntwist.cluster.transport.frames import Message
+from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.view import checksum_steps
-from nuntwist.engine.scheduler import Scheduler
-from nuntwist.values import ADMIN_ID, CHECK_STATE
 
 _log = Logger()
 

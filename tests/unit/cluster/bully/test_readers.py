@@ -7,11 +7,11 @@ import random
 
 import pytest
 
+from nuntwist.base.log_entry import Epoch
 from nuntwist.cluster.hard_state import Identity
 from nuntwist.config import NodeConfig
 from nuntwist.errors import CommandError, ConfigError, StartError
-from nuntwist.files import MemoryFiles
-from nuntwist.values import Epoch
+from nuntwist.storage.files import MemoryFiles
 from tests.support.members import members_of
 from tests.support.memory_set import MemorySet
 

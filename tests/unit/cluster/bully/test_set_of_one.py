@@ -13,9 +13,9 @@ from twisted.logger import capturedLogs
 from nuntwist.cluster.hard_state import Identity
 from nuntwist.config import NodeConfig
 from nuntwist.errors import StartError
-from nuntwist.files import MemoryFiles
-from nuntwist.oplog.log import FileOplog
 from nuntwist.server.replicas import BullyReplicas, World
+from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.testing import MemoryNode
 from tests.simulation.node import SimulatedNode, address_of
 from tests.support.held_threads import Threads

@@ -9,8 +9,8 @@ import pytest
 from twisted.internet.protocol import Protocol
 from twisted.logger import LogEvent, formatEvent, globalLogPublisher
 
+from nuntwist.base.log_entry import STAMP
 from nuntwist.testing.clock import Process
-from nuntwist.values import STAMP
 from tests.simulation import node as simulated_node
 from tests.simulation.node import SimulatedNode, address_of
 from tests.support.cases import seeds

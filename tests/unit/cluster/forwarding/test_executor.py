@@ -12,21 +12,21 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from nuntwist.access.policy import Principal
-from nuntwist.archives.format import Reader
-from nuntwist.calls.requests import Numbering, Transaction, Write
-from nuntwist.calls.results import WriteResult, Written
+from nuntwist.base.log_entry import KEY
 from nuntwist.cluster.bully.election.kinds import FIXED
 from nuntwist.cluster.forwarding.executor import NOT_KNOWN
 from nuntwist.cluster.forwarding.forwarder import NOT_KEPT
 from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward, Outcome, RequestCipher
-from nuntwist.engine import retries
 from nuntwist.errors import NO_DATABASE, Error, ErrorKind
-from nuntwist.files import MemoryFiles
-from nuntwist.logs import AuditFile
+from nuntwist.pipeline import idempotency
+from nuntwist.protocol.calls.requests import Numbering, Transaction, Write
+from nuntwist.protocol.calls.results import WriteResult, Written
+from nuntwist.server.logger import AuditFile
 from nuntwist.sessions.audit import Audit
 from nuntwist.sessions.session import Session
+from nuntwist.storage.backups.format import Reader
+from nuntwist.storage.files import MemoryFiles
 from nuntwist.testing import MemoryNode
-from nuntwist.values import KEY
 from tests.support.forwarding_set import answers, at, encoded, executor_of, formed, forwarder
 from tests.support.held_threads import Threads
 from tests.support.memory_set import MemorySet, Pipe
@@ -59,7 +59,7 @@ class Primary:
         self.executor.run("x", Forward(0, 0, 0, 0, ()), lambda session, *_: opened.append(session))
         return opened[0]
 
-    def kept(self, session: int) -> retries.Kept | None:
+    def kept(self, session: int) -> idempotency.Kept | None:
         """What the table holds of a session."""
         node = self.node.node
         return node.pipeline.retries.find(node.catalogue.admin, session)
@@ -192,7 +192,7 @@ def test_the_primary_audits_what_only_an_admin_may_forward(
 
 
 def test_the_sessions_that_were_used_last_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(retries, "MOST", 3)
+    monkeypatch.setattr(idempotency, "MOST", 3)
     primary = Primary(MemoryFiles())
     primary.run(1, b"create-db d t")
     others = [primary.open() for _ in range(2)]
@@ -285,7 +285,7 @@ def test_an_answer_of_another_epoch_or_of_another_node_does_not_count(three: Mem
 
 
 def test_the_sessions_used_last_stay_after_a_restart(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(retries, "MOST", 20)
+    monkeypatch.setattr(idempotency, "MOST", 20)
     files = MemoryFiles()
     first = Primary(files)
     opened = [first.open() for _ in range(20)]

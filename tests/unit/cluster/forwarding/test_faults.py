@@ -7,8 +7,8 @@ import random
 
 import pytest
 
-from nuntwist.calls.requests import Concern
-from nuntwist.database.limits import Limits
+from nuntwist.base.limits import Limits
+from nuntwist.protocol.calls.requests import Concern
 from nuntwist.testing import LineConnection, client_frame
 from tests.support.cases import one_measured, sample, seeds
 from tests.support.forwarding_set import LateSet, at, formed, forwarder, rest, until_current

@@ -6,8 +6,8 @@ import random
 
 import pytest
 
-from nuntwist.access.login_throttle import LoginThrottle
-from nuntwist.database.limits import Limits
+from nuntwist.access.tokens.login_throttle import LoginThrottle
+from nuntwist.base.limits import Limits
 from nuntwist.testing import Connection, MemoryNode, client_frame
 from tests.support.cases import seeds
 from tests.support.forwarding_set import NO_DATABASE, answers, at, formed, forwarder, rest

@@ -9,7 +9,7 @@ from itertools import count
 
 import pytest
 
-from nuntwist.database.limits import Limits, Quota
+from nuntwist.base.limits import Limits, Quota
 from nuntwist.testing import PageConnection, client_frame
 from tests.support.forwarding_set import answers, at, formed, rest
 from tests.support.memory_set import MemorySet

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from nuntwist.archives.backup import Backup
+from nuntwist.base.log_entry import ADMIN_ID, REMOVE, SET, Op
 from nuntwist.cluster.full_sync.exchange import differ, is_same
 from nuntwist.cluster.full_sync.messages import SyncBegin
 from nuntwist.cluster.full_sync.state_file import StateLoader
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import Database
+from nuntwist.storage.backups.backup import Backup
 from nuntwist.testing import MemoryNode
-from nuntwist.values import ADMIN_ID, REMOVE, SET, Op
 from tests.support.full_sync_pair import swap_of
 
 

@@ -8,18 +8,18 @@ import errno
 import pytest
 from twisted.internet.defer import fail
 
+from nuntwist.base.log_entry import Epoch
 from nuntwist.cli.oplog import _repair
 from nuntwist.cluster.full_sync.receiver import RETRY_SECONDS as AGAIN
 from nuntwist.cluster.full_sync.state_file import NAME
 from nuntwist.errors import StartError, StorageUnavailable
-from nuntwist.files import Stopped
 from nuntwist.interfaces import IOplog
-from nuntwist.oplog.log import FileOplog
-from nuntwist.oplog.segment import SEGMENT_HEAD
-from nuntwist.snapshots.schedule import RETRY_SECONDS
-from nuntwist.snapshots.storage.manifest import manifest_name
+from nuntwist.storage.files import Stopped
+from nuntwist.storage.oplog.log import FileOplog
+from nuntwist.storage.oplog.segment import SEGMENT_HEAD
+from nuntwist.storage.snapshots.schedule import RETRY_SECONDS
+from nuntwist.storage.snapshots.stores.manifest import manifest_name
 from nuntwist.testing import LineConnection
-from nuntwist.values import Epoch
 from tests.support.full_sync_pair import FullSyncPair, own_writes, trim, whole
 from tests.support.held_threads import Threads
 

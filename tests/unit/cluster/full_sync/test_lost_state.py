@@ -10,8 +10,8 @@ from twisted.internet.defer import execute
 from nuntwist.cluster.full_sync.state_file import NAME
 from nuntwist.cluster.hard_state import Identity
 from nuntwist.config import NodeConfig
-from nuntwist.files import MemoryFiles
 from nuntwist.server.replicas import BullyReplicas, World
+from nuntwist.storage.files import MemoryFiles
 from nuntwist.testing import MemoryNode
 from tests.support.quiet_set import QuietSet
 

@@ -8,14 +8,14 @@ from collections.abc import Callable
 
 import pytest
 
-from nuntwist.archives.format import DatabaseHead, Head, Writer
+from nuntwist.base.log_entry import CREATE_DATABASE, Epoch, Position
 from nuntwist.cluster.full_sync.messages import SyncBegin, SyncData, SyncNeeded, SyncRequest
 from nuntwist.cluster.full_sync.receiver import RETRY_SECONDS
 from nuntwist.cluster.full_sync.sender import TIMEOUT
 from nuntwist.cluster.full_sync.state_file import NAME, StateLoader
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.errors import CorruptData
-from nuntwist.values import CREATE_DATABASE, Epoch, Position
+from nuntwist.storage.backups.format import DatabaseHead, Head, Writer
 from tests.support.cases import one_measured, sample, seeds
 from tests.support.full_sync_pair import NUMBER, FullSyncPair, own_writes, small_pieces, trim, whole
 

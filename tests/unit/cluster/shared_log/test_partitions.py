@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 from msgspec import Raw
 
-from nuntwist.addresses import worker_address
+from nuntwist.base.addresses import worker_address
 from nuntwist.client.connection import Settings
 from nuntwist.client.requests import Kind
 from nuntwist.client.requests import Request as Call
 from nuntwist.cluster.shared_log.member import WRITE_SECONDS
-from nuntwist.engine.journal import Currency
+from nuntwist.commit.journal import Currency
 from nuntwist.testing import PASSWORD, USER
 from nuntwist.testing.clock import Process
 from tests.simulation.clients.client import Request

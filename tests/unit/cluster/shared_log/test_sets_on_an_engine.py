@@ -6,13 +6,13 @@ from dataclasses import replace
 
 import pytest
 
+from nuntwist.base.log_entry import INDEX
 from nuntwist.cluster.shared_log import appender
 from nuntwist.cluster.shared_log.entries import PIECE, Entry, decode
 from nuntwist.cluster.shared_log.member import WRITE_SECONDS
 from nuntwist.errors import StartError
-from nuntwist.oplog.record import split
+from nuntwist.storage.oplog.record import split
 from nuntwist.testing import PASSWORD, USER
-from nuntwist.values import INDEX
 from tests.simulation.clients.client import Request
 from tests.simulation.node import address_of
 from tests.support.engine_set import EngineSet

@@ -10,15 +10,15 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from twisted.internet.defer import execute
 
-from nuntwist.counters import BOUNDS, EVENTS, Counters, Histogram
-from nuntwist.database.limits import Limits
-from nuntwist.files import MemoryFiles
+from nuntwist.base.limits import Limits
+from nuntwist.base.metrics import BOUNDS, EVENTS, Counters, Histogram
 from nuntwist.net.http.monitoring import (
     Monitoring,
     worker_metrics,
 )
 from nuntwist.net.websocket import WebSocketFactory
-from nuntwist.oplog.log import FileOplog
+from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.testing import MemoryNode
 from tests.simulation.node import SimulatedNode
 from tests.support.quiet_set import QuietSet

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 from twisted.internet.address import IPv4Address, IPv6Address, UNIXAddress
 
-from nuntwist.engine.replica_set import Obstacle
+from nuntwist.commit.replica_set import Obstacle
 from nuntwist.net.http.monitoring import ELSEWHERE
-from nuntwist.net.http.site import HttpSite
+from nuntwist.net.http.server import HttpSite
 from nuntwist.net.limits import PolicySettings
 from nuntwist.testing import Connection, MemoryNode
 from tests.support.full_sync_pair import small_pieces

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from msgspec import structs
 
-from nuntwist.dialects.jsonrpc.queries import QueryParams
+from nuntwist.protocol.jsonrpc.queries import QueryParams
 from nuntwist.testing import Connection, MemoryNode
 
 BEARER = b"Authorization: Bearer tok"

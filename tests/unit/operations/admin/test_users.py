@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nuntwist.access.permissions import Permissions, matches
-from nuntwist.database.limits import Limits
+from nuntwist.base.limits import Limits
 from nuntwist.testing import FrameConnection, LineConnection, MemoryNode, client_frame
 from tests.support.forwarding_set import answers, at, formed
 from tests.support.memory_set import MemorySet

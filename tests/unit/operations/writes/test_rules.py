@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from nuntwist.database.limits import Limits
+from nuntwist.base.limits import Limits
 from nuntwist.testing import EPOCH_2026, MemoryNode, client_frame
 from tests.support.json_node import kind
 from tests.support.memory_set import MemorySet

@@ -7,9 +7,9 @@ import json
 import pytest
 
 from nuntwist.access.policy import Action
-from nuntwist.calls.requests import Write
-from nuntwist.dialects.classic.commands import BY_WORD, write
 from nuntwist.operations.writes.write_kinds import KINDS, WriteKind, given_text
+from nuntwist.protocol.calls.requests import Write
+from nuntwist.protocol.classic.commands import BY_WORD, write
 from nuntwist.testing import Connection
 from tests.support.forwarding_set import answers, at, formed
 from tests.support.memory_set import MemorySet

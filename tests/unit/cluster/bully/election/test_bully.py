@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from nuntwist.base.log_entry import START, Epoch, Position
 from nuntwist.cluster.bully.election.bully import Bully
 from nuntwist.cluster.bully.election.messages import (
     Alive,
@@ -32,9 +33,8 @@ from nuntwist.cluster.bully.election.states import (
     State,
     StateChanged,
 )
-from nuntwist.cluster.peers import Timing
-from nuntwist.cluster.transport.frames import Message
-from nuntwist.values import START, Epoch, Position
+from nuntwist.cluster.peers.frames import Message
+from nuntwist.cluster.peers.table import Timing
 
 PAGE = Path(__file__).parents[5] / "docs" / "architecture.md"
 TIMING = Timing()

@@ -12,12 +12,12 @@ from twisted.internet.task import LoopingCall
 from zope.interface import implementer
 
 import twisted.plugins
+from nuntwist.base.log_entry import Epoch, Position
 from nuntwist.cluster.bully.election.kinds import BULLY, FIXED, BullyElection, find_election
 from nuntwist.config import make_config
 from nuntwist.errors import CommandError, ConfigError, StartError
 from nuntwist.interfaces import IElection, IElectionKind
 from nuntwist.testing.conformance.election import Room, Several
-from nuntwist.values import Epoch, Position
 from tests.support.cases import seeds
 from tests.support.memory_set import MemorySet
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from nuntwist.base.log_entry import Epoch, Position
 from nuntwist.cluster.bully.election.quorum import LogPositions, Tally
-from nuntwist.values import Epoch, Position
 
 
 def tally(agree: str, refuse: str) -> Tally:

@@ -8,10 +8,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from nuntwist.base.log_entry import Epoch, Position
 from nuntwist.cluster.bully.membership.log_integrity import LogIntegrity
 from nuntwist.cluster.hard_state import Identity
-from nuntwist.files import MemoryFiles
-from nuntwist.values import Epoch, Position
+from nuntwist.storage.files import MemoryFiles
 
 
 class Node:

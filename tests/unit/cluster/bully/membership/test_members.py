@@ -7,6 +7,7 @@ import json
 
 import pytest
 
+from nuntwist.base.log_entry import START
 from nuntwist.cluster.bully.membership.members import (
     MOST_MEMBERS,
     Hello,
@@ -14,7 +15,6 @@ from nuntwist.cluster.bully.membership.members import (
     decode_members,
     gives_way,
 )
-from nuntwist.values import START
 
 ONE = f"{1:016x}"
 SET = f"{7:016x}"

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import pytest
 
-from nuntwist.files import MemoryFiles
+from nuntwist.storage.files import MemoryFiles
 from tests.support.members import members_of
 from tests.support.memory_set import MemorySet
 from tests.support.restarts import state

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from nuntwist.calls.requests import Concern
 from nuntwist.cluster.read_index import ReadIndexReply, ReadIndexRequest
-from nuntwist.dialects.classic.messages import write_concern
 from nuntwist.errors import CommandError
 from nuntwist.operations.connection import parse_concern
+from nuntwist.protocol.calls.requests import Concern
+from nuntwist.protocol.classic.messages import write_concern
 from nuntwist.testing import LineConnection, MemoryNode
 from tests.support.memory_set import MemorySet
 

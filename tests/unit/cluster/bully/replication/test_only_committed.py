@@ -7,7 +7,7 @@ import random
 
 import pytest
 
-from nuntwist.calls.requests import Concern
+from nuntwist.protocol.calls.requests import Concern
 from nuntwist.testing import Connection, LineConnection
 from tests.support.cases import seeds
 from tests.support.convergence import assert_all_alike

@@ -10,6 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from nuntwist.base.log_entry import INDEX, NO_EPOCH, START, Epoch, Position
 from nuntwist.cluster.bully.replication.messages import (
     MOST_EPOCHS,
     Append,
@@ -21,10 +22,9 @@ from nuntwist.cluster.bully.replication.receiver import LogReceiver
 from nuntwist.cluster.bully.replication.sender import LogSender, common_index, last_index
 from nuntwist.errors import CorruptData
 from nuntwist.interfaces import Received
-from nuntwist.oplog.record import split
+from nuntwist.storage.oplog.record import split
 from nuntwist.testing import MemoryOplog
 from nuntwist.testing.conformance.oplog import all_of, op, run
-from nuntwist.values import INDEX, NO_EPOCH, START, Epoch, Position
 
 NUMBER = 9
 

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 from twisted.logger import LogLevel, capturedLogs, formatEvent
 
+from nuntwist.base.log_entry import KEY, VALUE, Op
 from nuntwist.database.database import MASK
 from nuntwist.database.view import checksum, checksum_steps
 from nuntwist.testing import LineConnection, MemoryNode
-from nuntwist.values import KEY, VALUE, Op
 from tests.support.backups import archive_of, backup, restore
 from tests.support.memory_set import MemorySet
 

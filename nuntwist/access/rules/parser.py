@@ -1,0 +1,343 @@
+"""Parses the text of rules, which is TOML. Each error names the table and the setting."""
+
+from __future__ import annotations
+
+import difflib
+import ipaddress
+import json
+import re
+import tomllib
+from collections.abc import Callable, Mapping
+from functools import partial
+from hashlib import sha256
+from itertools import combinations
+from typing import Any, Final, NoReturn, TypeVar
+from urllib.parse import urlsplit
+
+from twisted.logger import Logger
+
+from nuntwist.access.rules.definitions import (
+    ACTIONS,
+    DEFAULT_MAX_BYTES,
+    DEFAULT_RATE,
+    DEFAULT_UPLOAD,
+    Condition,
+    KeyRule,
+    Provider,
+    Rate,
+    Role,
+    Rules,
+    Term,
+)
+from nuntwist.access.rules.schemas import Schema, compile_schema
+from nuntwist.access.rules.templates import ME, KeyForm, Template
+from nuntwist.database.database import RULES_KEY, Database
+from nuntwist.errors import CommandError
+
+LONGEST_FILE: Final = 64 << 10
+"""Bytes of the text of rules."""
+MOST_TEMPLATES: Final = 200
+_PERIODS: Final = {"second": 1, "minute": 60, "hour": 3_600, "day": 86_400}
+_UNITS: Final = {"": 1, "B": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
+_SIZE: Final = re.compile(r"([1-9][0-9]{0,11}) ?(|B|KiB|MiB|GiB)")
+_NAME: Final = re.compile(r"[A-Za-z][\w-]{0,31}", re.ASCII)
+_NOT_IN_MEMBERS: Final = re.compile(r'["\\\x00-\x1f]')
+_WRITES: Final = ("create", "update", "delete")
+_Value = TypeVar("_Value")
+_log = Logger()
+
+
+def rules_of(database: Database) -> Rules | None:
+    """Return the rules of a database; None if it has none. They are parsed at their first use."""
+    stored = database.rules
+    if not isinstance(stored, bytes):
+        rules: Rules | None = stored
+        return rules
+    try:
+        rules = parse(json.loads(stored), is_stored=True)
+    except (CommandError, ValueError, AttributeError) as error:
+        # A later version may have stored them.
+        rules = Rules(b"unreadable")
+        _log.error(
+            "the rules of the database {name} cannot be read ({error}), so visitors may do nothing"
+            " and values are not checked: set them again",
+            name=database.name.decode(),
+            error=str(error),
+        )
+    for rule in rules.keys:
+        if rule.schema is not None and rule.schema.unbounded:
+            _log.error(
+                'visitors cannot write to "{template}" in the database {name}: its schema could'
+                " take too long to check, because {why}; simplify it, and set the rules again",
+                template=rule.template.text,
+                name=database.name.decode(),
+                why=rule.schema.unbounded,
+            )
+    database.rules = rules
+    return rules
+
+
+def text_of(database: Database) -> str | None:
+    """Return the text of a database's rules as it was set; None if it has none."""
+    stored = database.value(RULES_KEY)
+    return None if stored is None else str(json.loads(stored))
+
+
+def stored_form(text: str) -> bytes:
+    """Return what is stored for the text of rules: a JSON string, because a value is one line."""
+    return json.dumps(text).encode()
+
+
+def parse(text: str, is_stored: bool = False) -> Rules:
+    """Parse the text of rules.
+
+    :param is_stored: whether a database has them already. They may then have an unbounded schema,
+        which release 1.0.0 has accepted.
+    :raise CommandError: if it is wrong.
+    """
+    if len(text.encode()) > LONGEST_FILE:
+        raise CommandError(b"the rules may have %d bytes" % LONGEST_FILE)
+    try:
+        top = _Table("", tomllib.loads(text))
+    except (tomllib.TOMLDecodeError, RecursionError) as error:
+        raise CommandError(f"the rules are not TOML: {error}".encode()) from None
+    auth, keys = top.table("auth"), top.table("keys").tables(MOST_TEMPLATES)
+    top.finish()
+    anonymous, upload = auth.get("anonymous", _rate), auth.get("upload", _byte_rate)
+    providers = [_provider(*one) for one in auth.table("providers").tables(16).items()]
+    auth.finish()
+    if len({one.issuer for one in providers}) < len(providers):
+        auth.fail("providers", "two providers have the same issuer")
+    rules = [_key_rule(*one, is_stored) for one in keys.items()]
+    for one, other in combinations([rule.template for rule in rules], 2):
+        if one.overlaps(other):
+            keys[other.text].fail("", f'a key could match both this and "{one.text}"')
+    digest = sha256(text.encode()).hexdigest()[:16].encode()
+    return Rules(digest, rules, anonymous, upload or DEFAULT_UPLOAD, providers)
+
+
+class _Table:
+    """One table of the file, whose settings are read one by one.
+
+    :param place: its name as the file has it, without the brackets.
+    """
+
+    def __init__(self, place: str, settings: Mapping[str, Any]) -> None:
+        self._place, self._settings = place, settings
+        self._known: list[str] = []
+
+    def fail(self, setting: str, why: object) -> NoReturn:
+        """Refuse the file because of a setting of this table, or of the table itself."""
+        place = " ".join(filter(None, (self._place and f"[{self._place}]", setting)))
+        raise CommandError(f"{place}: {why}".encode())
+
+    def get(self, setting: str, read: Callable[[Any], _Value]) -> _Value | None:
+        """Read a setting by a function that raises ValueError; None if it is not there."""
+        self._known.append(setting)
+        try:
+            return read(self._settings[setting]) if setting in self._settings else None
+        except ValueError as error:
+            self.fail(setting, error)
+
+    def require(self, setting: str, read: Callable[[Any], _Value]) -> _Value:
+        """Read a setting that must be there."""
+        value = self.get(setting, read)
+        return self.fail(setting, "this setting is missing") if value is None else value
+
+    def table(self, name: str) -> _Table:
+        """Return a table inside this one; an empty one if it is not there."""
+        written = name if _NAME.fullmatch(name) else f'"{name}"'
+        place = ".".join(filter(None, (self._place, written)))
+        return _Table(place, self.get(name, partial(_typed, dict, "a table")) or {})
+
+    def tables(self, most: int) -> dict[str, _Table]:
+        """Return all settings as tables, by name."""
+        if len(self._settings) > most:
+            self.fail("", f"there may be {most} at most")
+        return {name: self.table(name) for name in self._settings}
+
+    def finish(self) -> None:
+        """Refuse the settings that were not read; a misspelt limit must not go unnoticed."""
+        for name in self._settings.keys() - self._known:
+            near = difflib.get_close_matches(name, self._known, 1)
+            hint = f"did you mean {near[0]}?" if near else f"there are {', '.join(self._known)}"
+            self.fail(name, f"there is no such setting; {hint}")
+
+
+def _typed(kind: type[_Value], what: str, value: object) -> _Value:
+    if not isinstance(value, kind) or value == "":
+        raise ValueError(f"this must be {what}")
+    return value
+
+
+_text: Final = partial(_typed, str, "a text")
+
+
+def _texts(value: object) -> list[str]:
+    """Read a text, or a list of texts."""
+    return [_text(one) for one in (value if isinstance(value, list) else [value])]
+
+
+def _size(value: object) -> int:
+    found = _SIZE.fullmatch(str(value))
+    if found is None:
+        raise ValueError('this must be a number of bytes, or a size such as "64KiB"')
+    return int(found[1]) * _UNITS[found[2]]
+
+
+def _rate(value: object, example: str = "5/minute") -> Rate:
+    amount, _, period = str(value).partition("/")
+    found = _SIZE.fullmatch(amount)
+    if found is None or period not in _PERIODS or (found[2] and example[1] == "/"):
+        raise ValueError(f'this must be a rate such as "{example}", per {", ".join(_PERIODS)}')
+    return Rate(_size(amount), _PERIODS[period], str(value))
+
+
+def _byte_rate(value: object) -> Rate:
+    return _rate(value, DEFAULT_UPLOAD.text)
+
+
+# -- providers -------------------------------------------------------------------------------------
+
+
+def is_safe_url(url: str) -> bool:
+    """Whether keys may be fetched from a URL: it is https, or http to this machine."""
+    try:
+        parts = urlsplit(url)
+        host, is_plain = (
+            parts.hostname or "",
+            url.isascii() and url.isprintable() and " " not in url,
+        )
+        if not (host and is_plain and parts.port != 0 and parts.username is None):
+            return False
+        if parts.scheme != "http":
+            return parts.scheme == "https"
+        return host == "localhost" or ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return False
+
+
+def _url(value: object) -> str:
+    if not is_safe_url(_text(value)):
+        raise ValueError("this must be a URL with https, or with http and a loopback address")
+    return str(value)
+
+
+def _provider(name: str, table: _Table) -> Provider:
+    if not _NAME.fullmatch(name) or name in ("anon", "signed"):
+        table.fail("", "the name of a provider is a short word, and neither anon nor signed")
+    issuer, audience = table.require("issuer", _url), table.require("audience", _text)
+    jwks_uri, roles = table.get("jwks_uri", _url), {}
+    for role, one in table.table("roles").tables(64).items():
+        if not _NAME.fullmatch(role):
+            one.fail("", "the name of a role is a short word")
+        roles[role] = Role(tuple(one.require("claim", _texts)), one.require("has", _claim_value))
+        one.finish()
+    table.finish()
+    return Provider(name, issuer, audience, jwks_uri, roles)
+
+
+def _claim_value(value: object) -> str | int | bool:
+    if not isinstance(value, str | int):
+        raise ValueError("this must be a text, a whole number, true or false")
+    return value
+
+
+# -- keys ------------------------------------------------------------------------------------------
+
+
+def _key_rule(text: str, table: _Table, is_stored: bool) -> KeyRule:
+    try:
+        template = Template(text)
+    except ValueError as error:
+        table.fail("", error)
+    owner = table.get("owner", _text)
+    given = {
+        action: table.get(action, partial(_conditions, template, action, bool(owner))) or ()
+        for action in (*ACTIONS, "write")
+    }
+    conditions = {one: given[one] + (given["write"] if one in _WRITES else ()) for one in ACTIONS}
+    conditions["read"] += conditions["list"]
+    rule = KeyRule(
+        template,
+        conditions,
+        schema=table.get("schema", partial(_schema, is_stored)),
+        owner=owner,
+        created=table.get("created", _text),
+        counts=table.get("counts", partial(_counts, template)) or {},
+        order_by=table.get("order_by", _members) or frozenset(),
+        rate=table.get("rate", _rate) or DEFAULT_RATE,
+        max_bytes=table.get("max_bytes", _size) or DEFAULT_MAX_BYTES,
+        ephemeral=table.get("ephemeral", partial(_typed, bool, "true or false")) or False,
+    )
+    table.finish()
+    if any(_NOT_IN_MEMBERS.search(one or "") for one in (rule.owner, rule.created)):
+        table.fail("", "owner and created have no quotes, backslashes or control characters")
+    if len(set(rule.members)) < len(rule.members):
+        table.fail("", "owner, created and counts must name different members")
+    return rule
+
+
+def _conditions(
+    template: Template, action: str, has_owner: bool, value: object
+) -> tuple[Condition, ...]:
+    conditions = []
+    for text in _texts(value):
+        words = " ".join(text.split())
+        terms = tuple(_term(one, template) for one in words.split(" and "))
+        if Term("owner") in terms and action not in ("update", "delete"):
+            raise ValueError("owner is a condition only for update and delete")
+        if Term("owner") in terms and not has_owner:
+            raise ValueError('the condition owner needs a setting such as owner = "author"')
+        conditions.append(Condition(words, terms))
+    return tuple(conditions)
+
+
+def _term(text: str, template: Template) -> Term:
+    match text.split(" "):
+        case ["anyone" | "signed-in" | "owner" as word]:
+            return _SIMPLE[word]
+        case ["role", name] if _NAME.fullmatch(name):
+            return Term("role", name.encode())
+        case ["exists", key]:
+            return Term("exists", KeyForm.parse(key, template))
+        case ["not", "exists", key]:
+            return Term("not exists", KeyForm.parse(key, template))
+        case [word] if word.startswith("{") and word.endswith("}"):
+            if word[1:-1] not in template.places:
+                raise ValueError(f"the template has no variable {word}")
+            return Term("variable", template.places[word[1:-1]])
+    raise ValueError(
+        f'"{text}" is none of anyone, signed-in, role NAME, {{variable}}, exists KEY,'
+        ' not exists KEY and owner; join terms with "and", and put alternatives into a list'
+    )
+
+
+_SIMPLE: Final = {one.kind: one for one in (Term("anyone"), Term("signed-in"), Term("owner"))}
+
+
+def _counts(template: Template, value: object) -> dict[str, KeyForm]:
+    counts = {}
+    for member, text in _typed(dict, 'a table such as { votes = "votes/{id}/*" }', value).items():
+        form = counts[member] = KeyForm.parse(_text(text), template)
+        places = {part for part in form.parts if isinstance(part, int)}
+        # Otherwise one counted key would change many keys, or none.
+        if form.parts[-1] != b"*" or ME in places or len(places) < len(template.places):
+            raise ValueError(
+                f'"{text}" must end in /*, and have just the variables of the template'
+            )
+    return counts
+
+
+def _members(value: object) -> frozenset[tuple[str, ...]]:
+    paths = frozenset(() if text == "." else tuple(text.split(".")) for text in _texts(value))
+    if not all(map(all, paths)):
+        raise ValueError('this must be a list of members, such as "votes" or "a.b", or "."')
+    return paths
+
+
+def _schema(is_stored: bool, value: object) -> Schema:
+    schema = compile_schema(_typed(dict, "a table with a JSON Schema", value))
+    if schema.unbounded and not is_stored:
+        raise ValueError(f"a value could take too long to check, because {schema.unbounded}")
+    return schema

@@ -1,0 +1,222 @@
+"""Makes a value what the rules ask for: it checks the schema, and writes the node's own members.
+
+This holds for all writers, also for the back end. Members stay JSON text, so numbers keep their
+digits.
+"""
+
+from __future__ import annotations
+
+import json as standard_json
+from typing import Any, Final
+
+from msgspec import Raw, json
+
+from nuntwist.access.rules.definitions import DEFAULT_MAX_BYTES, KeyRule
+from nuntwist.access.rules.visitor_policy import rule_error
+from nuntwist.base.log_entry import STAMP, VALUE, Op, stamp_milliseconds
+from nuntwist.database.database import Database
+from nuntwist.database.json_values import parsed, plain_member, without_strings
+from nuntwist.database.ranges import matched_by
+from nuntwist.errors import CommandError, Error, ErrorKind, shorten
+
+STEPS_PER_BYTE: Final = 4
+"""Steps that the values of a visitor's request may take, for each byte of ``max_bytes`` or of its
+default, whichever is more. :mod:`nuntwist.access.rules.schemas` says what a step is."""
+_DECODING_STEPS: Final = 2
+"""Steps to decode one item or field."""
+_MERGING_STEPS: Final = 64
+"""Steps to merge one object of a patch."""
+_MEMBER_BYTES: Final = 512
+"""Bytes that one of the node's members takes at most."""
+_SMALL: Final = 256
+"""Bytes that are decoded in no time, whatever they hold."""
+_LONGEST_REASON: Final = 200
+_AS_ZEROS: Final = bytes.maketrans(b"123456789", b"0" * 9)
+_members = json.Decoder(dict[str, Raw]).decode
+
+
+def _checked_form(text: bytes) -> Any:
+    """Decode a stored text for a schema, with whole numbers beyond 2^53 as doubles.
+
+    Clients read them as doubles, and the library would take long to compare them exactly.
+
+    :raise ValueError: if an object has a member twice. Both would be stored, and only one checked.
+    """
+    value = parsed(text)
+    if isinstance(value, str):
+        return value
+    # Most texts are just what the encoder makes of their value, and need no second look.
+    if b"0" * 16 not in text.translate(_AS_ZEROS) and json.encode(value) == text:
+        return value
+    return standard_json.loads(text, parse_int=_number, object_pairs_hook=_object)
+
+
+def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    members = dict(pairs)
+    if len(members) < len(pairs):
+        raise ValueError("an object has a member twice")
+    return members
+
+
+def _number(text: str) -> int | float:
+    number = int(text)
+    return number if abs(number) <= 2**53 else float(number)
+
+
+def failure_of(rule: KeyRule, text: bytes, action: str) -> Error | None:
+    """Check a stored text without the node's members; return the error if it is invalid."""
+    value, failure = None, None
+    try:
+        value = _checked_form(text)
+    except ValueError as error:
+        failure = "", str(error)
+    if failure is None and rule.members and action != "publish":
+        if isinstance(value, dict):
+            for name in rule.members:
+                value.pop(name, None)
+        else:
+            failure = "", 'it is not of type "object"'
+    if failure is None and rule.schema is not None:
+        failure = rule.schema.failure(value)
+    if failure is None:
+        return None
+    path, reason = (shorten(one.encode(), _LONGEST_REASON).decode() for one in failure)
+    why = f'the value breaks the rules for "{rule.template.text}"{path and " at "}{path}: {reason}'
+    return rule_error(rule, action, why, ErrorKind.INVALID, path=path, reason=reason)
+
+
+def check(rule: KeyRule, text: bytes, action: str, is_limited: bool) -> None:
+    """Check the stored text of a value or a message.
+
+    :param is_limited: whether it is a visitor's, so that ``max_bytes`` holds.
+    :raise CommandError: if it is too long or invalid.
+    """
+    if is_limited and len(text) > rule.max_bytes and _own_size(rule, text) > rule.max_bytes:
+        raise _too_long(rule, action)
+    if rule.members or rule.schema is not None:
+        error = failure_of(rule, text, action)
+        if error is not None:
+            raise CommandError(error)
+
+
+def _too_long(rule: KeyRule, action: str) -> CommandError:
+    why = f'the rules for "{rule.template.text}" allow {rule.max_bytes} bytes'
+    return CommandError(rule_error(rule, action, why, ErrorKind.TOO_LARGE))
+
+
+class Meter:
+    """Measures the values of one request of a visitor by their text, before any is decoded."""
+
+    def __init__(self) -> None:
+        self._steps = 0
+
+    def add(self, rule: KeyRule, sent: bytes, action: str, held: bytes | None = None) -> None:
+        """Measure a value, a message or a patch. :func:`check` decides the exact size later.
+
+        :param sent: its JSON text.
+        :param held: for a patch, the stored text that it is merged into.
+        :raise CommandError: if it cannot fit ``max_bytes``, or the request would take too long.
+        """
+        # A patch may also name each old field, in order to remove it.
+        room = rule.max_bytes + _MEMBER_BYTES * len(rule.members) + 2 * len(held or b"") + _SMALL
+        if len(sent) > room and _least_stored(sent) > room:
+            raise _too_long(rule, action)
+        for text in (sent, held):
+            if text and text[0] in b"[{":
+                structure = without_strings(text)
+                objects = structure.count(b"{")
+                parts = objects + structure.count(b"[") + structure.count(b",")
+                self._steps += _DECODING_STEPS * parts
+                self._steps += _MERGING_STEPS * objects if held is not None and text is sent else 0
+                self._steps += rule.schema.steps(parts, structure) if rule.schema else 0
+        if self._steps > STEPS_PER_BYTE * max(rule.max_bytes, DEFAULT_MAX_BYTES):
+            why = f'it would take too long to check this for "{rule.template.text}": send less'
+            raise CommandError(rule_error(rule, action, why, ErrorKind.TOO_LARGE))
+
+
+def _least_stored(sent: bytes) -> int:
+    """Return a lower bound for the bytes that are stored for a JSON text."""
+    if sent[:1] == b'"':
+        # An escape takes up to six bytes for one.
+        return max(len(sent) - 5 * sent.count(b"\\"), len(sent) // 6) - 2
+    return len(sent.translate(None, b" \t\r\n"))
+
+
+def _own_size(rule: KeyRule, text: bytes) -> int:
+    """Return the bytes of a value without the node's members, which an update sends back."""
+    # These members are short, so a much longer value need not be parsed.
+    if not rule.members or len(text) > rule.max_bytes + _MEMBER_BYTES * len(rule.members):
+        return len(text)
+    if not isinstance(parsed(text), dict):
+        return len(text)
+    return len(json.encode({k: v for k, v in _members(text).items() if k not in rule.members}))
+
+
+def with_members(
+    rule: KeyRule,
+    database: Database,
+    key: bytes,
+    text: bytes,
+    old: Op | None,
+    user: bytes | None,
+    now: float,
+    is_back_end: bool,
+) -> bytes:
+    """Return a value that has passed :func:`check`, with the members that the node writes.
+
+    :param old: the entry that it replaces; None if the key is created.
+    :param user: the visitor who writes; None if it is no visitor.
+    :param now: wall time in seconds since 1970.
+    :param is_back_end: whether it may name another owner, and was not checked as a visitor.
+    """
+    members: dict[str, Any] = _members(text)
+    before = b"" if old is None else old[VALUE] or b""
+    if rule.owner is not None:
+        owner = plain_member(before, rule.owner) if old else user and user.decode()
+        named = json.decode(members.get(rule.owner, b"null")) if is_back_end else None
+        members[rule.owner] = next((one for one in (named, owner) if isinstance(one, str)), None)
+    if rule.created is not None:
+        # A value from before the rules has only the time of its last write.
+        first = int(now * 1000) if old is None else stamp_milliseconds(old[STAMP])
+        kept = plain_member(before, rule.created)
+        members[rule.created] = kept if type(kept) is int else first
+    # A visitor may create a key only while its counts are zero, and its policy has checked that.
+    are_zero = old is None and not is_back_end
+    counts = dict.fromkeys(rule.counts, 0) if are_zero else _counts(rule, database, key)
+    return json.encode(members | counts)
+
+
+def recounted(rule: KeyRule, database: Database, key: bytes) -> bytes | None:
+    """Return the value of a key with its present counts; None if it has them, or is no object."""
+    text = database.value(key)
+    if text is None:
+        return None
+    counted = with_counts(rule, database, key, text)
+    return None if counted is text else counted
+
+
+def with_counts(rule: KeyRule, database: Database, key: bytes, text: bytes) -> bytes:
+    """Return a text with the present counts of a key. A text that has them, or is no object, is
+    returned itself."""
+    value = parsed(text)
+    if not isinstance(value, dict):
+        return text
+    counts = _counts(rule, database, key)
+    if all(type(value.get(name)) is int and value[name] == n for name, n in counts.items()):
+        return text
+    return json.encode({**_members(text), **counts})
+
+
+def without_counts(rule: KeyRule, text: bytes) -> bytes:
+    """Return a text without its counted fields."""
+    members = _members(text) if isinstance(parsed(text), dict) else {}
+    if members.keys().isdisjoint(rule.counts):
+        return text
+    return json.encode({name: one for name, one in members.items() if name not in rule.counts})
+
+
+def _counts(rule: KeyRule, database: Database, key: bytes) -> dict[str, int]:
+    segments, count = key.split(b"/"), database.order.count
+    return {
+        name: count(matched_by(form.fill(segments) or b"")) for name, form in rule.counts.items()
+    }

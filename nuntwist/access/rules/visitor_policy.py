@@ -1,0 +1,311 @@
+"""Decides what a visitor may do, by the rules of its database and the state as it is now.
+
+A pattern is allowed as a whole, or refused. So once a subscription is allowed, all visitors are
+shown the same keys: those that match a template. A delivery evaluates no condition.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from nuntwist.access.policy import Action, Policy, Principal
+from nuntwist.access.rules.definitions import ANONYMOUS, Condition, KeyRule, Rules, Term, ranges_of
+from nuntwist.access.rules.parser import rules_of
+from nuntwist.base.log_entry import INDEX
+from nuntwist.database.database import Database
+from nuntwist.database.json_values import plain_member
+from nuntwist.database.queries.query import Query
+from nuntwist.database.ranges import Ranges, intersection, matched_by
+from nuntwist.errors import SORTING, CommandError, Error, ErrorKind
+
+NO_RULES: Final = Rules(b"none")
+
+
+class Attempt(NamedTuple):
+    """What the rules need to know of a write.
+
+    :ivar removes: whether it removes the key.
+    :ivar reads: whether its value is computed from the old one.
+    :ivar only_creates: whether it has the condition that the key does not exist.
+    :ivar sets_lifetime: whether it has a TTL or is ephemeral.
+    :ivar keeps_lifetime: whether the lifetime that the key has would stay.
+    """
+
+    key: bytes
+    removes: bool = False
+    reads: bool = False
+    only_creates: bool = False
+    sets_lifetime: bool = False
+    keeps_lifetime: bool = False
+    is_ephemeral: bool = False
+
+
+def rule_error(
+    rule: KeyRule | None,
+    action: str,
+    why: str = "",
+    kind: ErrorKind = ErrorKind.FORBIDDEN,
+    **more: str | int,
+) -> Error:
+    """Make the error of the rules, with the template and the action in its details.
+
+    :param rule: None if no template matches.
+    :param why: the message; by default it says that the action is not allowed.
+    """
+    template = None if rule is None else rule.template.text
+    about = f'"{template}"' if template else "keys that match no template"
+    message = why or f"the rules do not allow {action} for {about}"
+    return Error(kind, message.encode(), details={"template": template, "action": action, **more})
+
+
+def refuse_unbounded(rule: KeyRule, action: str) -> None:
+    """Keep a visitor from writing to a template whose schema could stall the node.
+
+    :raise CommandError: if the rule has such a schema.
+    """
+    if rule.schema is not None and rule.schema.unbounded:
+        why = f'the schema for "{rule.template.text}" is too costly: see the log of the node'
+        raise CommandError(rule_error(rule, action, why))
+
+
+class VisitorPolicy(Policy):
+    """What one visitor may do. It allows nothing if the rules have changed since its login, because
+    its roles may be others then.
+
+    :ivar looked_up: if this is a set, it gets each key and pattern that a term looks for.
+    :ivar since: if this is a log index, a term holds only if it is known to have held since then.
+    """
+
+    __slots__ = ("database", "looked_up", "principal", "rules", "since", "text")
+    admin = False
+
+    def __init__(self, database: Database, principal: Principal) -> None:
+        rules = rules_of(database)
+        self.rules = rules if rules is not None and rules.digest == principal.rules else NO_RULES
+        self.database, self.principal = database, principal
+        self.text = b"rules " + self.rules.digest
+        self.looked_up: set[bytes] | None = None
+        self.since: int | None = None
+
+    # -- conditions ----------------------------------------------------------------------------
+
+    def allowing(
+        self, rule: KeyRule, action: str, segments: Sequence[bytes], is_new: bool = False
+    ) -> Condition | None:
+        """Return the first condition of an action that holds; None if there is none.
+
+        :param segments: those of a key; for a pattern only the closed ones.
+        :param is_new: whether the visitor is about to create the key, and so will own it.
+        :raise CommandError: if that cannot be decided yet, after a start.
+        """
+        for condition in rule.conditions[action]:
+            for term in condition.terms:
+                if term.kind != "anyone" and not self._holds(term, rule, segments, is_new):
+                    break
+            else:
+                return condition
+        return None
+
+    def _holds(self, term: Term, rule: KeyRule, segments: Sequence[bytes], is_new: bool) -> bool:
+        user, (kind, argument) = self.principal.user, term
+        if user is None:
+            return False
+        if kind == "variable":
+            return bool(argument < len(segments) and segments[argument] == user)
+        if self.since is not None:
+            # Nothing records when a user has signed in or got a role, or when a key was removed.
+            return kind == "exists" and self._has_existed(argument.fill(segments, user), self.since)
+        if kind == "signed-in":
+            return not user.startswith(ANONYMOUS)
+        if kind == "role":
+            return argument in self.principal.roles
+        if kind == "owner":
+            text = self.database.value(b"/".join(segments)) or b""
+            return is_new or plain_member(text, rule.owner or "") == user.decode()
+        wanted = argument.fill(segments, user)
+        return wanted is not None and self.exists(wanted) == (kind == "exists")
+
+    def exists(self, wanted: bytes) -> bool:
+        """Whether a key exists, or any key of a pattern.
+
+        :raise CommandError: if that cannot be decided yet, after a start.
+        """
+        # A variable may have brought a key of the server here.
+        if wanted.startswith(b"$"):
+            return False
+        if self.looked_up is not None:
+            self.looked_up.add(wanted)
+        if not wanted.endswith(b"*"):
+            return self.database.value(wanted) is not None
+        if not self.database.order.is_complete:
+            raise CommandError(SORTING)
+        return bool(self.database.order.scan(matched_by(wanted), 1))
+
+    def _has_existed(self, wanted: bytes | None, since: int) -> bool:
+        """Whether a key, or the first key of a pattern, exists and was last written by an index."""
+        if wanted is None or not self.exists(wanted):
+            return False
+        is_pattern = wanted.endswith(b"*")
+        key = self.database.order.scan(matched_by(wanted), 1)[0] if is_pattern else wanted
+        entry = self.database.find(key)
+        return entry is not None and entry[INDEX] <= since
+
+    def has_allowed(self, patterns: Sequence[bytes], since: int) -> bool:
+        """Whether the conditions are known to have allowed some patterns ever since a log index."""
+        self.since = since
+        try:
+            for pattern in patterns:
+                self.check(Action.LIST, pattern)
+        except CommandError:
+            return False
+        finally:
+            self.since = None
+        return True
+
+    # -- reads ---------------------------------------------------------------------------------
+
+    def allows(self, action: Action, key: bytes) -> bool:
+        rule = self.rules.of_key(key)
+        if rule is None or (action is not Action.READ and self.principal.user is None):
+            return False
+        segments = key.split(b"/")
+        if action in (Action.READ, Action.INCREMENT) and not self.allowing(rule, "read", segments):
+            return False
+        # This may not depend on whether the key exists; `check_write` decides the write itself.
+        needed = _ONE_OF.get(action, ())
+        return action is Action.READ or any(self.allowing(rule, one, segments) for one in needed)
+
+    def allows_any(self, *actions: Action) -> bool:
+        return self.principal.user is not None and any(one in _ONE_OF for one in actions)
+
+    def shows(self, key: bytes, is_named: bool = False) -> bool:
+        return self.rules.of_key(key) is not None
+
+    def ranges(self, action: Action, pattern: bytes) -> tuple[Ranges, bool]:
+        return (), True
+
+    def shown_ranges(self, pattern: bytes) -> tuple[Ranges, bool]:
+        reached, _ = self.rules.reached_by(pattern.removesuffix(b"*"))
+        return intersection(ranges_of(reached), matched_by(pattern)), False
+
+    def check(self, action: Action, key: bytes) -> None:
+        if action is Action.LIST and key.endswith(b"*"):
+            reached, closed = self.rules.reached_by(key[:-1])
+            if not reached:
+                raise CommandError(rule_error(None, "list"))
+            for rule in reached:
+                if not self.allowing(rule, "list", closed):
+                    raise CommandError(rule_error(rule, "list"))
+        elif not self.allows(Action.READ if action is Action.LIST else action, key):
+            is_read = action in (Action.READ, Action.LIST)
+            raise CommandError(rule_error(self.rules.of_key(key), "read" if is_read else "write"))
+
+    def check_query(self, query: Query) -> None:
+        """Check the parameters of a query whose pattern is allowed.
+
+        :raise CommandError: if visitors may not use them.
+        """
+        if not query.shallow and query.member is None:
+            return
+        reached, _ = self.rules.reached_by(query.prefix)
+        if query.shallow:
+            raise CommandError(rule_error(reached[0], "list", "visitors cannot use `shallow`"))
+        # So the rules bound the number of orders: one for each member and number of segments.
+        if query.pattern != b"*" and not query.pattern.endswith(b"/*"):
+            why = "with `order_by`, the pattern of a visitor ends in /*"
+            raise CommandError(rule_error(reached[0], "list", why))
+        for rule in reached:
+            if query.member not in rule.order_by:
+                why = f'the rules for "{rule.template.text}" do not list this `order_by`'
+                raise CommandError(rule_error(rule, "list", why))
+
+    # -- writes --------------------------------------------------------------------------------
+
+    def check_publish(self, key: bytes) -> None:
+        """Require the right to send a message to a key.
+
+        :raise CommandError: if it is not allowed.
+        """
+        rule = self._writable(key, "publish")
+        if not self.allowing(rule, "publish", key.split(b"/")):
+            raise CommandError(rule_error(rule, "publish"))
+
+    def check_write(self, attempt: Attempt) -> bool:
+        """Require the rights for a write.
+
+        :return: False if it is refused, but the visitor may not learn that yet, because it would
+            tell whether a key exists that the visitor may not read.
+        :raise CommandError: if it is refused otherwise.
+        """
+        key = attempt.key
+        rule, segments = self._writable(key, "write"), key.split(b"/")
+        error = self._write_refusal(rule, segments, attempt)
+        if error is not None and self.allowing(rule, "read", segments):
+            raise CommandError(error)
+        if error is not None and (attempt.removes or attempt.reads):
+            raise CommandError(rule_error(rule, "write"))
+        if error is not None and not self.allows(Action.WRITE, key):
+            raise CommandError(rule_error(rule, "write"))
+        if rule.ephemeral and not (attempt.is_ephemeral or attempt.removes):
+            # A merge or an update leaves a key ephemeral.
+            lifetime = self.database.lifetimes.of(self.database.find(key))
+            is_kept = attempt.keeps_lifetime and lifetime is not None and lifetime.owner
+            if not (is_kept and self.allowing(rule, "read", segments)):
+                why = f'the rules for "{rule.template.text}" allow only ephemeral keys'
+                raise CommandError(rule_error(rule, "write", why))
+        return error is None
+
+    def check_template(self, key: bytes, action: str) -> KeyRule:
+        """Return the rule of a key.
+
+        :raise CommandError: if the key matches no template.
+        """
+        rule = self.rules.of_key(key)
+        if rule is None:
+            raise CommandError(rule_error(None, action))
+        return rule
+
+    def _writable(self, key: bytes, action: str) -> KeyRule:
+        rule = self.check_template(key, action)
+        if self.principal.user is None:
+            raise CommandError(rule_error(rule, action, "only a user can write: sign in"))
+        refuse_unbounded(rule, action)
+        return rule
+
+    def _write_refusal(
+        self, rule: KeyRule, segments: list[bytes], attempt: Attempt
+    ) -> Error | None:
+        database, key = self.database, attempt.key
+        is_new = attempt.only_creates or database.value(key) is None
+        action = "delete" if attempt.removes else "create" if is_new else "update"
+        if not self.allowing(rule, action, segments):
+            return rule_error(rule, action)
+        # To remove a key only if it is missing changes nothing, and tells whether it exists.
+        reads = attempt.reads or (attempt.removes and attempt.only_creates)
+        if reads and not self.allowing(rule, "read", segments):
+            return rule_error(rule, "read")
+        if attempt.removes:
+            return None
+        ends_lifetime = not (is_new or attempt.keeps_lifetime) and key in database.lifetimes.by_key
+        changes_lifetime = attempt.sets_lifetime or ends_lifetime
+        if changes_lifetime and not self.allowing(rule, "delete", segments, is_new):
+            return rule_error(
+                rule, "delete", "to set or change a lifetime needs the right to delete"
+            )
+        if rule.counts and database.value(key) is None:
+            # Otherwise whoever creates a removed key again would inherit its votes.
+            for form in rule.counts.values():
+                if self.exists(form.fill(segments) or b""):
+                    return rule_error(
+                        rule, "create", "the keys that this key would count exist already"
+                    )
+        return None
+
+
+_ONE_OF: Final = {
+    Action.WRITE: ("create", "update"),
+    Action.INCREMENT: ("create", "update"),
+    Action.REMOVE: ("delete",),
+}
+"""For each right of a permission list, the actions of which one must be allowed."""

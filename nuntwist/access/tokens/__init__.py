@@ -1,0 +1,1 @@
+"""The tokens with which clients log in, and the throttle for failed logins."""

@@ -1,0 +1,335 @@
+"""Signed tokens: the keys that check them, and their claims.
+
+A signed token is a JSON Web Token (RFC 7519). The back end of an application makes it for one
+visitor, valid for some minutes. A database stores keys, not visitors. Its keys are a JWK set (RFC
+7517) as one line of JSON. The type of a key, never the token, decides how signatures are checked:
+
+=======  =======================================  =========
+``kty``  requirement                              signature
+=======  =======================================  =========
+`oct`    a secret of 32 bytes or more             HS256
+`RSA`    a public key of 2048 bits or more        RS256
+`EC`     a public key on the curve P-256          ES256
+=======  =======================================  =========
+
+A database can have several keys, so that they can be changed without a gap. A token that names a
+key (``kid``) is checked with the keys of that name; any other token with all keys of its algorithm.
+
+The claims of a token:
+
+- ``db``: the name of the database, or a list of names;
+- ``sub``: the name of the user. The user need not exist; the name is used in the audit log, and
+  its permissions apply if the token has none;
+- ``exp``: when it expires, in seconds since 1970; ``nbf``, optional: from when on it is valid;
+- ``permissions``, optional: a list as in ``set-permissions``, instead of that of the user;
+- ``roles``, optional: a list of the names of roles;
+- ``aud``, optional: must contain ``nuntwist``.
+
+In a database with rules, a token without ``permissions`` is that of a visitor. Its ``sub`` may then
+be any text, and its ``roles`` count. After the rules are removed, such a token is refused.
+
+Other claims are ignored. Signatures are checked by PyJWT.
+
+Keys that contain a secret are stored sealed. Unsealing takes as long as a login, in a thread. So
+``SigningKeys`` caches unsealed keys, and concurrent requests for the same keys share one unsealing.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import re
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+import jwt
+from cryptography.exceptions import UnsupportedAlgorithm
+from twisted.internet.defer import Deferred, succeed
+from twisted.logger import Logger
+
+from nuntwist.access.permissions import check_list
+from nuntwist.access.tokens.secrets import Results, ScryptSecrets
+from nuntwist.database.database import RESERVED_NAMES
+from nuntwist.errors import CommandError
+
+AUDIENCE: Final = "nuntwist"
+LONGEST_TOKEN: Final = 8 << 10
+"""Bytes of a token that is checked: as many as the headers of an HTTP request may have."""
+MOST_KEYS: Final = 16
+"""The number of keys that a database may have."""
+LONGEST_SECRET: Final = 4 << 10
+SHORTEST_SECRET: Final = 32
+"""A secret must have at least as many bytes as the hash of HS256 (RFC 7518, 3.2)."""
+SMALLEST_RSA: Final = 2048
+"""The smallest size of an RSA key, in bits (RFC 7518, 3.3)."""
+LEEWAY_SECONDS: Final = 5.0
+"""How far the clock of the token's issuer may be ahead of this one, for ``nbf``."""
+REMEMBERED: Final = 1_000
+"""How many databases have cached keys; the least recently used are dropped first."""
+_PLAIN: Final = b"{"
+_ALGORITHMS: Final = {"oct": "HS256", "RSA": "RS256", "EC": "ES256"}
+_NAME: Final = re.compile(r"[^\s;|,]{1,256}")
+_PRIVATE: Final = frozenset("dpq")
+_SIGNATURES: Final = jwt.PyJWS(algorithms=list(_ALGORITHMS.values()))
+# The parsers of PyJWT and JSON raise these for an invalid text.
+UNREADABLE: Final = (
+    *(jwt.PyJWTError, UnsupportedAlgorithm),
+    *(ValueError, TypeError, KeyError, RecursionError),
+)
+
+
+class Key(NamedTuple):
+    """One key.
+
+    :ivar name: its ``kid``; None if it has none.
+    :ivar material: the key as PyJWT takes it.
+    """
+
+    name: str | None
+    algorithm: str
+    material: Any
+
+
+class Keys(NamedTuple):
+    """The keys of a database.
+
+    :ivar text: the keys as one line of JSON, as they are stored.
+    :ivar secret: whether one of them can sign, so that they must be kept secret.
+    """
+
+    keys: tuple[Key, ...]
+    text: bytes
+    secret: bool
+
+    def names(self) -> list[str]:
+        """The algorithm of each key, and its name if it has one."""
+        return [" ".join(filter(None, (key.algorithm, key.name))) for key in self.keys]
+
+
+class Claims(NamedTuple):
+    """The claims of a valid token.
+
+    :ivar expires: seconds since 1970.
+    :ivar permissions: None if those of the user apply.
+    """
+
+    subject: bytes
+    expires: float
+    permissions: bytes | None
+    roles: tuple[str, ...] = ()
+
+
+def keys_from(text: bytes) -> Keys:
+    """Parse keys as an admin enters them: a JWK set, one JWK, or any other text as a secret.
+
+    :raise CommandError: if the text is none of these.
+    """
+    if text.startswith(b"-----"):
+        raise CommandError(b"a key in PEM has to be made a JWK: nun-db signing-keys does that")
+    if text.startswith(_PLAIN):
+        found = json_object(text)
+        listed = None if found is None else found.get("keys", [found])
+    else:
+        _refuse_size(text)
+        listed = [{"kty": "oct", "k": jwt.utils.base64url_encode(text).decode()}]
+    if not isinstance(listed, list) or not all(isinstance(one, dict) for one in listed):
+        raise CommandError(b"signing keys are a JWK set in JSON, or a secret")
+    # A set may also contain keys for encryption, which are ignored.
+    listed = [one for one in listed if one.get("use", "sig") == "sig"]
+    if not 0 < len(listed) <= MOST_KEYS:
+        raise CommandError(b"there have to be one to %d signing keys" % MOST_KEYS)
+    keys = tuple(map(_key_of, listed))
+    text = json.dumps({"keys": listed}, separators=(",", ":"), ensure_ascii=True).encode()
+    return Keys(keys, text, any(key.algorithm == "HS256" for key in keys))
+
+
+def _refuse_size(secret: bytes) -> None:
+    if not SHORTEST_SECRET <= len(secret) <= LONGEST_SECRET:
+        raise CommandError(
+            b"the secret of signed tokens has to have %d to %d bytes"
+            % (SHORTEST_SECRET, LONGEST_SECRET)
+        )
+
+
+def json_object(text: bytes) -> dict[str, Any] | None:
+    """Parse a JSON object; return None for any other text."""
+    with contextlib.suppress(*UNREADABLE):
+        if isinstance(found := json.loads(text), dict):
+            return found
+    return None
+
+
+def _key_of(jwk: Mapping[str, Any]) -> Key:
+    algorithm = _ALGORITHMS.get(str(jwk.get("kty")))
+    if algorithm is None:
+        raise CommandError(b"a signing key has to be of the kty oct, RSA or EC")
+    if jwk.get("alg", algorithm) != algorithm:
+        raise CommandError(f"a signing key of the kty {jwk['kty']} is for {algorithm}".encode())
+    if algorithm != "HS256" and _PRIVATE & jwk.keys():
+        raise CommandError(b"a signing key is a private key: give the public one, and keep that")
+    if algorithm == "ES256" and jwk.get("crv") != "P-256":
+        raise CommandError(b"an EC key has to be on the curve P-256")
+    name = jwk.get("kid")
+    if name is not None and not (isinstance(name, str) and _is_name(name)):
+        raise CommandError(b"the kid of a signing key is a word of 256 characters or less")
+    try:
+        found = jwt.PyJWK(dict(jwk), algorithm)
+        material = found.Algorithm.prepare_key(found.key)
+    except UNREADABLE:
+        raise CommandError(b"a signing key cannot be read") from None
+    if algorithm == "HS256":
+        _refuse_size(material)
+    if algorithm == "RS256" and not is_usable_rsa(material):
+        raise CommandError(b"an RSA key has to have %d bits or more" % SMALLEST_RSA)
+    return Key(name, algorithm, material)
+
+
+def is_usable_rsa(material: Any) -> bool:
+    """Whether an RSA key is large enough to be safe, and small enough to be fast."""
+    return bool(SMALLEST_RSA <= material.key_size <= 4 * SMALLEST_RSA)
+
+
+def _is_name(text: str) -> bool:
+    return bool(_NAME.fullmatch(text)) and text.isprintable()
+
+
+def check(
+    token: bytes, keys: Keys, database: bytes, now: float, has_visitors: bool = False
+) -> Claims | None:
+    """Check a token for a database.
+
+    :param now: seconds since 1970.
+    :param has_visitors: whether the database has rules.
+    :return: its claims; None if no key has signed it.
+    :raise CommandError: if the signature is right, but the token is not valid here or now.
+    """
+    payload = _signed(token, keys)
+    if payload is None:
+        return None
+    claims = json_object(payload)
+    if claims is None:
+        raise CommandError(b"the claims of the token are not JSON")
+    if AUDIENCE not in as_list(claims.get("aud", AUDIENCE)):
+        raise CommandError(b"the token is for another audience than " + AUDIENCE.encode())
+    if database.decode() not in as_list(claims.get("db")):
+        raise CommandError(b"the token is for another database")
+    expires = checked_expiry(claims, now)
+    permissions, subject = _permissions(claims), claims.get("sub")
+    if permissions is not None or not has_visitors:
+        return Claims(_subject(claims), expires, permissions)
+    if not isinstance(subject, str) or not subject.isprintable():
+        raise CommandError(b"sub of the token is no name of a user")
+    roles = [one for one in as_list(claims.get("roles")) if isinstance(one, str) and _is_name(one)]
+    return Claims(subject.encode(), expires, None, tuple(roles))
+
+
+def checked_expiry(claims: Mapping[str, Any], now: float) -> float:
+    """Return when a token expires. Both times are seconds since 1970.
+
+    :raise CommandError: if its ``exp`` or ``nbf`` says that it is not valid now.
+    """
+    expires = _time(claims, "exp")
+    if expires is None:
+        raise CommandError(b"the token has no exp")
+    if expires <= now:
+        raise CommandError(b"the token has expired")
+    if (_time(claims, "nbf") or 0.0) > now + LEEWAY_SECONDS:
+        raise CommandError(b"the token does not count yet")
+    return expires
+
+
+def _signed(token: bytes, keys: Keys) -> bytes | None:
+    """The payload of a token, if one of the keys has signed it."""
+    if len(token) > LONGEST_TOKEN:
+        return None
+    for key in keys.keys if len(keys.keys) == 1 else _chosen(token, keys.keys):
+        with contextlib.suppress(*UNREADABLE):
+            return bytes(_SIGNATURES.decode(token, key.material, algorithms=[key.algorithm]))
+    return None
+
+
+def _chosen(token: bytes, keys: Sequence[Key]) -> list[Key]:
+    """The keys that may have signed a token, by its header."""
+    try:
+        head = jwt.get_unverified_header(token)
+    except UNREADABLE:
+        return []
+    named = [key for key in keys if key.name is not None and key.name == head.get("kid")]
+    return [key for key in named or keys if key.algorithm == head.get("alg")]
+
+
+def as_list(claim: object) -> list[object]:
+    """Return the values of a claim that may be one value or a list."""
+    return claim if isinstance(claim, list) else [claim]
+
+
+def _time(claims: Mapping[str, Any], name: str) -> float | None:
+    value = claims.get(name)
+    if value is None:
+        return None
+    if type(value) in (int, float) and abs(value) <= 1e15:
+        return float(value)
+    raise CommandError(f"{name} of the token is no time in seconds".encode())
+
+
+def _subject(claims: Mapping[str, Any]) -> bytes:
+    subject = claims.get("sub")
+    if not isinstance(subject, str) or not _is_name(subject):
+        raise CommandError(b"sub of the token is no name of a user")
+    if subject.encode() in RESERVED_NAMES:
+        raise CommandError(b"no user can be called " + subject.encode())
+    return subject.encode()
+
+
+def _permissions(claims: Mapping[str, Any]) -> bytes | None:
+    listed = claims.get("permissions")
+    if listed is None:
+        return None
+    if not isinstance(listed, str) or not listed.isprintable():
+        raise CommandError(b"permissions of the token: invalid permission list")
+    try:
+        check_list(listed.encode())
+    except CommandError as error:
+        raise CommandError(b"permissions of the token: " + error.message) from None
+    return listed.encode()
+
+
+class SigningKeys:
+    """The keys of a node's databases.
+
+    :param secrets: seals and unseals.
+    """
+
+    _log = Logger()
+
+    def __init__(self, secrets: ScryptSecrets) -> None:
+        self._secrets = secrets
+        self._known = Results[Keys | None](REMEMBERED)
+
+    def to_keep(self, keys: Keys) -> Deferred[bytes]:
+        """Fires with the text under which a database stores its keys."""
+        return self._secrets.seal(keys.text) if keys.secret else succeed(keys.text)
+
+    def keys(self, kept: bytes, name: bytes) -> Deferred[Keys | None]:
+        """Fires with the keys of a stored text; with None if this node cannot unseal it.
+
+        :param name: the name of the database, for the log.
+        """
+        read: Any = succeed if kept.startswith(_PLAIN) else self._secrets.unseal
+        return self._known.get(kept, lambda: read(kept).addCallback(self._parse, kept, name))
+
+    def _parse(self, text: bytes | None, kept: bytes, name: bytes) -> Keys | None:
+        # A later version may have written them.
+        with contextlib.suppress(CommandError):
+            keys = keys_from(text or b"")
+            # Reject an unencrypted secret: set-signing-keys never stores one, and a backup would
+            # reveal it.
+            if not (keys.secret and kept.startswith(_PLAIN)):
+                return keys
+        self._log.error(
+            "the signing keys of the database {name} cannot be used, so its signed tokens are"
+            " refused: the credentials or NUN_CLUSTER_SECRET were others when they were set, or"
+            " they came in clear; set them again (set-signing-keys)",
+            name=name.decode(),
+        )
+        return None

@@ -1,0 +1,158 @@
+"""Delays logins from addresses that failed too often.
+
+Each address has a level, which rises by one with each failed login and falls by one every
+``FORGIVEN_SECONDS`` (a leaky bucket; Turner, 1986). Below the limit nothing is delayed. From there
+on the logins of that address are tried one after the other, with a pause that doubles with each
+failure. This includes correct ones, because whether they are correct is what an attacker wants to
+learn. A login that would wait longer than ``LONGEST_WAIT`` is refused like a wrong one.
+
+So an address gets a few attempts a minute over any number of connections, and occupies neither the
+hashing threads nor the reactor meanwhile.
+
+Many clients may share an address. A login that was correct before from the same address is not
+delayed. As that comparison is a guess, too, an address may be wrong ``GUESSES`` times, one of which
+is forgiven every ``GUESS_SECONDS``. After that all its logins are delayed.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import ipaddress
+import os
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final, TypeAlias
+
+from msgspec import msgpack
+
+from nuntwist.access.tokens.secrets import Recent
+from nuntwist.base.addresses import ip_address
+
+Login: TypeAlias = tuple[bytes, ...]
+"""The command of a login and its arguments."""
+FORGIVEN_SECONDS: Final = 6.0
+FIRST_PAUSE: Final = 0.5
+LONGEST_PAUSE: Final = 30.0
+LONGEST_WAIT: Final = 60.0
+REFUSAL_SECONDS: Final = 10.0
+"""How long a refused login waits for its answer. At that pace fifty connections with wrong tokens
+stay below the limit of guesses."""
+GUESSES: Final = 1_000
+GUESS_SECONDS: Final = 0.2
+REMEMBERED: Final = 20_000
+"""How many correct logins are remembered, and how many wrong ones; the oldest is dropped first."""
+ADDRESSES: Final = 10_000
+"""How many addresses are remembered; the one that failed longest ago is dropped first."""
+
+
+@dataclass(slots=True)
+class _Record:
+    """The failures and wrong guesses of one address that are not forgiven, as of ``now``.
+
+    :ivar free: when the next attempt may be made.
+    """
+
+    now: float
+    failures: float = 0.0
+    guesses: float = 0.0
+    free: float = 0.0
+
+
+class LoginThrottle:
+    """The failed logins of a node, by address.
+
+    :param limit: the number of failures after which the logins of an address are delayed; 0 for
+        never.
+    :param seconds: monotonic time, in seconds.
+    """
+
+    def __init__(self, limit: int, seconds: Callable[[], float]) -> None:
+        self._limit = limit
+        self._seconds = seconds
+        self._records = Recent[str, _Record](ADDRESSES)
+        self._key = os.urandom(32)
+        self._right = Recent[bytes, None](REMEMBERED)
+        self._wrong = Recent[bytes, None](REMEMBERED)
+
+    def passed(self, peer: str, login: Login = ()) -> None:
+        """Record a correct login, so that it is not delayed again from that address.
+
+        :param peer: as for :meth:`wait`.
+        :param login: the command and its arguments.
+        """
+        self._right[self._digest(peer, login)] = None
+
+    def forget(self, peer: str, login: Login) -> None:
+        """Forget that a login was correct before, because it is wrong now."""
+        self._right.pop(self._digest(peer, login), None)
+
+    def failures(self, peer: str) -> float:
+        """How many failures of an address are not forgiven."""
+        return self._record(peer).failures
+
+    def wait(self, peer: str, login: Login = (), longest: float = LONGEST_WAIT) -> float | None:
+        """How long to delay a login, in seconds; None if it is refused.
+
+        :param peer: as :attr:`nuntwist.sessions.session.Session.peer`.
+        :param login: the command and its arguments.
+        :param longest: seconds that the caller can wait.
+        """
+        record = self._record(peer)
+        over = record.failures - self._limit
+        if not self._limit or over < 0:
+            return 0.0
+        if record.guesses < GUESSES:
+            digest = self._digest(peer, login)
+            if digest in self._right:
+                return 0.0
+            # A client with an old token sends it repeatedly: that is one guess.
+            record.guesses += digest not in self._wrong
+            self._wrong[digest] = None
+        wait = max(0.0, record.free - record.now)
+        if wait > longest:
+            return None
+        # Set the pause before the outcome is known, because other logins arrive meanwhile.
+        record.free = record.now + wait + min(FIRST_PAUSE * 2.0 ** min(over, 60.0), LONGEST_PAUSE)
+        return wait
+
+    def may_now(self, peer: str) -> bool:
+        """Whether a login may be tried at once, for callers that cannot wait."""
+        return self.wait(peer, longest=0.0) is not None
+
+    def failed(self, peer: str) -> bool:
+        """Record a failed login.
+
+        :return: whether logins of the address are delayed from now on, and were not before.
+        """
+        if not self._limit:
+            return False
+        record = self._records[address_of(peer)] = self._record(peer)
+        record.failures += 1
+        record.guesses += 1
+        return self._limit <= record.failures < self._limit + 1
+
+    def _record(self, peer: str) -> _Record:
+        now = self._seconds()
+        record = self._records.get(address_of(peer)) or _Record(now, free=now)
+        passed, record.now = now - record.now, now
+        record.failures = max(0.0, record.failures - passed / FORGIVEN_SECONDS)
+        record.guesses = max(0.0, record.guesses - passed / GUESS_SECONDS)
+        return record
+
+    def _digest(self, peer: str, login: Login) -> bytes:
+        text = msgpack.encode((address_of(peer), *login))
+        return hashlib.blake2b(text, key=self._key, digest_size=16).digest()
+
+
+def address_of(peer: str) -> str:
+    """The address that failures are counted for: the host, or for IPv6 its /64 network, because a
+    customer usually has all of it."""
+    host = peer
+    if peer.startswith("["):
+        host = peer[1:].partition("]")[0]
+    elif peer.count(":") == 1:
+        host = peer.partition(":")[0]
+    address = ip_address(host) if ":" in host else None
+    if address is None or address.version == 4:
+        return str(address or host)
+    return str(ipaddress.IPv6Network((int(address) >> 64 << 64, 64)))

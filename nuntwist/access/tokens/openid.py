@@ -1,0 +1,315 @@
+"""Sign-in by OpenID providers: the cache of their keys, and the check of their tokens.
+
+The keys of a provider are fetched when its first token arrives. After that, a login waits only if
+its token names an unknown key. Old keys are refreshed in the background, and they stay in use for
+as long as the provider is down. Signatures are checked by PyJWT.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Final, NamedTuple
+
+import jwt
+from twisted.internet.defer import Deferred, fail, succeed
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from nuntwist.access.rules.definitions import Provider, Role
+from nuntwist.access.rules.parser import is_safe_url
+from nuntwist.access.tokens.jwt import (
+    LONGEST_TOKEN,
+    UNREADABLE,
+    Key,
+    as_list,
+    checked_expiry,
+    is_usable_rsa,
+    json_object,
+)
+from nuntwist.base.metrics import Counters
+from nuntwist.errors import CommandError, Error, ErrorKind
+
+Fetch = Callable[[str], Deferred[bytes]]
+"""Fires with the document at a URL, or fails, within a limited time. It can be cancelled."""
+
+REFRESH_SECONDS: Final = 600.0
+"""A login that uses keys of this age starts to fetch them again, but does not wait for that."""
+PAUSE_SECONDS: Final = 60.0
+"""The shortest time between two fetches, so that forged tokens cannot flood a provider."""
+FIRST_PAUSE_SECONDS: Final = 5.0
+"""The same for a provider that has never answered, because none of its users can log in."""
+MOST_WAITING: Final = 1_000
+"""How many logins may wait for the keys of one provider."""
+MOST_PROVIDERS: Final = 1_000
+"""How many providers have cached keys; the least recently used are dropped first."""
+MOST_KEYS: Final = 64
+"""How many keys of a provider are read."""
+NO_KEY: Final = Error(
+    ErrorKind.UNAVAILABLE,
+    b"the key of this token could not be fetched from its provider yet: try again soon",
+    retry=True,
+)
+_RSA: Final = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512")
+_BY_CURVE: Final = {
+    ("EC", "P-256"): "ES256",
+    ("EC", "P-384"): "ES384",
+    ("EC", "P-521"): "ES512",
+    ("OKP", "Ed25519"): "EdDSA",
+}
+_ALGORITHMS: Final = (*_RSA, *_BY_CURVE.values())
+_SIGNATURES: Final = jwt.PyJWS(algorithms=_ALGORITHMS)
+_log = Logger()
+
+
+class FetchError(Exception):
+    """A document could not be fetched or used. The message tells an operator why."""
+
+
+def no_network(url: str) -> Deferred[bytes]:
+    """Fail to fetch a URL, as a node does that lives in memory."""
+    return fail(FetchError("this node has no network"))
+
+
+def may_follow(source: str, target: str) -> bool:
+    """Whether a document or a redirect from one URL may lead to another.
+
+    A provider on https must not send the node to a plain port of the node's own machine.
+    """
+    is_downgrade = source.lower().startswith("https:") and not target.lower().startswith("https:")
+    return is_safe_url(target) and not is_downgrade
+
+
+class Token(NamedTuple):
+    """A token that names a provider as its issuer. Nothing in it is verified yet."""
+
+    text: bytes
+    provider: Provider
+    header: Mapping[str, Any]
+    claims: Mapping[str, Any]
+
+
+class SignedIn(NamedTuple):
+    """The user of a valid token.
+
+    :ivar subject: its ``sub``; empty if it has none.
+    :ivar expires: seconds since 1970.
+    """
+
+    subject: str
+    roles: list[str]
+    expires: float
+
+
+def token_of(text: bytes, providers: Sequence[Provider]) -> Token | None:
+    """Read a token without verifying it; return None unless its ``iss`` is one of the providers."""
+    if not providers or len(text) > LONGEST_TOKEN:
+        return None
+    try:
+        parts = _SIGNATURES.decode_complete(text, options={"verify_signature": False})
+    except UNREADABLE:
+        return None
+    claims = json_object(parts["payload"]) or {}
+    for provider in providers:
+        if claims.get("iss") == provider.issuer:
+            return Token(text, provider, parts["header"], claims)
+    return None
+
+
+def verify(token: Token, keys: Sequence[Key], now: float) -> SignedIn | None:
+    """Check the signature and the claims of a token.
+
+    :param keys: as :meth:`ProviderKeys.keys_for` gives them.
+    :param now: seconds since 1970.
+    :return: its user; None if none of the keys has signed it.
+    :raise CommandError: if the signature is right, but the token is not valid here or now.
+    """
+    if not any(_has_signed(key, token) for key in keys):
+        return None
+    claims, provider = token.claims, token.provider
+    if provider.audience not in as_list(claims.get("aud", claims.get("azp"))):
+        raise CommandError(b"the token is for another audience than " + provider.audience.encode())
+    subject = claims.get("sub")
+    roles = [name for name, role in provider.roles.items() if _has_role(claims, role)]
+    return SignedIn(subject if isinstance(subject, str) else "", roles, checked_expiry(claims, now))
+
+
+def _has_signed(key: Key, token: Token) -> bool:
+    try:
+        _SIGNATURES.decode(token.text, key.material, algorithms=[key.algorithm])
+    except UNREADABLE:
+        return False
+    return True
+
+
+def _has_role(claims: Mapping[str, Any], role: Role) -> bool:
+    found: object = claims
+    for name in role.claim:
+        found = found.get(name) if isinstance(found, dict) else None
+    # The types are compared because True equals 1 in Python.
+    return any(type(one) is type(role.has) and one == role.has for one in as_list(found))
+
+
+def _keys_of(jwk: object) -> list[Key]:
+    """Return a public key once for each algorithm that its type allows; nothing for other keys."""
+    if not isinstance(jwk, dict) or jwk.get("use", "sig") != "sig" or "d" in jwk:
+        return []
+    with contextlib.suppress(*UNREADABLE):
+        is_rsa = jwk["kty"] == "RSA"
+        allowed = _RSA if is_rsa else (_BY_CURVE[jwk["kty"], jwk["crv"]],)
+        material = jwt.PyJWK(jwk, allowed[0]).key
+        if not is_rsa or is_usable_rsa(material):
+            names = [one for one in allowed if jwk.get("alg", one) == one]
+            return [Key(jwk.get("kid"), one, material) for one in names]
+    return []
+
+
+@dataclass(eq=False)
+class _Cached:
+    """What a node knows of one provider.
+
+    :ivar keys: None until the provider has answered.
+    :ivar fetched_at: when the last fetch succeeded.
+    :ivar tried_at: when the last fetch ended.
+    """
+
+    keys: list[Key] | None = None
+    fetched_at: float = -math.inf
+    tried_at: float = -math.inf
+    is_failing: bool = False
+    is_fetching: bool = False
+    has_overflowed: bool = False
+    waiting: list[Deferred[None]] = field(default_factory=list)
+
+    def named_by(self, token: Token) -> list[Key]:
+        name = token.header.get("kid")
+        return [key for key in self.keys or () if name is None or key.name in (None, name)]
+
+
+class ProviderKeys:
+    """The keys of the providers of a node's databases.
+
+    :param seconds: monotonic time.
+    """
+
+    def __init__(self, fetch: Fetch, seconds: Callable[[], float], counters: Counters) -> None:
+        self._fetch, self._seconds, self._counters = fetch, seconds, counters
+        self._cache: dict[tuple[str, str | None], _Cached] = {}
+        self._fetches: set[Deferred[list[Key]]] = set()
+        self._is_stopped = False
+
+    def keys_for(self, token: Token) -> Deferred[list[Key]]:
+        """Find the keys that may have signed a token.
+
+        :return: fires with the keys, or with none if the provider has no such key. It fails with a
+            ``CommandError`` of the kind ``unavailable`` if that cannot be known now.
+        """
+        if token.header.get("alg") not in _ALGORITHMS:
+            return succeed([])
+        cached, now = self._cached(token.provider), self._seconds()
+        known = cached.named_by(token)
+        pause = FIRST_PAUSE_SECONDS if cached.keys is None else PAUSE_SECONDS
+        is_wanted = not known or now >= cached.fetched_at + REFRESH_SECONDS
+        is_allowed = now >= cached.tried_at + pause and not (cached.is_fetching or self._is_stopped)
+        if known:
+            if is_wanted and is_allowed:
+                self._start(token.provider, cached)
+            return succeed(known)
+        if not (is_allowed or cached.is_fetching) or self._is_full(token.provider, cached):
+            return fail(self._unchecked())
+
+        def look_again(_: None) -> list[Key]:
+            if cached.is_failing:
+                raise self._unchecked()
+            return cached.named_by(token)
+
+        turn: Deferred[None] = Deferred()
+        cached.waiting.append(turn)
+        if is_allowed:
+            self._start(token.provider, cached)
+        return turn.addCallback(look_again)
+
+    def stop(self) -> None:
+        """Cancel all fetches, which fails the logins that wait for them, and start no more."""
+        self._is_stopped = True
+        for fetch in tuple(self._fetches):
+            fetch.cancel()
+
+    def _cached(self, provider: Provider) -> _Cached:
+        # Another database may name the same issuer with other keys.
+        name = provider.issuer, provider.jwks_uri
+        cached = self._cache[name] = self._cache.pop(name, _Cached())
+        if len(self._cache) > MOST_PROVIDERS:
+            del self._cache[next(iter(self._cache))]
+        return cached
+
+    def _unchecked(self) -> CommandError:
+        self._counters.unchecked_logins += 1
+        return CommandError(NO_KEY)
+
+    def _is_full(self, provider: Provider, cached: _Cached) -> bool:
+        is_full = len(cached.waiting) >= MOST_WAITING
+        if is_full and not cached.has_overflowed:
+            cached.has_overflowed = True
+            _log.warn(
+                "logins are refused because {count} wait for the keys of {issuer}: pages try again"
+                " by themselves; if this lasts, check why the provider answers slowly",
+                count=MOST_WAITING,
+                issuer=provider.issuer,
+            )
+        return is_full
+
+    def _start(self, provider: Provider, cached: _Cached) -> None:
+        def finish(result: list[Key] | Failure) -> None:
+            self._fetches.discard(fetch)
+            cached.is_fetching, cached.tried_at = False, self._seconds()
+            if isinstance(result, Failure):
+                self._failed(provider, cached, result.getErrorMessage())
+            else:
+                # An empty set is an answer too: it withdraws the keys that were there.
+                cached.keys, cached.fetched_at = result, cached.tried_at
+                if result:
+                    cached.is_failing = False
+                else:
+                    self._failed(provider, cached, "it publishes no public key for signatures")
+            waiting, cached.waiting = cached.waiting, []
+            for turn in waiting:
+                turn.callback(None)
+
+        cached.is_fetching = True
+        fetch = Deferred.fromCoroutine(self._download(provider))
+        self._fetches.add(fetch)
+        fetch.addBoth(finish)
+
+    def _failed(self, provider: Provider, cached: _Cached, why: str) -> None:
+        was_failing, cached.is_failing = cached.is_failing, True
+        if self._is_stopped:
+            return
+        self._counters.provider_failures += 1
+        if not was_failing:
+            _log.warn(
+                "the keys of the provider {issuer} cannot be fetched ({why}), so only tokens of"
+                " cached keys are accepted: check issuer and jwks_uri in the rules, and that this"
+                " node can reach the provider",
+                issuer=provider.issuer,
+                why=why,
+            )
+
+    async def _download(self, provider: Provider) -> list[Key]:
+        url = provider.jwks_uri or await self._discover(provider.issuer)
+        listed = (json_object(await self._fetch(url)) or {}).get("keys")
+        if not isinstance(listed, list):
+            raise FetchError("its keys are not a JWK set")
+        return [key for jwk in listed[:MOST_KEYS] for key in _keys_of(jwk)]
+
+    async def _discover(self, issuer: str) -> str:
+        text = await self._fetch(issuer.removesuffix("/") + "/.well-known/openid-configuration")
+        document = json_object(text) or {}
+        named, url = document.get("issuer"), document.get("jwks_uri")
+        if named != issuer:
+            raise FetchError(f"its discovery document names the issuer {named!r:.200}")
+        if not isinstance(url, str) or not may_follow(issuer, url):
+            raise FetchError("its discovery document has no jwks_uri with https")
+        return url

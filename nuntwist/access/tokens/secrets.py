@@ -1,0 +1,291 @@
+"""Tokens and secrets: hashing, checking and encryption, outside of the reactor's thread.
+
+A *token* (of a database or a user) is only compared, so the node stores a hash of it. A *signing
+key* for JWT must be readable, so it is *sealed*: encrypted with AES-256-GCM (NIST SP 800-38D) and a
+key made from the secret of the node or its set. Both use scrypt (RFC 7914), which takes tens of
+milliseconds and 16 MiB on purpose, so that a copy of the stored strings is of little use. They are
+stored as ``$NAME$ln=14,r=8,p=1$SALT$RESULT`` (base64 without padding). Because each string includes
+its costs, they can be raised later.
+
+A check runs in a thread, and each wrong token costs a full one. So a client that sends wrong tokens
+could keep all threads busy: :class:`HashQueue` decides which check is next. A right pair of token
+and hash is remembered in memory as a keyed digest, so that a client that reconnects is checked in
+microseconds. Signed tokens (JWT) are checked in :mod:`nuntwist.access.tokens.jwt`.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import hmac
+import re
+from bisect import insort_left
+from collections import Counter, OrderedDict
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final, Generic, NamedTuple, TypeVar
+
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+from twisted.internet.defer import Deferred, fail, succeed
+from twisted.python.failure import Failure
+
+from nuntwist.errors import CommandError, Error, ErrorKind
+
+LENGTH: Final = 32
+"""Bytes of a result of scrypt."""
+SALT_BYTES, NONCE_BYTES = 16, 12
+HIGHEST_COST: Final = 15
+"""The highest ``ln`` of a stored string, which takes twice as long as today's. The string may come
+from an archive, whose author must not decide how much a login costs here.
+"""
+REMEMBERED = 20_000
+"""How many right pairs are remembered; the least recently used one is dropped first."""
+PER_ADDRESS: Final = 100
+"""How many checks of one address may wait. That is about three seconds of work, because the clients
+behind an address may all reconnect at the same time.
+"""
+TOTAL: Final = 1_000
+"""How many checks may wait in total."""
+TOO_MANY: Final = Error(
+    ErrorKind.RATE_LIMITED, b"too many logins are waiting: try again in a few seconds"
+)
+
+K = TypeVar("K")
+V = TypeVar("V")
+_HASH, _SEALED = b"scrypt", b"sealed"
+_TAG: Final = b"$sealed$"
+_COSTS: Final = re.compile(rb"ln=([0-9]{1,2}),r=8,p=1")
+
+
+# -- stored strings ----------------------------------------------------------------------------
+
+
+def derive(secret: bytes, salt: bytes, log_n: int) -> bytes:
+    """Derive a key from a secret; takes tens of milliseconds, and 2**log_n KiB."""
+    memory = (1 << log_n + 11) + (1 << 20)
+    return hashlib.scrypt(secret, salt=salt, n=1 << log_n, r=8, p=1, dklen=LENGTH, maxmem=memory)
+
+
+def _to_text(name: bytes, log_n: int, salt: bytes, result: bytes) -> bytes:
+    encoded = b"$".join(base64.b64encode(raw).rstrip(b"=") for raw in (salt, result))
+    return b"$%b$ln=%d,r=8,p=1$%b" % (name, log_n, encoded)
+
+
+def _parse(name: bytes, secret: bytes, text: bytes) -> tuple[bytes, bytes]:
+    """Parse a stored string, and derive the key that a secret gives with its salt and costs.
+
+    :return: that key, and the stored result.
+    :raise ValueError: if it has another name or format, or its cost is too high.
+    """
+    begin, found, costs, *encoded = text.split(b"$")
+    match = _COSTS.fullmatch(costs)
+    if begin or found != name or match is None:
+        raise ValueError("it is another string")
+    log_n = int(match[1])
+    if not 0 < log_n <= HIGHEST_COST:
+        raise ValueError("its cost is too high, or none")
+    salt, result = (
+        base64.b64decode(one + b"=" * (-len(one) % 4), validate=True) for one in encoded
+    )
+    return derive(secret, salt, log_n), result
+
+
+def hash_secret(secret: bytes, salt: bytes, log_n: int) -> bytes:
+    """Hash a secret; takes tens of milliseconds."""
+    return _to_text(_HASH, log_n, salt, derive(secret, salt, log_n))
+
+
+def check_secret(secret: bytes, stored: bytes) -> bool:
+    """Whether a stored string is the hash of a secret; False for any string that is no hash."""
+    try:
+        return hmac.compare_digest(*_parse(_HASH, secret, stored))
+    except ValueError:
+        return False
+
+
+def seal(text: bytes, secret: bytes, random: bytes, log_n: int) -> bytes:
+    """Encrypt a text; takes tens of milliseconds.
+
+    :param random: ``SALT_BYTES + NONCE_BYTES`` random bytes that are never used again.
+    """
+    salt, nonce = random[:SALT_BYTES], random[SALT_BYTES:]
+    sealed = nonce + AESGCM(derive(secret, salt, log_n)).encrypt(nonce, text, _TAG)
+    return _to_text(_SEALED, log_n, salt, sealed)
+
+
+def unseal(stored: bytes, secret: bytes) -> bytes | None:
+    """Decrypt a stored string; None if it is damaged, or was encrypted with another secret."""
+    try:
+        key, sealed = _parse(_SEALED, secret, stored)
+        return AESGCM(key).decrypt(sealed[:NONCE_BYTES], sealed[NONCE_BYTES:], _TAG)
+    except (ValueError, InvalidTag):
+        return None
+
+
+# -- checks ------------------------------------------------------------------------------------
+
+
+class Recent(OrderedDict[K, V]):
+    """A dictionary of limited size; the key that was set longest ago is dropped first."""
+
+    def __init__(self, size: int) -> None:
+        self._size = size
+
+    def __setitem__(self, key: K, value: V) -> None:
+        super().__setitem__(key, value)
+        self.move_to_end(key)
+        if len(self) > self._size:
+            self.popitem(last=False)
+
+
+class Results(Generic[V]):
+    """Remembers results of slow work, except False. Callers that ask at the same time share it."""
+
+    def __init__(self, size: int) -> None:
+        self._known = Recent[bytes, V](size)
+        self._waiting: dict[bytes, list[Deferred[V]]] = {}
+
+    def get(self, key: bytes, work: Callable[[], Deferred[V]]) -> Deferred[V]:
+        """Fires with the result for a key, or fails as the work does."""
+        if key in self._known:
+            self._known.move_to_end(key)
+            return succeed(self._known[key])
+        result: Deferred[V] = Deferred()
+        self._waiting.setdefault(key, []).append(result)
+        if len(self._waiting[key]) == 1:
+            work().addBoth(self._done, key)
+        return result
+
+    def _done(self, outcome: Any, key: bytes) -> None:
+        if outcome is not False and not isinstance(outcome, Failure):
+            self._known[key] = outcome
+        for result in self._waiting.pop(key):
+            # A Deferred that is fired with a Failure fails.
+            result.callback(outcome)
+
+
+class Check(NamedTuple):
+    """A waiting check.
+
+    :ivar rank: recent failures and waiting checks of its address.
+    :ivar work: starts the check in a thread.
+    :ivar done: fires with the result; fails with CommandError if the check is refused.
+    """
+
+    address: str
+    rank: float
+    work: Callable[[], Deferred[Any]]
+    done: Deferred[Any]
+
+
+class HashQueue:
+    """Shares the threads that check tokens between addresses.
+
+    The check with the lowest rank is next; among equals, the newest. So a first login waits for a
+    few checks only, however many others wait. If too many wait, the last one is refused.
+
+    :param threads: how many checks run at the same time.
+    """
+
+    def __init__(self, threads: int) -> None:
+        self._free = threads
+        self._waiting: list[Check] = []
+        self._counts: Counter[str] = Counter()
+
+    def add(
+        self, address: str, failures: float, work: Callable[[], Deferred[Any]]
+    ) -> Deferred[Any]:
+        """Add a check.
+
+        :param address: the address of the client.
+        :param failures: recent failed logins from that address.
+        :param work: starts the check in a thread.
+        :return: fires with its result; fails with CommandError if it is refused.
+        """
+        count = self._counts[address]
+        if count >= PER_ADDRESS:
+            return fail(CommandError(TOO_MANY))
+        check = Check(address, failures + count, work, Deferred())
+        insort_left(self._waiting, check, key=lambda one: one.rank)
+        self._counts[address] += 1
+        if len(self._waiting) > TOTAL:
+            self._take(-1).done.errback(CommandError(TOO_MANY))
+        self._start()
+        return check.done
+
+    def _take(self, at: int) -> Check:
+        check = self._waiting.pop(at)
+        self._counts[check.address] -= 1
+        if not self._counts[check.address]:
+            del self._counts[check.address]
+        return check
+
+    def _start(self) -> None:
+        while self._free and self._waiting:
+            check = self._take(0)
+            self._free -= 1
+            check.work().addBoth(self._end).chainDeferred(check.done)
+
+    def _end(self, result: Any) -> Any:
+        self._free += 1
+        self._start()
+        return result
+
+
+class ScryptSecrets:
+    """Hashes and checks the tokens of a node.
+
+    :param in_thread: runs a function in a thread, as ``deferToThreadPool(reactor, pool, ...)``; the
+        pool limits how many run at the same time.
+    :param random_bytes: ``os.urandom``, or a seeded function in tests.
+    :param log_n: the cost: 2 to this power blocks of 1 KiB.
+    :param sealing: the secret for :meth:`seal`.
+    :param threads: how many checks run at the same time.
+    :ivar hash_of_no_token: a hash that no token matches. To check a token against it takes as long
+        as any other check, so that the time does not tell whether a user exists.
+    """
+
+    def __init__(
+        self,
+        in_thread: Callable[..., Deferred[Any]],
+        random_bytes: Callable[[int], bytes],
+        log_n: int = 14,
+        sealing: bytes = b"",
+        threads: int = 4,
+    ) -> None:
+        self._in_thread = in_thread
+        self.random_bytes = random_bytes
+        self._log_n = log_n
+        self._sealing = sealing
+        self._key = random_bytes(32)
+        self.hash_of_no_token = _to_text(_HASH, log_n, random_bytes(16), random_bytes(LENGTH))
+        self._right = Results[bool](REMEMBERED)
+        self._queue = HashQueue(threads)
+
+    def hash(self, secret: bytes) -> Deferred[bytes]:
+        """Hash a secret; fires with the string to store."""
+        return self._in_thread(hash_secret, secret, self.random_bytes(SALT_BYTES), self._log_n)
+
+    def seal(self, text: bytes) -> Deferred[bytes]:
+        """Encrypt a text; fires with the string to store."""
+        random = self.random_bytes(SALT_BYTES + NONCE_BYTES)
+        return self._in_thread(seal, text, self._sealing, random, self._log_n)
+
+    def unseal(self, stored: bytes) -> Deferred[bytes | None]:
+        """Decrypt a string; fires with the text, or with None if another secret encrypted it."""
+        return self._in_thread(unseal, stored, self._sealing)
+
+    def verify(
+        self, secret: bytes, stored: bytes, address: str = "", failures: float = 0.0
+    ) -> Deferred[bool]:
+        """Check a secret; fires with whether ``stored`` is its hash. Fails with CommandError if too
+        many checks wait.
+
+        :param address: the address of the client that sent the secret.
+        :param failures: recent failed logins from that address; addresses with few go first.
+        """
+        text = len(stored).to_bytes(4, "big") + stored + secret
+        digest = hashlib.blake2b(text, key=self._key, digest_size=16).digest()
+        check = partial(self._in_thread, check_secret, secret, stored)
+        return self._right.get(digest, lambda: self._queue.add(address, failures, check))

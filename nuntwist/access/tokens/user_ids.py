@@ -1,0 +1,52 @@
+"""The ids of visitors, and the tokens of anonymous ones.
+
+An anonymous token is ``anon.SECRET.PROOF``. The id of its user is a hash of the secret, so a node
+stores nothing about anonymous users, and their ids survive a restore and new credentials. The proof
+only shows that the user was counted against the rate of new anonymous users. If it does not fit any
+more, because the database has a new token, the user is counted once more and gets a new proof.
+"""
+
+from __future__ import annotations
+
+import hmac
+import re
+from hashlib import sha256
+from typing import Final
+
+from nuntwist.access.rules.definitions import ANONYMOUS
+from nuntwist.access.rules.templates import LONGEST_SEGMENT
+
+_TOKEN: Final = re.compile(rb"anon\.([0-9a-f]{32})\.[0-9a-f]{32}")
+_ENCODED: Final = re.compile(r"[\s\x00-\x1f\x7f/\\*{}%]")
+
+
+def user_id(source: bytes, subject: str) -> bytes | None:
+    """Make the id of a signed-in user, which is one segment of a key; None if it is too long.
+
+    :param source: the name of the provider with a colon.
+    """
+    text = _ENCODED.sub(lambda found: "".join(f"%{b:02X}" for b in found[0].encode()), subject)
+    try:
+        found = source + text.encode()
+    except UnicodeEncodeError:
+        return None
+    return found if subject and len(found) <= LONGEST_SEGMENT else None
+
+
+def anonymous_secret(token: bytes) -> bytes | None:
+    """Return the secret in an anonymous token; None if it is no such token."""
+    found = _TOKEN.fullmatch(token)
+    return None if found is None else found[1]
+
+
+def anonymous_user(secret: bytes) -> bytes:
+    """Return the id of the anonymous user with a secret."""
+    return ANONYMOUS + sha256(secret).hexdigest()[:24].encode()
+
+
+def anonymous_token(secret: bytes, key: bytes) -> bytes:
+    """Make the token of an anonymous user.
+
+    :param key: for the proof. It must be the same on all nodes, and unknown to clients.
+    """
+    return b"anon.%b.%b" % (secret, hmac.digest(key, secret, "sha256")[:16].hex().encode())

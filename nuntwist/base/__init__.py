@@ -1,0 +1,1 @@
+"""Small modules that every other part may import: log entries, metrics, limits and addresses."""

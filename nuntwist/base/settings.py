@@ -1,0 +1,489 @@
+"""The settings of a node: each one is declared once, as a field of :class:`Settings`.
+
+A reader converts the text that an operator wrote to a value. If the text is invalid, it raises
+ValueError with the reason, which becomes the second half of the error message.
+
+Only values that differ from site to site are settings. All others are constants in the module that
+uses them, or in :mod:`nuntwist.base.limits`.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import ipaddress
+import math
+import os
+import re
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Any, NamedTuple, TypeVar
+
+from nuntwist.base.addresses import host_and_port, parse_listeners, parse_peer, quote
+
+KIB = 1 << 10
+MIB = 1 << 20
+GIB = 1 << 30
+
+T = TypeVar("T")
+
+
+class Setting(NamedTuple):
+    """One setting.
+
+    :ivar variable: the environment variable.
+    :ivar read: gives the value of a text; raises ValueError with the reason.
+    :ivar default: the default, as an operator would write it.
+    :ivar help: for the reference and ``--help``.
+    :ivar option: the long option without dashes; empty if there is only the variable.
+    :ivar short: the one-letter option, if there is one.
+    :ivar field: the name of the field in the configuration.
+    """
+
+    variable: str
+    read: Callable[[str], Any]
+    default: str
+    help: str
+    option: str = ""
+    short: str | None = None
+    field: str = ""
+
+
+def setting(
+    variable: str,
+    read: Callable[[str], T],
+    default: str,
+    help: str,
+    *,
+    secret: bool = False,
+    **others: str,
+) -> T:
+    """Declare a field of a dataclass as a setting; the arguments are those of :class:`Setting`.
+
+    :param default: the reader reads it too, so that the field has the right type.
+    :param secret: whether to leave the value out of the ``repr``.
+    """
+    metadata = {"setting": Setting(variable, read, default, help, **others)}
+    return dataclasses.field(default=read(default), repr=not secret, metadata=metadata)
+
+
+# -- readers -------------------------------------------------------------------------------------
+
+
+def whole(low: int, high: int) -> Callable[[str], int]:
+    """Read a whole number within bounds."""
+
+    def read(text: str) -> int:
+        if not re.fullmatch(r"[0-9]{1,18}", text) or not low <= int(text) <= high:
+            raise ValueError(f"it must be a whole number from {low} to {high}")
+        return int(text)
+
+    return read
+
+
+_UNITS = {"": 1, "K": KIB, "M": MIB, "G": GIB}
+
+
+def size(low: int, high: int) -> Callable[[str], int]:
+    """Read a number of bytes within bounds."""
+
+    def read(text: str) -> int:
+        match = re.fullmatch(r"([0-9]{1,18}) ?(?:([KMGkmg])(?:i?[Bb])?)?", text)
+        size = int(match[1]) * _UNITS[(match[2] or "").upper()] if match else -1
+        if not low <= size <= high:
+            raise ValueError(f"it must be a size from {low} to {high} bytes, as 65536 or 64KiB")
+        return size
+
+    return read
+
+
+def set_name(text: str) -> str:
+    """Read the name of a set, which becomes a part of the names of streams and tables."""
+    if not re.fullmatch(r"[a-z][a-z0-9_]{0,31}", text):
+        raise ValueError("it must be up to 32 lower-case letters, digits and _, a letter first")
+    return text
+
+
+def seconds(text: str) -> float:
+    """Read a number of seconds above 0."""
+    try:
+        number = float(text)
+    except ValueError:
+        number = math.nan
+    if not (math.isfinite(number) and number > 0):
+        raise ValueError("it must be a number of seconds above 0")
+    return number
+
+
+def one_of(*words: str, synonyms: Mapping[str, str] | None = None) -> Callable[[str], str]:
+    """Read one of some words, in any case."""
+
+    def read(text: str) -> str:
+        word = (synonyms or {}).get(text.lower(), text.lower())
+        if word not in words:
+            raise ValueError(f"it must be {' or '.join(words)}")
+        return word
+
+    return read
+
+
+def matching(pattern: str, reason: str) -> Callable[[str], str]:
+    """Read a text that matches a pattern, or an empty one."""
+
+    def read(text: str) -> str:
+        if text and not re.fullmatch(pattern, text):
+            raise ValueError(reason)
+        return text
+
+    return read
+
+
+bucket = matching(
+    r"arn:\S+|[A-Za-z0-9][A-Za-z0-9._-]{1,254}",
+    "it must be the name of a bucket, without s3:// and without a path",
+)
+url = matching(r"https?://[^\s/?#][^\s?#]*", "it must be an address such as https://s3.example.com")
+
+
+def kind(*known: str) -> Callable[[str], str]:
+    """Read a name in any case: a built-in one, that of a plugin, or none."""
+    read = matching("[a-z][a-z0-9_-]*", f"it must be {', '.join(known)}, or the name of a plugin")
+    return lambda text: read(text.lower())
+
+
+def peer(text: str) -> str:
+    """Read the address of a node, or none."""
+    return parse_peer(text) if text else ""
+
+
+def peers(text: str) -> tuple[str, ...]:
+    """Read the addresses of nodes, separated by commas."""
+    return tuple(parse_peer(part) for part in re.split(r"(?<!\\),", text) if part.strip())
+
+
+def names(text: str) -> tuple[str, ...]:
+    """Read names, separated by commas."""
+    return tuple(part.strip() for part in text.split(",") if part.strip())
+
+
+def election_kind(text: str) -> str:
+    """Read the kind of election, or the address of the only node that may be primary."""
+    if ":" in text:
+        return parse_peer(text)
+    if text.lower() == "fixed":
+        raise ValueError("name the node that is to be primary, as host:port")
+    return kind("bully", "the host:port of the only node that may be primary")(text)
+
+
+def path(text: str) -> str:
+    """Read the path of a file or directory; ``~`` at its beginning is the home directory."""
+    expanded = os.path.expanduser(text)
+    if expanded.startswith("~"):
+        raise ValueError("the home directory is not known: write the whole path")
+    return expanded
+
+
+def listeners(text: str) -> tuple[str, ...]:
+    """Read addresses to listen on; ``~/`` in a path is the home directory."""
+    home = quote(os.path.expanduser("~"))
+    return tuple(re.sub("(?<=[:=])~(?=/)", lambda _: home, one) for one in parse_listeners(text))
+
+
+_ORIGIN = re.compile(r"null|[a-z][a-z0-9+.-]*://[^\s/?#*]+|[a-z0-9.-]+:[0-9]+")
+"""The last alternative is for Java clients with Tyrus."""
+
+
+def origins(text: str) -> tuple[str, ...]:
+    """Read the origins of web pages, separated by commas."""
+    found = tuple(part.strip().rstrip("/").lower() for part in text.split(",") if part.strip())
+    if not all(map(_ORIGIN.fullmatch, found)):
+        raise ValueError(
+            "it must be a comma list of origins such as https://www.example.com, with the port if"
+            " it is not the usual one, or null"
+        )
+    return found
+
+
+def networks(text: str) -> tuple[str, ...]:
+    """Read addresses and networks, separated by commas; the word ``unix`` is allowed."""
+    try:
+        return tuple(
+            one if one == "unix" else str(ipaddress.ip_network(one)) for one in names(text)
+        )
+    except ValueError:
+        raise ValueError(
+            "it must be a comma list of addresses and networks such as 10.0.0.7 and 10.1.0.0/16,"
+            " or unix"
+        ) from None
+
+
+def prefix(text: str) -> str:
+    """Read the prefix of keys in a bucket; slashes at its ends are removed."""
+    if text.startswith("s3:") or not text.isprintable():
+        raise ValueError("it must be the beginning of keys, as nodes/one")
+    return text.strip("/")
+
+
+# -- the settings --------------------------------------------------------------------------------
+
+WELL_KNOWN = "nun-pwd"
+"""The default password, the same as NunDB's."""
+BYTES_A_KEY = 32
+"""The size quota of a database allows one key for this many bytes. The number of keys needs a limit
+too, because each takes 300 bytes of memory, however short it is."""
+_LEVELS = ("debug", "info", "warn", "error", "critical")
+_LEVELS_ELSEWHERE = {
+    "trace": "debug",
+    "warning": "warn",
+    "err": "error",
+    "fatal": "critical",
+    "off": "critical",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Settings:
+    """The fields of :class:`nuntwist.config.NodeConfig`, which checks them.
+
+    ``make docs`` writes the reference from these declarations. The ``repr`` shows no secrets.
+    """
+
+    # fmt: off
+    user: str = setting("NUN_USER", str, "nun", "Name of the admin", option="user", short="u")
+    password: str = setting(
+        "NUN_PWD", str, WELL_KNOWN, "Password of the admin, and token of `$admin`",
+        option="pwd", short="p", secret=True,
+    )
+    dbs_dir: str = setting("NUN_DBS_DIR", path, "dbs", "Data directory", option="dbs-dir")
+    websocket_endpoints: tuple[str, ...] = setting(
+        "NUN_WS_ADDR", listeners, "127.0.0.1:3012", "Where to listen for WebSocket",
+        option="ws-address", short="w",
+    )
+    http_endpoints: tuple[str, ...] = setting(
+        "NUN_HTTP_ADDR", listeners, "127.0.0.1:3013", "Where to listen for HTTP",
+        option="http-address", short="h",
+    )
+    tcp_endpoints: tuple[str, ...] = setting(
+        "NUN_TCP_ADDR", listeners, "127.0.0.1:3014",
+        "Where to listen for the line protocol, and for other nodes",
+        option="tcp-address", short="t",
+    )
+    metrics_endpoints: tuple[str, ...] = setting(
+        "NUN_METRICS_ADDR", listeners, "",
+        "Where to serve `/metrics`, `/healthz` and `/readyz` to every client",
+    )
+    log_level: str = setting(
+        "NUN_LOG_LEVEL", one_of(*_LEVELS, synonyms=_LEVELS_ELSEWHERE), "info",
+        f"Lowest level that is logged: {', '.join(_LEVELS)}", option="log-level", short="l",
+    )
+    log_format: str = setting(
+        "NUN_LOG_FORMAT", one_of("text", "json"), "text",
+        "Format of the log: text, or json for one object on each line", option="log-format",
+    )
+    audit_file: str = setting(
+        "NUN_AUDIT_FILE", path, "", "File that records logins and what admins do, as JSON lines",
+    )
+    plugins: tuple[str, ...] = setting(
+        "NUN_PLUGINS", names, "", "Installed plugins to switch on, separated by commas",
+    )
+
+    durability: str = setting(
+        "NUN_DURABILITY", one_of("os", "interval", "disk"), "os",
+        "What an answered write survives: os, interval or disk", option="durability",
+    )
+    max_oplog_bytes: int = setting(
+        "NUN_MAX_OP_LOG_SIZE", size(MIB, 1024 * GIB), "1GiB", "How large the log may grow",
+        option="max-op-log-size",
+    )
+    declutter_seconds: float = setting(
+        "NUN_DECLUTTER_INTERVAL", seconds, "300",
+        "Seconds between two snapshots of the databases that have changed",
+        option="declutter-interval",
+    )
+
+    public_dir: str = setting(
+        "NUN_PUBLIC_DIR", path, "public", "Directory whose files the HTTP port serves",
+        option="public-dir",
+    )
+    presence_grace: float = setting(
+        "NUN_PRESENCE_GRACE", seconds, "5",
+        "Seconds that ephemeral keys stay after their connection was lost",
+    )
+    allowed_origins: tuple[str, ...] = setting(
+        "NUN_ALLOWED_ORIGINS", origins, "",
+        "Origins of the pages that may connect, separated by commas, such as `https://example.com`."
+        " `null` is a page from a file. The console needs one under a host name without TLS",
+    )
+    trusted_proxies: tuple[str, ...] = setting(
+        "NUN_TRUSTED_PROXIES", networks, "",
+        "Addresses and networks of your proxies, separated by commas",
+    )
+    workers: int = setting(
+        "NUN_WORKERS", whole(1, 64), "1",
+        "How many processes serve WebSocket and HTTP, each with a copy of all data",
+        option="workers",
+    )
+    max_connections: int = setting(
+        "NUN_MAX_CONNECTIONS", whole(1, 10_000_000), "20000",
+        "How many clients may be connected. The node needs that many open files, plus 200",
+        option="max-connections",
+    )
+    max_connections_of_one: int = setting(
+        "NUN_MAX_CONNECTIONS_PER_ADDRESS", whole(0, 10_000_000), "0",
+        "How many clients may be connected from one address; 0 for no limit",
+    )
+    command_rate: int = setting(
+        "NUN_COMMAND_RATE", whole(0, 10_000_000), "0",
+        "Commands a second for each connection; 0 for no limit. A faster client is slowed down",
+    )
+    max_line: int = setting(
+        "NUN_MAX_LINE", size(64, GIB), "1MiB", "Longest command, and so the longest value",
+        option="max-line",
+    )
+    max_database_size: int = setting(
+        "NUN_MAX_DATABASE_SIZE", size(0, 1 << 50), "0",
+        "Quota for the keys and values of each database; 0 for no limit. It allows one key for"
+        f" each {BYTES_A_KEY} bytes",
+    )
+
+    replicate_addresses: tuple[str, ...] = setting(
+        "NUN_REPLICATE_ADDR", peers, "",
+        "TCP addresses of the members of the replica set, separated by commas",
+        option="replicate-address", short="r",
+    )
+    external_address: str = setting(
+        "NUN_EXTERNAL_ADDR", peer, "",
+        "The host:port under which other nodes reach this one (default: its TCP address)",
+        option="external-address", short="e",
+    )
+    cluster_secret: str = setting(
+        "NUN_CLUSTER_SECRET", str, "",
+        "Secret with which the members authenticate each other (default: the admin's credentials)",
+        secret=True,
+    )
+    previous_cluster_secret: str = setting(
+        "NUN_PREVIOUS_CLUSTER_SECRET", str, "",
+        "To change the secret of a set on an engine: the former secret, or `USER:PASSWORD`",
+        secret=True,
+    )
+    peer_ca: str = setting(
+        "NUN_PEER_CA", path, "",
+        "Certificates of the authority that signs those of the nodes, a file or a directory",
+    )
+    role: str = setting(
+        "NUN_ROLE", one_of("member", "reader"), "member",
+        "`reader` for a node that follows, serves and forwards, but never votes or leads",
+        option="role",
+    )
+    oplog_url: str = setting(
+        "NUN_OPLOG", str, "",
+        "The `nats://` or `postgresql://` URL of an engine that keeps the log of the set",
+        secret=True,
+    )
+    set_name: str = setting(
+        "NUN_SET_NAME", set_name, "nuntwist", "The name of the set in that engine",
+    )
+    write_concern: str = setting(
+        "NUN_WRITE_CONCERN", one_of("primary", "majority"), "majority",
+        "Which nodes of a replica set must have a write before it is answered: majority or primary",
+    )
+    election_timeout_ms: int = setting(
+        "NUN_ELECTION_TIMEOUT", whole(100, 3_600_000), "1000",
+        "How long an election may take, in milliseconds", option="election-timeout",
+    )
+    election: str = setting(
+        "NUN_ELECTION", election_kind, "bully",
+        "`bully`, a plugin, or the `HOST:PORT` of the only node that may be primary",
+    )
+    election_quorum: str = setting(
+        "NUN_ELECTION_QUORUM", one_of("auto", "majority", "none"), "auto",
+        "Who may elect: `majority`; `auto`, also a first node alone; `none`, any node (unsafe)",
+    )
+
+    storage_strategy: str = setting(
+        "NUN_STORAGE_STRATEGY", kind("disk", "s3"), "disk",
+        "Where snapshots are kept: disk, s3 or a plugin",
+    )
+    storage_read_strategy: str = setting(
+        "NUN_STORAGE_READ_STRATEGY", kind("disk", "s3"), "",
+        "Whether a new node begins with the snapshots in S3: disk or s3",
+    )
+    storage_write_strategy: str = setting(
+        "NUN_STORAGE_WRITE_STRATEGY", kind("disk", "s3"), "",
+        "Whether snapshots are copied to S3: disk or s3",
+    )
+    s3_bucket: str = setting("NUN_S3_BUCKET", bucket, "", "The bucket, which must exist")
+    s3_prefix: str = setting(
+        "NUN_S3_PREFIX", prefix, "", "What the keys of this node's objects begin with",
+    )
+    s3_read_prefix: str = setting(
+        "NUN_S3_READ_PREFIX", prefix, "", "Prefix that a new node loads from, if different"
+    )
+    s3_key_id: str = setting("NUN_S3_KEY_ID", str, "", "Access key id")
+    s3_secret_key: str = setting("NUN_S3_SECRET_KEY", str, "", "Secret access key", secret=True)
+    s3_api_url: str = setting(
+        "NUN_S3_API_URL", url, "", "Address of a service that is not Amazon's"
+    )
+    s3_max_inflight_requests: int = setting(
+        "NUN_S3_MAX_INFLIGHT_REQUESTS", whole(1, 1000), "10",
+        "How many requests may be under way at once",
+    )
+    s3_number_of_partitions: int = setting(
+        "NUN_S3_NUMBER_OF_PARTITIONS", whole(1, 10_000), "10",
+        "Files or objects that the snapshot of a database is split into",
+    )
+    s3_retry: int = setting(
+        "NUN_S3_RETRY", whole(0, 100), "3", "How often a request that failed is tried again"
+    )
+    # fmt: on
+
+    @property
+    def node_address(self) -> str:
+        """The ``host:port`` of this node for other nodes: the external address, or the first TCP
+        listener that has one, or nothing.
+        """
+        if self.external_address:
+            return self.external_address
+        found = (host_and_port(endpoint) for endpoint in self.tcp_endpoints)
+        return next((address for address in found if address is not None), "")
+
+    @property
+    def max_body(self) -> int:
+        """Bytes of the body of an HTTP request."""
+        return max(8 * MIB, self.max_line)
+
+    @property
+    def max_keys(self) -> int:
+        """Keys of one database; 0 for any number."""
+        return math.ceil(self.max_database_size / BYTES_A_KEY)
+
+    @property
+    def client_memory(self) -> int:
+        """Bytes of unsent output of all clients; room for some of the longest values at least."""
+        return max(256 * MIB * self.max_connections // 20_000, 64 * MIB, 8 * self.max_line)
+
+    @property
+    def fixed_primary(self) -> str:
+        """The address of the only node that may be primary; empty if any may."""
+        return self.election if ":" in self.election else ""
+
+    @property
+    def peer_secret(self) -> bytes:
+        """The secret that members prove to each other."""
+        return (self.cluster_secret or f"{self.user}:{self.password}").encode()
+
+    @property
+    def read_strategy(self) -> str:
+        """The storage that a start reads snapshots from."""
+        return self.storage_read_strategy or self.storage_strategy
+
+    @property
+    def write_strategy(self) -> str:
+        """The storage that snapshots are written to."""
+        return self.storage_write_strategy or self.storage_strategy
+
+
+SETTINGS: tuple[Setting, ...] = tuple(
+    field.metadata["setting"]._replace(field=field.name)
+    for field in dataclasses.fields(Settings)
+    if field.metadata
+)

@@ -1,0 +1,277 @@
+"""A connection to another node of the replica set.
+
+Its life::
+
+    connected ──▶ handshake, in lines ──▶ linked: messages in frames, both ways ──▶ closed
+                    │ refused, malformed or too slow: closed, with the reason in the log
+
+While it is linked, each side sends something at least every heartbeat, ``Idle`` if there is nothing
+else: a partition that drops all packets causes no socket error, only silence. A connection that is
+silent for too long is closed, so that the next one begins with fresh timers of TCP.
+
+Messages go to the transport at once. A stream has a window, and votes are small and few. The system
+closes a connection to a node that reads nothing (``VANISHED_MS``), so they cannot pile up for it.
+
+:mod:`nuntwist.cluster.peers.connection_manager` makes and accepts these connections.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any, Final
+from typing import Protocol as Interface
+
+from twisted.internet.error import ConnectionDone, ConnectionLost
+from twisted.internet.interfaces import IDelayedCall
+from twisted.internet.protocol import Protocol, connectionDone
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from nuntwist.access.tokens.login_throttle import LoginThrottle
+from nuntwist.base.addresses import in_short, peer_name
+from nuntwist.cluster.peers.frames import FrameError, FrameReader, Idle, Message, encode
+from nuntwist.cluster.peers.handshake import (
+    LONGEST,
+    NOT_THE_SAME_SECRET,
+    Handshake,
+    Peer,
+    Stage,
+)
+from nuntwist.net.timeouts import set_socket_options
+from nuntwist.net.tls import error_text
+
+HANDSHAKE_SECONDS: Final = 5.0
+"""The timeout of a handshake."""
+QUIET_SHARE: Final = 2.0
+"""How long the other side may be silent in a handshake that this side has begun, as a share of the
+silence that ends a link. A proxy or a firewall may have accepted the connection."""
+CLOSING_SECONDS: Final = 1.0
+"""How long a connection may take to close, before it is aborted."""
+VANISHED_MS: Final = 2000
+"""Milliseconds until unacknowledged data closes a link. Clients get a minute, but a network
+partition must be noticed sooner."""
+GREETING: Final = b"ok "
+"""The first line of every TCP connection, for clients."""
+TOO_MANY_FAILURES: Final = (
+    "too many proofs from this address were wrong: the next one is checked in a while"
+)
+SILENT: Final = "it does not answer"
+"""Why a connection was closed over which nothing came."""
+CLOSED: Final = "the connection was closed"
+"""The reason given when the other side has closed the connection."""
+_IDLE = encode(Idle())
+_log = Logger()
+
+
+class PeerHandler(Interface):
+    """Uses the connections to other nodes."""
+
+    def linked(self, link: PeerProtocol) -> None:
+        """A handshake has succeeded; ``link.peer`` is the other node."""
+
+    def received(self, link: PeerProtocol, message: Message) -> None:
+        """A message has come."""
+
+    def unlinked(self, link: PeerProtocol) -> None:
+        """A link is gone."""
+
+
+@dataclass(eq=False)
+class PeerProtocol(Protocol):
+    """One connection.
+
+    :ivar handshake: this side's handshake, which has not begun yet.
+    :ivar handler: is told of the link and its messages.
+    :ivar clock: IReactorTime.
+    :ivar beat: seconds between two heartbeats on an idle link.
+    :ivar silence: seconds of silence after which the link is closed.
+    :ivar settled: is called once, with this object: with None when the handshake has succeeded, or
+        with the reason why it has not, which it may log.
+    :ivar gone: is called with this object when the connection is gone.
+    :ivar secrets: limits how often an address may try the secret of the set; None for no limit.
+    :ivar peer: the other node, while there is a link.
+    :ivar connecting: whether this side has made the connection.
+    :ivar heard: when something came last, in seconds of the clock.
+    :ivar accepted: False once the connection was closed before anything came. A proxy does so in
+        front of a node that is down.
+    """
+
+    handshake: Handshake
+    handler: PeerHandler
+    clock: Any
+    beat: float
+    silence: float
+    settled: Callable[[PeerProtocol, str | None], object]
+    gone: Callable[[PeerProtocol], object]
+    secrets: LoginThrottle | None = None
+    transport: Any = field(default=None, init=False)
+    peer: Peer | None = field(default=None, init=False)
+    _timer: IDelayedCall | None = field(default=None, init=False)
+    accepted = True
+    heard = _made_at = _sent_at = 0.0
+    _line = b""
+    _has_answered = _is_settled = _has_ended = False
+
+    def __post_init__(self) -> None:
+        self.connecting = self.handshake.connecting
+        self._reader = FrameReader()
+
+    @property
+    def refusal(self) -> str | None:
+        """Why one of the two nodes has refused the other; None if neither has."""
+        return self.handshake.refusal
+
+    # -- the transport -----------------------------------------------------------------------
+
+    def connectionMade(self) -> None:
+        set_socket_options(self.transport, VANISHED_MS)
+        self._made_at = self.heard = self.clock.seconds()
+        self._set_timer(self.beat, self._check)
+        if self.connecting:
+            self.transport.write(self.handshake.opening)
+
+    def dataReceived(self, data: bytes) -> None:
+        if self._has_ended:
+            return
+        self.heard = self.clock.seconds()
+        if self.peer is None:
+            data = self._read_handshake(data)
+        if data and self.peer is not None:
+            self._read_messages(data)
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        self._has_ended = True
+        self._clear_timer()
+        if not self._is_settled:
+            self.accepted = self._has_answered or not reason.check(ConnectionDone, ConnectionLost)
+            # A failure of TLS is known from the reason alone.
+            more = "" if reason.check(ConnectionDone) else f" ({error_text(reason)})"
+            self._settle(f"{CLOSED}{more}")
+        if self.peer is not None:
+            self.peer = None
+            self.handler.unlinked(self)
+        self.gone(self)
+
+    # -- the handshake -----------------------------------------------------------------------
+
+    def _read_handshake(self, data: bytes) -> bytes:
+        """Read lines of the handshake; return the bytes after its end."""
+        self._has_answered = True
+        data = self._line + data
+        while self.peer is None and not self._has_ended:
+            line, end, rest = data.partition(b"\n")
+            if not end:
+                if len(data) > LONGEST:
+                    self.drop("it does not send a handshake of nodes")
+                break
+            data = rest
+            self._read_line(line.removesuffix(b"\r"))
+        self._line, rest = (data, b"") if self.peer is None else (b"", data)
+        return rest
+
+    def _read_line(self, line: bytes) -> None:
+        handshake, peer = self.handshake, peer_name(self.transport)
+        if self.connecting and handshake.stage is Stage.BEGUN and line == GREETING:
+            return
+        is_proof = not self.connecting and handshake.stage is Stage.GREETED
+        secrets = self.secrets if is_proof else None
+        if secrets is not None and not secrets.may_now(peer):
+            self.transport.write(b"refused %b\n" % TOO_MANY_FAILURES.encode())
+            self.drop(TOO_MANY_FAILURES)
+            return
+        answer = handshake.receive(line)
+        if secrets is not None and handshake.stage is Stage.PROVED:
+            secrets.passed(peer)
+        elif secrets is not None and handshake.refusal == NOT_THE_SAME_SECRET:
+            secrets.failed(peer)
+        if answer:
+            self.transport.write(answer)
+        if handshake.stage is Stage.REFUSED:
+            self.drop(str(handshake.refusal))
+        elif handshake.peer is not None:
+            self.peer = handshake.peer
+            self._sent_at = self.clock.seconds()
+            self._settle(None)
+            self.handler.linked(self)
+
+    def _settle(self, why: str | None) -> None:
+        if not self._is_settled:
+            self._is_settled = True
+            self.settled(self, why)
+
+    # -- messages ----------------------------------------------------------------------------
+
+    def send(self, message: Message) -> None:
+        """Send a message; ignored if the link is gone."""
+        if self.peer is not None and not self._has_ended:
+            self._sent_at = self.clock.seconds()
+            self.transport.write(encode(message))
+
+    def _read_messages(self, data: bytes) -> None:
+        try:
+            messages = self._reader.feed(data)
+        except FrameError as error:
+            self.drop(f"a message is damaged: {error}")
+            return
+        for message in messages:
+            if self._has_ended:
+                return
+            if not isinstance(message, Idle):
+                self.handler.received(self, message)
+
+    # -- timeouts, and the end ---------------------------------------------------------------
+
+    def _check(self) -> None:
+        """Send a heartbeat, and check that the other node sends and reads."""
+        now = self.clock.seconds()
+        why = self._overdue(now)
+        if why is not None:
+            self.drop(why)
+            return
+        if self.peer is not None and now - self._sent_at >= self.beat:
+            self._sent_at = now
+            self.transport.write(_IDLE)
+        self._set_timer(self.beat, self._check)
+
+    def _overdue(self, now: float) -> str | None:
+        silent = now - self.heard
+        if self.peer is None:
+            if self.connecting and silent >= QUIET_SHARE * self.silence:
+                return SILENT
+            is_late = now - self._made_at >= HANDSHAKE_SECONDS
+            return "its handshake took too long" if is_late else None
+        return f"it has been silent for {silent:.1f} s" if silent >= self.silence else None
+
+    def drop(self, why: str) -> None:
+        if self._has_ended:
+            return
+        if self.peer is None:
+            self._settle(why)
+            # Close gracefully, so that the other side receives the reason.
+            self.close()
+            return
+        _log.warn(
+            "closed the connection to the node {peer}: {why}",
+            peer=in_short(self.peer.address),
+            why=why,
+        )
+        self._has_ended = True
+        self._clear_timer()
+        self.transport.abortConnection()
+
+    def close(self) -> None:
+        """Close the connection when all output has been sent."""
+        if not self._has_ended:
+            self._has_ended = True
+            self._set_timer(CLOSING_SECONDS, self.transport.abortConnection)
+            self.transport.loseConnection()
+
+    def _set_timer(self, seconds: float, call: Callable[[], object]) -> None:
+        self._clear_timer()
+        self._timer = self.clock.callLater(seconds, call)
+
+    def _clear_timer(self) -> None:
+        if self._timer is not None and self._timer.active():
+            self._timer.cancel()
+        self._timer = None

@@ -1,0 +1,121 @@
+"""Messages between two nodes, as frames on a connection.
+
+A message is a subclass of :class:`Message`; it can be sent as soon as its module is imported. Its
+body is a MessagePack array: the name of the class, then its fields. A frame is::
+
+    0  u32  length of the body, little endian
+    4  u32  CRC32 of the length and the body
+    8       body
+
+The checksum detects errors that TCP does not. A frame that is damaged, too long or no known message
+closes the connection, and has no other effect.
+
+A receiver ignores fields that follow those it knows, also in nested types, so a release may append
+a field with a default. A nested type must be a ``Struct`` for that, because a tuple has a fixed
+length. Any other change needs a new :data:`nuntwist.cluster.peers.handshake.VERSION`.
+"""
+
+from __future__ import annotations
+
+import struct
+from functools import cache
+from typing import Any, Final, Union
+from zlib import crc32
+
+from msgspec import DecodeError, Struct
+from msgspec.msgpack import Decoder, Encoder
+
+from nuntwist.errors import NuntwistError
+
+LARGEST: Final = (1 << 30) + (1 << 16)
+"""Bytes of a body, at most: one record of the log, which is sent whole, and its header."""
+
+_HEAD = struct.Struct("<II")
+_LENGTH = struct.Struct("<I")
+
+
+class FrameError(NuntwistError):
+    """The data on a connection is invalid, so the connection must be closed."""
+
+
+class Message(Struct, array_like=True, tag=True):
+    """A message between two nodes.
+
+    :ivar number: the number of the epoch that it belongs to; 0 for none.
+    """
+
+    number: int
+
+
+class Idle(Message):
+    """Keeps a connection alive."""
+
+    number: int = 0
+
+
+_encode = Encoder().encode
+
+
+@cache
+def _decoder() -> Decoder[Any]:
+    """Make the decoder on first use, when all message classes have been defined."""
+    return Decoder(Union[tuple(Message.__subclasses__())])  # noqa: UP007  # of a tuple
+
+
+def encode(message: Message) -> bytes:
+    """Encode a message as a frame."""
+    body = _encode(message)
+    length = len(body)
+    return _HEAD.pack(length, crc32(body, crc32(_LENGTH.pack(length)))) + body
+
+
+class FrameReader:
+    """Decodes frames from received data, in pieces of any size.
+
+    :param limit: bytes of a body, at most; an incomplete body is kept in memory.
+    """
+
+    def __init__(self, limit: int = LARGEST) -> None:
+        self._limit = limit
+        self._pieces: list[bytes] = []
+        self._held = 0
+        self._wanted = _HEAD.size
+
+    def feed(self, data: bytes) -> list[Message]:
+        """The messages that are complete with this data.
+
+        :raise FrameError: if the data is invalid, and so is all that follows.
+        """
+        self._pieces.append(data)
+        self._held += len(data)
+        if self._held < self._wanted:
+            # Join the pieces only when the frame is complete, because a large frame comes in
+            # thousands of pieces.
+            return []
+        buffer, at = b"".join(self._pieces), 0
+        view = memoryview(buffer)
+        found: list[Message] = []
+        while len(buffer) - at >= _HEAD.size:
+            length, checksum = _HEAD.unpack_from(buffer, at)
+            if length > self._limit:
+                raise FrameError(f"a frame of {length} bytes; the limit is {self._limit}")
+            self._wanted = _HEAD.size + length
+            end = at + self._wanted
+            if end > len(buffer):
+                break
+            found.append(_decode(view[at + _HEAD.size : end], checksum))
+            at = end
+            self._wanted = _HEAD.size
+        rest = buffer[at:]
+        self._pieces, self._held = [rest] if rest else [], len(rest)
+        return found
+
+
+def _decode(body: memoryview, checksum: int) -> Message:
+    if checksum != crc32(body, crc32(_LENGTH.pack(len(body)))):
+        raise FrameError("a frame does not match its checksum")
+    try:
+        message: Message = _decoder().decode(body)
+    except DecodeError as error:
+        raise FrameError(f"a frame has no valid message: {error}") from None
+    return message

@@ -1,0 +1,224 @@
+"""The other nodes of the set, and the connections to them.
+
+There is one connection to each. Both ends of two connections apply the same rules, so they close
+the same one:
+
+- If two processes have the same node id, the one that was started first stays. The data directory
+  was copied then; or the node was restarted, and the connection of its last process is not closed
+  yet. That one soon times out, and the next attempt succeeds.
+- If the two nodes have connected to each other, the connection made by the node with the lower id
+  stays.
+- If one node has made both, the later one stays: that node knows that the first is dead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Set
+from dataclasses import dataclass, field
+from typing import Any, Final, Protocol
+
+from twisted.logger import Logger
+
+from nuntwist.base.addresses import in_short
+from nuntwist.cluster.peers.handshake import Peer
+
+CHECK_SECONDS: Final = 3600.0
+"""Time between two comparisons of the states. One takes about a second for a million keys."""
+COPY_SECONDS: Final = 5.0
+"""A process that is refused for this many seconds is a copy, not a restarted node."""
+
+
+class Link(Protocol):
+    """A connection to another node.
+
+    :ivar heard: when the last data came, in seconds of the clock.
+    """
+
+    peer: Peer | None
+    connecting: bool
+    heard: float
+
+    def send(self, message: Any) -> None:
+        """Send a message; it is dropped if the connection is closed."""
+
+    def close(self) -> None:
+        """Close the connection."""
+
+
+class LinkTable(dict[int, Link]):
+    """The connections, by the id of the other node.
+
+    :param me: the id of this node.
+    :param seconds: monotonic time, in seconds.
+    """
+
+    _log = Logger()
+
+    def __init__(self, me: int, seconds: Callable[[], float]) -> None:
+        super().__init__()
+        self._me = me
+        self._seconds = seconds
+        # The last refused process of each node id, and since when it is refused.
+        self._refused: dict[int, tuple[int, float]] = {}
+
+    def stays(self, node: int, link: Link) -> bool:
+        """Whether the existing connection to a node remains, and a new one must be closed."""
+        before = self.get(node)
+        if before is None or before.peer is None or link.peer is None:
+            return False
+        if before.peer.run != link.peer.run:
+            is_first = before.peer.run < link.peer.run
+            if is_first:
+                self.refuse(link.peer, before.peer.address, COPY_SECONDS)
+            return is_first
+        return before.connecting != link.connecting and before.connecting == (self._me < node)
+
+    def refuse(self, copy: Peer, first: str, seconds: float = 0.0) -> None:
+        """Log once that a process uses the id of another one.
+
+        :param first: the address of the process that had the id first.
+        :param seconds: how long the process must have been refused.
+        """
+        now = self._seconds()
+        run, since = self._refused.get(copy.node, (0, now))
+        since = since if run == copy.run else now
+        is_due = now >= since + seconds
+        self._refused[copy.node] = copy.run, float("inf") if is_due else since
+        if is_due:
+            self._log.error(
+                "node id {node:016x} is in use by {first}, and {second} uses it, too: its data"
+                " directory is a copy, so it is refused. Stop the node at {second}, move its data"
+                " directory away and start it again; then it joins as a new member",
+                node=copy.node,
+                first=in_short(first),
+                second=in_short(copy.address),
+            )
+
+    def node_of(self, link: Link) -> int | None:
+        """The node at the other end of a connection; None if the connection was replaced."""
+        return next((node for node, held in self.items() if held is link), None)
+
+    def at(self, address: str) -> int | None:
+        """The id of the node that announces an address; None if there is none."""
+        for node, link in self.items():
+            if link.peer is not None and link.peer.address == address:
+                return node
+        return None
+
+
+class Timing:
+    """Times of an election, in seconds.
+
+    :param round: how long one round of questions or votes may take, five round trips or more.
+    :ivar beat: the time between two heartbeats.
+    :ivar suspicion: silence after which a secondary may vote for another node. It waits for 1 to 2
+        times that before it stands itself.
+    :ivar lease: how long the answers of a majority let a primary serve. It is shorter than
+        ``suspicion``, so that the old primary stops first.
+    :ivar compare: how long a winner waits to hear where the other logs end.
+    """
+
+    def __init__(self, round: float = 1.0) -> None:
+        self.round = round
+        self.beat = 0.1 * round
+        self.suspicion = 0.5 * round
+        self.lease = 0.4 * round
+        self.compare = 0.2 * round
+
+
+@dataclass(frozen=True, slots=True)
+class SetOptions:
+    """Settings of the operator.
+
+    :ivar address: where other nodes reach this one, ``host:port``.
+    :ivar others: the configured addresses of the other nodes.
+    :ivar quorum: ``auto``, ``majority`` or ``none``: how many nodes elect a primary.
+    :ivar fixed: the address of the only node that may be primary, for the election ``fixed``.
+    :ivar key: made from the secret of the set.
+    :ivar check_every: seconds between two comparisons of the states.
+    :ivar is_alone: whether the node was never in a set with others, and knows of none. Its set has
+        no id then and is not logged, so a new machine can start from its snapshots.
+    :ivar plugins: the names of the plugins of this node.
+    :ivar is_reader: whether the node never votes or leads.
+    :ivar has_workers: whether readers follow the node even if it is alone.
+    """
+
+    address: str
+    others: tuple[str, ...] = ()
+    quorum: str = "auto"
+    fixed: str | None = None
+    timing: Timing = field(default_factory=Timing)
+    key: bytes = field(default=b"", repr=False)
+    check_every: float = CHECK_SECONDS
+    is_alone: bool = False
+    plugins: tuple[str, ...] = ()
+    is_reader: bool = False
+    has_workers: bool = False
+
+    @property
+    def size(self) -> int:
+        """How many nodes the set should have, by the configured addresses."""
+        return 1 + len(self.others)
+
+
+class Peers:
+    """The connections of one node, and the primary as it knows it.
+
+    :param me: the id of this node.
+    :param options: the settings of the operator.
+    :param clock: IReactorTime.
+    :param on_in_sync: called when ``in_sync_with`` has changed.
+    :ivar is_followed: whether other processes may copy the log of this node.
+    :ivar links: the connections, by node id.
+    :ivar handlers: functions that take the sender and a message, by the class of the message.
+    :ivar number: the current epoch.
+    :ivar primary: the id of its primary; None if there is none.
+    :ivar in_sync_with: the primary whose log this node's log continues; its own id if it is the
+        primary and takes writes, else None.
+    :ivar failed: why this node takes part no longer; None while it does.
+    """
+
+    def __init__(
+        self, me: int, options: SetOptions, clock: Any, on_in_sync: Callable[[], None]
+    ) -> None:
+        self.me = me
+        self.options = options
+        self.clock = clock
+        self.is_alone = options.is_alone
+        self.is_followed = options.has_workers or not options.is_alone
+        self.links = LinkTable(me, clock.seconds)
+        self.handlers: dict[type, Callable[[int, Any], None]] = {}
+        self.number = 0
+        self.primary: int | None = None
+        self.in_sync_with: int | None = None
+        self.failed: str | None = None
+        self._on_in_sync = on_in_sync
+
+    def expected(self) -> Set[int] | None:
+        """The ids of the other nodes that a new primary waits to hear of; None if any may come."""
+        return None
+
+    def send(self, node: int, message: Any) -> None:
+        """Send a message to a node; it is dropped if there is no connection."""
+        link = self.links.get(node)
+        if link is not None:
+            link.send(message)
+
+    def address_of(self, node: int) -> str:
+        """The address of a node; its id if the address is not known."""
+        if node == self.me:
+            return self.options.address
+        link = self.links.get(node)
+        if link is not None and link.peer is not None:
+            return link.peer.address
+        return f"{node:016x}"
+
+    def names(self, *nodes: int) -> str:
+        """The addresses of nodes, for the log."""
+        return ", ".join(sorted(in_short(self.address_of(node)) for node in nodes)) or "none"
+
+    def set_in_sync_with(self, node: int | None) -> None:
+        """Set ``in_sync_with``, and report a change."""
+        if node != self.in_sync_with:
+            self.in_sync_with = node
+            self._on_in_sync()

@@ -1,0 +1,1 @@
+"""Commits batches to the log, and schedules the work of a node."""

@@ -1,0 +1,158 @@
+"""Write concerns and read concerns of single sessions.
+
+A *write concern* says which nodes must have a write before it is answered: ``primary`` (the node
+that decided it) or ``majority``. A session can have its own; otherwise that of the node applies. If
+the node's own is ``majority``, no operation is visible before a majority has it, and nothing here
+is needed. A session with a concern of its own does not use the fast path: each of its writes is
+answered by itself, when its concern is met or the timeout is over. A write whose concern was not
+met in time may still be kept, so the writer is told that the outcome is unknown.
+
+A *linearizable* read waits until the primary has confirmed, after the read arrived, that it is
+still the primary, and until all that it had logged by then is committed. Every operation that does
+not write is a read, unless it declares otherwise (``Operation.reads``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.python.failure import Failure
+
+from nuntwist.commit.journal import Journal
+from nuntwist.errors import NO_LONGER_PRIMARY, CommandError, Error, ErrorKind, outcome_unknown
+from nuntwist.protocol.calls.call import Operation
+from nuntwist.protocol.calls.requests import TIMEOUT_MS, Concern
+from nuntwist.sessions.session import Session
+
+NOT_CONFIRMED: Final = b"no primary has confirmed the read in %d ms"
+BEHIND: Final = b"this node has not caught up with its primary in %d ms"
+
+
+def not_met(milliseconds: int) -> Error:
+    """Return the error for a write whose concern was not met in time."""
+    return outcome_unknown(b"write concern not met in %d ms" % milliseconds)
+
+
+class WriteConcerns:
+    """The write and read concerns of a node's sessions.
+
+    :param commit: ends the current batch.
+    :param call_later: IReactorTime.callLater.
+    :ivar default: the concern of the node.
+    :ivar allows_primary: False on a shared log, where only the engine can acknowledge a write.
+    """
+
+    def __init__(
+        self, journal: Journal, commit: Callable[[], None], call_later: Callable[..., Any]
+    ) -> None:
+        self._journal = journal
+        self._commit = commit
+        self._call_later = call_later
+        self._writers: dict[Deferred[None], None] = {}
+        self.default = Concern(False, TIMEOUT_MS)
+        self.allows_primary = True
+
+    # -- whose concern rules -----------------------------------------------------------------
+
+    def of(self, client: Session) -> Concern:
+        """The write concern that applies to a session, with its timeout."""
+        own = client.concern
+        if own is None or own.milliseconds is not None:
+            return own or self.default
+        return Concern(own.majority, self.default.milliseconds)
+
+    def time_of(self, client: Session) -> int:
+        """For how many milliseconds the writes of a session wait."""
+        return self.of(client).milliseconds or TIMEOUT_MS
+
+    def holds(self, client: Session, operation: Operation) -> bool:
+        """Whether an operation of this session waits for a concern of its own."""
+        if operation.writes:
+            return client.concern is not None
+        return client.linearizable and operation.reads
+
+    # -- writes ------------------------------------------------------------------------------
+
+    def outcome(self, client: Session, outcome: Any) -> Any:
+        """Delay the outcome of a write until its concern is met. A write that has logged nothing
+        waits too, because it may repeat one that has not met the concern yet."""
+        if isinstance(outcome, Deferred):
+            return outcome.addCallback(lambda result: self._after(client, result))
+        return self._after(client, outcome)
+
+    def _after(self, client: Session, result: Any) -> Any:
+        if isinstance(result, Error):
+            return result
+        journal, milliseconds = self._journal, self.time_of(client)
+        self._commit()
+        met = self._when_stored(journal.index, self.of(client).majority)
+        self._writers[met] = None
+
+        def answer(failure: Failure | None) -> Any:
+            del self._writers[met]
+            # The wait is over, so the answer does not wait until the operation is visible to all.
+            client.needed = min(client.needed, journal.visible)
+            return failure or result
+
+        return self._within(met, milliseconds, not_met(milliseconds)).addBoth(answer)
+
+    def _when_stored(self, index: int, by_majority: bool) -> Deferred[None]:
+        journal = self._journal
+        return journal.when(
+            lambda: (
+                index <= min(journal.index, journal.committed if by_majority else journal.durable)
+            )
+        )
+
+    def _within(self, done: Deferred[Any], milliseconds: int, error: Error) -> Deferred[Any]:
+        """Limit a wait. All its failures become CommandErrors.
+
+        :param error: for a timeout.
+        """
+        if done.called:
+            return done
+        timer = self._call_later(milliseconds / 1000.0, done.cancel)
+
+        def ended(result: Any) -> Any:
+            if timer.active():
+                timer.cancel()
+            if isinstance(result, Failure) and not result.check(CommandError):
+                is_late = result.check(CancelledError)
+                raise CommandError(error if is_late else NO_LONGER_PRIMARY)
+            return result
+
+        return done.addBoth(ended)
+
+    def fail_writers(self) -> None:
+        """This node is no longer primary: the outcome of the waiting writes is unknown."""
+        for done in tuple(self._writers):
+            if not done.called:
+                done.errback(CommandError(NO_LONGER_PRIMARY))
+
+    # -- reads -------------------------------------------------------------------------------
+
+    def when_committed(self, index: int, milliseconds: int = TIMEOUT_MS) -> Deferred[None]:
+        """Fire when this node has committed an index; fail with CommandError after a time."""
+        behind = Error(ErrorKind.UNAVAILABLE, BEHIND % milliseconds)
+        return self._within(self._when_stored(index, True), milliseconds, behind)
+
+    def when_fresh(self) -> Deferred[None]:
+        """Fire when this node has all that its primary may have answered before this call; fail
+        with CommandError if there is no primary, or after ``TIMEOUT_MS``."""
+        done = self._journal.log.answered_index().addCallback(self._when_stored, True)
+        return self._within(done, TIMEOUT_MS, Error(ErrorKind.UNAVAILABLE, BEHIND % TIMEOUT_MS))
+
+    def when_linearizable(self) -> Deferred[None]:
+        """Wait until a linearizable read may run: first for the answer of the primary, then until
+        this node has the operations up to the index in it. Each wait has the timeout of a write
+        concern.
+
+        :return: fires with None; fails with CommandError, whose text is for the reader.
+        """
+        milliseconds = self.default.milliseconds or TIMEOUT_MS
+        unconfirmed = Error(ErrorKind.UNAVAILABLE, NOT_CONFIRMED % milliseconds, retry=True)
+        return self._within(self._journal.log.confirm(), milliseconds, unconfirmed).addCallback(
+            lambda index: self.when_committed(index, milliseconds)
+        )

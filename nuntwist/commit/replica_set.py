@@ -1,0 +1,174 @@
+"""The replica set, as a node sees it. A node alone is a set of one.
+
+The state machine uses :class:`ReplicatedLog`, and knows nothing of members, elections or
+connections. Only the commands for operators use :class:`ReplicaSet`. :mod:`nuntwist.cluster`
+implements both.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Protocol
+
+from msgspec import Struct
+from twisted.internet.defer import Deferred
+
+from nuntwist.base.log_entry import Epoch, Op
+from nuntwist.errors import Error
+from nuntwist.protocol.calls.call import Call, Operation
+from nuntwist.protocol.calls.results import SetView
+from nuntwist.sessions.session import Session
+
+
+class Obstacle(Struct, frozen=True, array_like=True):
+    """Why a node cannot take writes. ``str()`` of it is the text for admins.
+
+    :ivar reason: for any caller, so it has no address, no path and no text of another program.
+    :ivar detail: for admins only.
+    :ivar is_ready: whether clients should use the node nevertheless, for reads and watches.
+    :ivar is_stalled: whether the primary would leave a forwarded write without an answer.
+    """
+
+    reason: str
+    detail: str = ""
+    is_ready: bool = False
+    is_stalled: bool = False
+
+    def __str__(self) -> str:
+        return f"{self.reason}: {self.detail}" if self.detail else self.reason
+
+
+class WriteForwarder(Protocol):
+    """Forwards the writes of clients to the primary.
+
+    :ivar pending: how many forwarded commands are not answered.
+    """
+
+    pending: int
+
+    def takes(self, client: Session, call: Call) -> bool:
+        """Whether a command must be forwarded; then call :meth:`take_over`."""
+
+    def take_over(self, client: Session) -> None:
+        """The next command in the backlog of a session must be forwarded."""
+
+    def pull(self, client: Session) -> None:
+        """Forward commands from the backlog of a forwarding session, as many as may be forwarded
+        now."""
+
+    def refusal(self, operation: Operation, reason: Error) -> Error:
+        """The error for a write that is refused here and not forwarded."""
+
+    def start(self) -> None:
+        """Send queued commands; called at the end of a turn."""
+
+    def on_visible(self) -> None:
+        """More of the log is visible here, and applied."""
+
+
+class ReplicatedLog(Protocol):
+    """The log of the set. Entries are read from the copy of this node, ``Journal.oplog``.
+
+    It calls back when entries have arrived (``StateMachine.apply``), when the commit index has
+    advanced (``Batches.progress``), when another node decides (``Journal.refuse``), and when it
+    begins anew (``Batches.replace_state``).
+    """
+
+    forwarder: WriteForwarder
+
+    def append(self, epoch: Epoch, ops: Sequence[Op], committed: int) -> int:
+        """Append a batch on all members; as :meth:`IOplog.append`. It does not call back.
+
+        :return: the commit index.
+        """
+
+    def acknowledge(self) -> None:
+        """Count what is durable on this node towards the commit index."""
+
+    def confirm(self) -> Deferred[int]:
+        """Begin a linearizable read.
+
+        :return: fires with the index that it must wait for; fails with CommandError if there is no
+            primary. It can be cancelled.
+        """
+
+    def answered_index(self) -> Deferred[int]:
+        """Ask the primary up to which index it may have answered writes.
+
+        :return: as that of :meth:`confirm`, but the primary does not prove that it still is one.
+        """
+
+    def has_arbiter(self, database: int) -> bool:
+        """Whether another node has an arbiter of the database with an id."""
+
+    def arbiters_changed(self) -> None:
+        """Arbiters have connected to this node, or have disconnected."""
+
+    def covered(self, index: int, keep: int | None = None) -> Deferred[int]:
+        """Final snapshots cover the log up to an index: remove what no full sync needs of it. The
+        rest is as for :meth:`IOplog.forget`."""
+
+
+class ReplicaSet(Protocol):
+    """The status of the set, and the changes that operators ask for."""
+
+    def view(self) -> SetView:
+        """The current status."""
+
+    def not_serving(self) -> str | None:
+        """Why the data here is not kept up to date, for admins; None if it is."""
+
+    def obstacle(self) -> Obstacle | None:
+        """Why this node cannot take writes; None if it can. Data that is not kept up to date is
+        one of the reasons."""
+
+    def impose(self, obstacle: Obstacle | None) -> None:
+        """Set a reason that the set cannot see, such as a stop of the node; None withdraws it."""
+
+    def behind(self) -> int | None:
+        """How many committed operations are missing here; None on the primary, and if no primary is
+        followed."""
+
+    def elections(self) -> Sequence[str]:
+        """The last state changes of the election on this node, one line each."""
+
+    def pending(self) -> Sequence[str]:
+        """Operations that some replica does not have, one line each, the oldest first."""
+
+    def pending_count(self) -> int:
+        """How many such operations there are."""
+
+    def replication_time(self) -> float:
+        """Moving average of the time until a replica has acknowledged an operation, in ms."""
+
+    def force_election(self) -> None:
+        """Hold an election."""
+
+    def step_down(self) -> Deferred[None]:
+        """Hand over to another member: it gets all operations, and is asked to stand for election.
+
+        :return: fires with None when the hand-over has ended; at once if this node is not the
+            primary.
+        :raise CommandError: no member could take over.
+        """
+
+    def full_sync(self) -> None:
+        """Replace the state of this node, a secondary, by that of its primary.
+
+        :raise CommandError: this node is the primary, or follows none.
+        """
+
+    def join(self, address: str) -> Deferred[None]:
+        """Add the node at an address to the set.
+
+        :return: fires with None when it is a member or a learner; fails with CommandError if that
+            takes more than some seconds.
+        :raise CommandError: this node is not the primary.
+        """
+
+    def leave(self, address: str) -> Deferred[None]:
+        """Remove the member at an address from the set.
+
+        :return: fires with None when the change is committed; fails with CommandError.
+        :raise CommandError: there is no such member, or this node is not the primary.
+        """

@@ -1,0 +1,384 @@
+"""Shares the time of the reactor between clients, and runs long work in slices.
+
+A *turn* is one round of the reactor. Input runs at once until the turn has lasted
+``Limits.turn_seconds``; further work waits as a *task* in one of three queues. At the end of a
+turn, each queue gets its own slice of time, so none of them can starve another:
+
+1. Clients with a token, the admin and other nodes: first come, first served.
+2. Visitors, and callers that have not logged in: by least time used
+   (:mod:`nuntwist.commit.fair_queue`).
+3. WebSocket handshakes: likewise. While the other queues are long, one handshake runs in a
+   turn. So thousands who return after a restart are let in no faster than they can be served.
+
+An account that has recently used much time is *heavy*. While others are active, all heavy accounts
+together get ``HEAVY_SHARE`` of the time: after their work they all pause. The order alone would not
+be enough, because a request that arrives during a heavy task has to wait for its end.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any, Final, TypeVar
+
+from twisted.internet.defer import Deferred
+from twisted.internet.task import Cooperator
+from twisted.logger import Logger
+
+from nuntwist.access.tokens.login_throttle import address_of
+from nuntwist.base.metrics import Counters
+from nuntwist.commit.fair_queue import FairQueue
+from nuntwist.sessions.accounts import (
+    HALF_LIFE,
+    HANDSHAKES,
+    NOT_LOGGED_IN,
+    Account,
+    Accounts,
+    Task,
+    level_above_now,
+)
+from nuntwist.sessions.session import Session
+
+T = TypeVar("T")
+NO_TURN: Final = math.inf
+SHORT_QUEUE: Final = 32
+"""Requests that may wait before the node counts as busy."""
+HEAVY_SHARE: Final = 0.4
+"""The share of the node that all heavy accounts get together while others are active."""
+LONGEST_CHARGE: Final = 0.5
+"""No task takes more seconds; a longer time is a pause of the whole process."""
+ACTIVE_SECONDS: Final = 1.0
+"""For how long after its last request a client counts as active."""
+NEVER_HEAVY: Final = level_above_now(0.005)
+ALWAYS_HEAVY: Final = level_above_now(0.02)
+"""Between these two shares of the node, an account is heavy if it has used at least half as much
+as the heaviest. So a busy reader does not have to pause together with attackers."""
+HEAVY_ADDRESS: Final = level_above_now(0.2)
+OVERLOAD_SECONDS: Final = 1.0
+"""The node is overloaded if a task that is not heavy has waited this long."""
+CALM_SECONDS: Final = 30.0
+"""The time without such a wait after which an overload has ended."""
+_log = Logger()
+
+
+class Scheduler:
+    """The turns of a node.
+
+    :param turn_seconds: how long one turn runs commands.
+    :param call_later: IReactorTime.callLater.
+    :param seconds: monotonic time, in seconds.
+    :param call_at_end: makes a call at the end of the reactor's round; with None, ``call_later(0,
+        ...)`` does.
+    :param end_turn: completes the work of a turn, and returns whether some is left for the next.
+    :param commit: sends the answers that are ready.
+    :param resume: continues with the backlog of a session.
+    :ivar deadline: when the time of the current turn or slice is over; ``NO_TURN`` between turns.
+    :ivar trusted_at: when a client without an account was last active.
+    :ivar running: the account whose task is running, if any.
+    """
+
+    def __init__(
+        self,
+        turn_seconds: float,
+        counters: Counters,
+        call_later: Callable[..., Any],
+        seconds: Callable[[], float],
+        call_at_end: Callable[[Callable[[], None]], object] | None,
+        end_turn: Callable[[], bool],
+        commit: Callable[[], None],
+        resume: Callable[[Session], None],
+    ) -> None:
+        self.call_later, self.seconds, self.turn_seconds = call_later, seconds, turn_seconds
+        self.deadline = NO_TURN
+        self.accounts = Accounts()
+        self._counters = counters
+        self._call_at_end = call_at_end or partial(call_later, 0.0)
+        self._end_turn, self._commit, self._resume = end_turn, commit, resume
+        self._trusted: deque[tuple[Task, float]] = deque()
+        self._visitors, self._handshakes = FairQueue(), FairQueue()
+        self._slices = Cooperator(
+            terminationPredicateFactory=lambda: lambda: True,
+            scheduler=lambda call: call_later(0.0, call),
+        )
+        # The running task: who pays for it, and since when.
+        self.running: Account | None = None
+        self._payer: Account | None = None
+        self._began = 0.0
+        # The last account that was active and not heavy, when it was, and when another one was.
+        self._last_light: Account | None = None
+        self._light_at = self._other_light_at = self.trusted_at = -math.inf
+        self._highest_level = self._paused_until = self._overloaded_at = -math.inf
+        self._is_unpausing = False
+
+    # -- turns ---------------------------------------------------------------------------------
+
+    def open_turn(self) -> None:
+        """Make sure that a turn is open, so that the batch is committed at its end."""
+        if self.deadline is NO_TURN:
+            self.deadline = self.seconds() + self.turn_seconds
+            self._call_at_end(self._close_turn)
+
+    def turn_is_over(self) -> bool:
+        """Whether the current turn has used up its time."""
+        return self.seconds() > self.deadline
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether many requests wait now. Those of heavy accounts that pause do not count."""
+        visitors = self._visitors
+        return len(self._trusted) + visitors.size - visitors.paused_size > SHORT_QUEUE
+
+    @property
+    def keeps_clients_waiting(self) -> bool:
+        """Whether many clients wait for their handshake, as after a restart."""
+        return self._handshakes.size > SHORT_QUEUE
+
+    @property
+    def is_overloaded(self) -> bool:
+        """Whether ordinary requests have recently waited for over ``OVERLOAD_SECONDS``."""
+        return self.seconds() < self._overloaded_at + CALM_SECONDS
+
+    # -- accounts ------------------------------------------------------------------------------
+
+    def meter(self, client: Session) -> None:
+        """Begin to account for the time of a session that has come over the network."""
+        client.address = address_of(client.peer)
+        self.assign_account(client)
+
+    def assign_account(self, client: Session) -> None:
+        """Give a session the account of its principal, after that has changed."""
+        principal, database = client.principal, client.database
+        if not client.address or client.closed:
+            return
+        if principal.admin or (database is not None and not principal.rules):
+            client.account = None
+        elif database is None:
+            client.account = self.accounts.of(client.address)
+        else:
+            client.account = self.accounts.of(client.address, (database.number, principal.user))
+        # Whoever has logged in pays for that, and not the other callers at its address.
+        if self._payer is not None and self._payer.user is NOT_LOGGED_IN and database is not None:
+            self._payer = client.account
+
+    def is_heavy(self, account: Account | None) -> bool:
+        """Whether an account has recently used much time."""
+        return account is not None and self._is_heavy(account, self.seconds())
+
+    def has_heavy_address(self, account: Account | None) -> bool:
+        """Whether the users of an account's address together have used a fifth of the node."""
+        return account is not None and account.address.level > self.seconds() + HEAVY_ADDRESS
+
+    def _is_heavy(self, account: Account, now: float) -> bool:
+        level = account.level
+        return level > now + NEVER_HEAVY and (
+            level > now + ALWAYS_HEAVY or level > self._highest_level - HALF_LIFE
+        )
+
+    def charge(self, account: Account | None, seconds: float) -> None:
+        """Charge an account for work that this node has just done for it. The running task, if
+        there is one, does not pay for that work; with None, nobody does."""
+        self._began += seconds
+        if account is not None:
+            self._charge(account, seconds, self.seconds())
+
+    def charge_forwarded(self, account: Account, seconds: float) -> None:
+        """Charge an account for time of the primary, which decides on pauses itself."""
+        if seconds > 0.0:
+            self._add(account, min(seconds, LONGEST_CHARGE), self.seconds())
+
+    def _add(self, account: Account, seconds: float, now: float) -> None:
+        account.add(seconds, now)
+        account.address.add(seconds, now)
+        if account.level > self._highest_level:
+            self._highest_level = account.level
+
+    def _charge(self, account: Account, seconds: float, now: float) -> None:
+        seconds = min(seconds, LONGEST_CHARGE)
+        if seconds > 0.0:
+            self._add(account, seconds, now)
+        if not self._is_heavy(account, now):
+            if account.user is HANDSHAKES:
+                # A visitor must not have to pause for its own handshake.
+                return
+            if account is not self._last_light:
+                self._last_light, self._other_light_at = account, self._light_at
+            self._light_at = now
+            return
+        others_at = self._other_light_at if account is self._last_light else self._light_at
+        if now < max(others_at, self.trusted_at) + ACTIVE_SECONDS:
+            self._paused_until = max(self._paused_until, now - seconds) + seconds / HEAVY_SHARE
+
+    def pause_of(self, account: Account) -> float:
+        """Return the seconds for which an account has to pause from now on."""
+        return max(0.0, self._paused_until - self.seconds()) if self._must_pause(account) else 0.0
+
+    def _must_pause(self, account: Account) -> bool:
+        # Short pauses add up to the length of a turn first, because timers are not precise.
+        now = self.seconds()
+        return self._paused_until > now + self.turn_seconds and self._is_heavy(account, now)
+
+    # -- tasks ---------------------------------------------------------------------------------
+
+    def run_now(self, account: Account, task: Callable[..., object], *arguments: Any) -> bool:
+        """Run a task of an account at once, unless other work has the right to go first.
+
+        :return: False if it has not run; then queue it.
+        """
+        if account is not self.running:
+            queue = self._handshakes if account.user is HANDSHAKES else self._visitors
+            if queue.addresses or account.tasks:
+                return False
+            now = self.seconds()
+            if now > self.deadline or (self._paused_until > now and self._must_pause(account)):
+                return False
+            if self.running is None:
+                self._run_charged(account, now, task, *arguments)
+                return True
+        task(*arguments)
+        return True
+
+    def admit(self, peer: str, handshake: Task) -> None:
+        """Run the handshake of a WebSocket at once, or in its turn if the node is busy."""
+        account = self.accounts.of(address_of(peer), HANDSHAKES)
+        if self.is_busy and account is not self.running:
+            self.submit(account, handshake)
+        else:
+            self.run_soon(account, handshake)
+
+    def run_soon(self, account: Account | None, task: Task) -> None:
+        """Run a task at once if nothing has the right to go first; otherwise queue it."""
+        self.open_turn()
+        if account is None and not self._trusted and not self.turn_is_over():
+            task()
+        elif account is None or not self.run_now(account, task):
+            self.submit(account, task)
+
+    def submit(self, account: Account | None, task: Task) -> None:
+        """Let a task run at the end of this turn, or in a later one."""
+        if account is None:
+            self._trusted.append((task, self.seconds()))
+        else:
+            queue = self._handshakes if account.user is HANDSHAKES else self._visitors
+            queue.add(account, task, self.seconds())
+        self.open_turn()
+
+    def enqueue(self, client: Session) -> None:
+        """Let a session's backlog be run at the end of this turn, or in a later one."""
+        if not client.queued:
+            client.queued = True
+            self.submit(client.account, partial(self._resume_session, client))
+
+    def in_turn(self, client: Session, wait: Deferred[T]) -> Deferred[T]:
+        """Let what follows a wait run as a task of a session. Otherwise all calls that have waited
+        for the same event would run in one step, and nobody would pay for them."""
+
+        def queue(result: T) -> Deferred[T]:
+            turn: Deferred[T] = Deferred()
+            self.submit(client.account, partial(turn.callback, result))
+            return turn
+
+        return wait.addCallback(queue)
+
+    def work(self, steps: Iterator[object]) -> Deferred[Any]:
+        """Run a generator of the node's own, in rotation with all others, one step a turn. A step
+        may yield a Deferred to wait for.
+
+        :return: fires when the generator ends; fails with what it raises.
+        """
+        return self._slices.coiterate(steps)
+
+    def _resume_session(self, client: Session) -> None:
+        client.queued = False
+        if client.account is None:
+            self.trusted_at = self.seconds()
+        try:
+            self._resume(client)
+        except Exception:
+            # Only this connection is closed. Otherwise its client would wait for an answer forever.
+            _log.failure("unexpected error in a command")
+            client.connection.abort("internal error")
+
+    def _run_charged(
+        self, account: Account, now: float, task: Callable[..., object], *arguments: Any
+    ) -> None:
+        self.running = self._payer = account
+        self._began = now
+        try:
+            task(*arguments)
+        finally:
+            payer, now = self._payer, self.seconds()
+            self.running = self._payer = None
+            if payer is not None:
+                self._charge(payer, now - self._began, now)
+
+    # -- the queues ----------------------------------------------------------------------------
+
+    def _close_turn(self) -> None:
+        self.deadline = NO_TURN
+        visitors, handshakes = self._visitors, self._handshakes
+        if self._end_turn() or self._trusted or visitors.addresses or handshakes.addresses:
+            self.open_turn()
+            if self._trusted:
+                self._run_trusted()
+            if visitors.addresses:
+                self._run_fairly(visitors, visitors.size)
+            if handshakes.addresses:
+                self._run_fairly(handshakes, 1 if self.is_busy else handshakes.size)
+
+    def _run_trusted(self) -> None:
+        now = self.seconds()
+        self.deadline = now + self.turn_seconds
+        self._note_wait(now - self._trusted[0][1])
+        for _ in range(len(self._trusted)):
+            with _log.failuresHandled("unexpected error in a task"):
+                self._trusted.popleft()[0]()
+            if self.turn_is_over():
+                break
+
+    def _run_fairly(self, queue: FairQueue, most: int) -> None:
+        self._commit()
+        self.deadline = self.seconds() + self.turn_seconds
+        for _ in range(most):
+            if (taken := queue.take(self._must_pause)) is None:
+                break
+            account, task, since = taken
+            if self.is_heavy(account):
+                # The answers to others must not wait for a task that may be long.
+                self._commit()
+            else:
+                self._note_wait(self.seconds() - since)
+            with _log.failuresHandled("unexpected error in a task"):
+                self._run_charged(account, self.seconds(), task)
+            if self.turn_is_over():
+                break
+        if queue.paused and not self._is_unpausing:
+            self._begin_pause(queue.paused[-1])
+
+    def _begin_pause(self, account: Account) -> None:
+        self._is_unpausing = True
+        self.call_later(max(0.0, self._paused_until - self.seconds()), self._end_pause)
+        self._counters.heavy_pauses += 1
+        if self._counters.heavy_pauses == 1:
+            _log.info(
+                "visitors that use much processor time, such as one from {address}, now wait so"
+                " that others do not; the metric heavy_pauses counts further pauses",
+                address=account.name,
+            )
+
+    def _end_pause(self) -> None:
+        self._is_unpausing = False
+        self._visitors.unpause()
+        self._handshakes.unpause()
+        self.open_turn()
+
+    def _note_wait(self, seconds: float) -> None:
+        if seconds > OVERLOAD_SECONDS:
+            if not self.is_overloaded:
+                _log.warn(
+                    "this node is overloaded: a request has waited for {seconds:.1f} s. Add workers"
+                    " (NUN_WORKERS) or readers; the metric overloaded is 1 while this lasts",
+                    seconds=seconds,
+                )
+            self._overloaded_at = self.seconds()

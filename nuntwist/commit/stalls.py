@@ -1,0 +1,211 @@
+"""Answers the calls that wait for a commit which does not come.
+
+With the write concern ``majority``, output is held until the operations that it depends on are
+committed. A primary that loses its majority keeps its last operations in memory, and learns only
+from the next primary whether they survive. That may take hours.
+
+So when the commit index has not advanced for a while, the log counts as *stalled* until it does. A
+held read then fails with ``unavailable``, and a held write with ``outcome unknown``. Events stay
+held, because their operations may still be committed; answers that depend on nothing uncommitted
+overtake them. The pipelined calls of one batch are held as a whole, so they fail together.
+
+A stall that outlasts the timeout of a write is *overdue*: the node then reports that it cannot take
+writes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any, Final
+
+from twisted.internet.interfaces import IDelayedCall
+from twisted.logger import Logger
+
+from nuntwist.commit.concerns import WriteConcerns
+from nuntwist.commit.journal import Journal
+from nuntwist.errors import NO_LONGER_PRIMARY, UNCOMMITTED, Error, outcome_unknown
+from nuntwist.protocol.calls.requests import TIMEOUT_MS
+from nuntwist.sessions.output import Delivery
+from nuntwist.sessions.session import Event, ParkedAnswers, ReadAnswers, Session
+
+STALL_ROUNDS: Final = 1.25
+"""Election timeouts between two checks of the commit index. A stall is found after one or two such
+periods: later than a failover ends, and within three election timeouts."""
+NO_MAJORITY: Final = outcome_unknown(b"no majority has confirmed the write")
+
+_log = Logger()
+
+
+class Stalls:
+    """Keeps ``Journal.is_stalled``, and fails held answers.
+
+    :param commit: ends the current batch.
+    :param release_parked: adds the answers that wait for their own changes to the batch.
+    :param cut_off: ends all watches of a session of the JSON dialect, and tells it so.
+    :param call_later: IReactorTime.callLater.
+    :param seconds: gives monotonic time, in seconds.
+    :ivar election_timeout: in seconds; the set of the node sets it.
+    """
+
+    def __init__(
+        self,
+        journal: Journal,
+        delivery: Delivery,
+        concerns: WriteConcerns,
+        commit: Callable[[], None],
+        release_parked: Callable[[], None],
+        cut_off: Callable[[Session], None],
+        call_later: Callable[..., Any],
+        seconds: Callable[[], float],
+    ) -> None:
+        self._journal, self._delivery, self._concerns = journal, delivery, concerns
+        self._commit, self._cut_off, self._call_later = commit, cut_off, call_later
+        self._release_parked, self._seconds = release_parked, seconds
+        self.election_timeout = 1.0
+        self._timer: IDelayedCall | None = None
+        self._last_visible = 0
+        self._overdue_at = 0.0
+
+    # -- detection ---------------------------------------------------------------------------
+
+    @property
+    def is_overdue(self) -> bool:
+        """Whether a stall has outlasted the timeout of a write."""
+        return self._journal.is_stalled and self._seconds() >= self._overdue_at
+
+    def expect_commit(self) -> None:
+        """Some operations are not committed: check later that the commit index has advanced."""
+        if self._timer is None and not self._journal.is_stalled:
+            self._last_visible = self._journal.visible
+            self._timer = self._call_later(STALL_ROUNDS * self.election_timeout, self._check)
+
+    def progress(self) -> None:
+        """End the stall if more is committed, or the state was replaced."""
+        journal = self._journal
+        if journal.visible != self._last_visible or journal.visible == journal.index:
+            _log.info("the replica set commits writes again")
+            journal.is_stalled = False
+            self.stop()
+            if journal.visible < journal.index:
+                self.expect_commit()
+
+    def stop(self) -> None:
+        """Cancel the timer."""
+        if self._timer is not None and self._timer.active():
+            self._timer.cancel()
+        self._timer = None
+
+    def _check(self) -> None:
+        journal = self._journal
+        self._commit()
+        self._timer = None
+        if journal.visible == journal.index:
+            return
+        if journal.visible != self._last_visible:
+            self.expect_commit()
+            return
+        _log.warn(
+            "the writes after {index} are not committed, so reads that depend on them are answered"
+            " with unavailable. Check that a majority of the members runs and can write, or that"
+            " the engine can be reached",
+            index=journal.visible,
+        )
+        journal.is_stalled = True
+        self._overdue_at = self._seconds() + self._rest_of_timeout()
+        self._release_parked()
+        self._commit()
+        self.answer(self._delivery.holding())
+        journal.update()
+
+    def _rest_of_timeout(self) -> float:
+        """The seconds that are left of the timeout of a write when a stall is found."""
+        milliseconds = self._concerns.default.milliseconds or TIMEOUT_MS
+        return max(0.0, milliseconds / 1000.0 - STALL_ROUNDS * self.election_timeout)
+
+    # -- held answers ------------------------------------------------------------------------
+
+    def answer(self, clients: Iterable[Session]) -> None:
+        """Send the held answers of some sessions during a stall, or errors in their place."""
+        for client in clients:
+            if not client.held:
+                continue
+            if self._journal.not_primary is not None or not _has_writes(client):
+                self._answer(client, NO_LONGER_PRIMARY)
+            elif self._timer is None:
+                # A primary may only have a slow disk, and an unknown outcome is hard for a client
+                # to handle. So writes get the rest of the timeout of a write concern.
+                self._timer = self._call_later(self._rest_of_timeout(), self._writes_timed_out)
+
+    def _writes_timed_out(self) -> None:
+        self._commit()
+        if self._journal.is_stalled:
+            self._timer = None
+            self.fail_writers(NO_MAJORITY)
+
+    def fail_writers(self, error: Error, readers_too: bool = False) -> None:
+        """Fail the held answers of each session that has a write among them. Call this between
+        batches.
+
+        :param error: for the writes.
+        :param readers_too: whether the held answers of all other sessions fail as well.
+        """
+        for client in self._delivery.holding():
+            if readers_too or _has_writes(client):
+                self._answer(client, error)
+
+    def _answer(self, client: Session, error: Error) -> None:
+        # A watch that fails must leave no subscription behind.
+        ends_watches = _is_watch_pending(client)
+        delivery, visible = self._delivery, self._journal.visible
+        parts: list[bytes] = []
+        errors: list[Error] = []
+        events: list[Event] = []
+        for needed, data, count, marked in delivery.take_held(client):
+            if count and needed <= visible and not errors:
+                parts.append(data)
+                continue
+            own, sent = [error] * count, 0
+            for one in marked:
+                if isinstance(one, Event):
+                    events.append(one)
+                elif not isinstance(one, ParkedAnswers):
+                    own[one.place : one.place + one.calls] = [UNCOMMITTED] * one.calls
+                elif one.needed <= visible and one.place == sent and not errors:
+                    parts.append(one)
+                    sent += one.calls
+            errors += own[sent:]
+        if errors:
+            parts.append(client.encoding.again(errors))
+        if ends_watches:
+            # The client resumes from the last position that it was sent.
+            events = [event for event in events if event.needed <= visible]
+        client.needed = max((event.needed for event in events), default=0)
+        if client.needed > visible:
+            delivery.hold(client, events)
+        else:
+            parts += events
+        # Later answers queue behind held events, but do not depend on their operations.
+        client.needed = visible
+        if parts:
+            delivery.send(client, b"".join(parts))
+        if ends_watches and not client.closed:
+            self._cut_off(client)
+        delivery.wake(client)
+
+
+def _reads(client: Session) -> list[ReadAnswers]:
+    return [one for *_, marked in client.held for one in marked if isinstance(one, ReadAnswers)]
+
+
+def _has_writes(client: Session) -> bool:
+    """Whether a session has held answers that are not known to be those of reads."""
+    reads = sum(one.calls for one in _reads(client))
+    return sum(count for _, _, count, _ in client.held) > reads
+
+
+def _is_watch_pending(client: Session) -> bool:
+    """Whether a session of the JSON dialect may have subscribed, and not have been answered."""
+    if client.audience is None or not client.watch_count:
+        return False
+    is_running = client.waiting and client.forwards is None
+    return is_running or any(one.is_watch for one in _reads(client))

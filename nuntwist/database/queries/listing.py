@@ -1,0 +1,104 @@
+"""Lists many keys for the classic command ``keys``, in slices, as they were at one moment.
+
+The listing reads the order of keys from left to right. Until it has read a key, it remembers
+whether that key has come or gone since the beginning, and corrects its slice by that. All slices
+are read before the first is sent, because a WebSocket message begins with its length.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator
+
+from sortedcontainers import SortedDict
+
+from nuntwist.base.log_entry import Op
+from nuntwist.database.database import Database
+from nuntwist.database.key_order import KeyOrder
+from nuntwist.database.patterns import matching
+from nuntwist.database.ranges import END, NEXT, range_of
+
+SLICE = 2_000
+"""Keys handled in one slice; about a millisecond of work."""
+
+
+class Listing:
+    """The answer to ``keys``. The order of the database must be complete when it begins.
+
+    :param database: listed as it is at :meth:`begin`, or when the first piece is requested.
+    :param pattern: which keys; empty for all. Only a prefix and ``*`` spares it the other keys.
+    :param hidden: whether to include keys that begin with ``$$``.
+    :param listed: whether a key may be listed; None if all may.
+    :ivar index: the last operation that it depends on, once it has begun.
+    :ivar length: the bytes of all keys, each with a comma; known when the first piece is returned.
+    """
+
+    def __init__(
+        self,
+        database: Database,
+        pattern: bytes,
+        hidden: bool,
+        listed: Callable[[bytes], bool] | None = None,
+    ) -> None:
+        self.database = database
+        self._pattern, self._hidden, self._listed = pattern, hidden, listed
+        self._prefix, self._end = range_of(pattern) if pattern.endswith(b"*") else (b"", END)
+        self._next = self._prefix
+        self._order: KeyOrder | None = None
+        # For each unread key that has come or gone: whether it was there at the beginning.
+        self._was_there: SortedDict[bytes, bool] = SortedDict()
+        self.length = self.index = 0
+
+    def at_once(self, most: int) -> list[bytes] | None:
+        """Return the keys now; None if it would have to read more than ``most``."""
+        keys = self.database.order.scan(((self._prefix, self._end),), most + 1)
+        return self._choose(keys) if len(keys) <= most else None
+
+    def begin(self) -> None:
+        """Fix the moment that is listed."""
+        if self._order is None:
+            self._order, self.index = self.database.order, self.database.last_index
+            self._order.follow(self._prefix, self)
+            self._order.listings += 1
+
+    def note(self, key: bytes, old: Op | None, new: Op | None) -> None:
+        """A key has changed."""
+        if key >= self._next and (old is None or new is None):
+            self._was_there.setdefault(key, old is not None)
+
+    def close(self) -> None:
+        """Stop following the database."""
+        if self._order is not None and self in self._order.followers.get(self._prefix, ()):
+            self._order.unfollow(self._prefix, self)
+            self._order.listings -= 1
+
+    def pieces(self) -> Iterator[bytes | None]:
+        """Work a slice a step: None while there is nothing to send, then the sorted keys in pieces,
+        a comma before each key."""
+        self.begin()
+        pieces: deque[bytes] = deque()
+        while self._next < self._end:
+            if keys := self._choose(self._slice()):
+                pieces.append(b"," + b",".join(keys))
+                self.length += len(pieces[-1])
+            yield None
+        self.close()
+        while pieces:
+            yield pieces.popleft()
+
+    def _slice(self) -> list[bytes]:
+        assert self._order is not None
+        keys = self._order.scan(((self._next, self._end),), SLICE)
+        self._next = keys[-1] + NEXT if len(keys) == SLICE else self._end
+        changed = list(self._was_there.irange(maximum=self._next, inclusive=(True, False)))
+        if not changed:
+            return keys
+        went = [key for key in changed if self._was_there.pop(key)]
+        return sorted(set(keys).difference(changed).union(went))
+
+    def _choose(self, keys: list[bytes]) -> list[bytes]:
+        if not self._hidden:
+            keys = [key for key in keys if not key.startswith(b"$$")]
+        if self._pattern:
+            keys = matching(self._pattern, keys)
+        return keys if self._listed is None else list(filter(self._listed, keys))

@@ -1,0 +1,239 @@
+"""A window: the answer of a live query, kept current while the database changes.
+
+Written items are only compared with the two ends of the window, and those between them are noted.
+``refresh`` later checks the noted items, and then trims or refills the far end, so its cost follows
+the change. It runs between transactions, so a window is never short for a moment.
+
+The window remembers when each name last changed, as a sequence number that its caller gives. So
+``difference`` serves sessions that have seen different earlier states.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from typing import Any, Final, NamedTuple
+
+from msgspec import json
+
+from nuntwist.base.log_entry import Op
+from nuntwist.database.database import Database
+from nuntwist.database.queries.query import Selection
+from nuntwist.database.ranges import END
+
+UNKNOWN: Final = -1
+"""The sequence number of a session that has never seen the window."""
+SPARE_NAMES: Final = 32
+"""Names that have left and are remembered, beyond as many as the window has."""
+SPARE_ITEMS: Final = 256
+"""Noted items, beyond twice as many as the window has names; with more it is computed anew."""
+_BASE: Final = 2_000
+_EACH: Final = 100
+"""Bytes of a window, and of each name in it or in its history."""
+
+
+class Difference(NamedTuple):
+    """How a window has changed.
+
+    :ivar text: what entered, moved or left, as a JSON object; empty if its order is the same.
+    :ivar keys: those that are new in it or were written.
+    """
+
+    text: bytes
+    keys: list[bytes]
+
+
+class _History(NamedTuple):
+    """The sequence numbers at which a name last changed, last entered, and first entered."""
+
+    changed: int = UNKNOWN
+    entered: int = UNKNOWN
+    first_entered: int = UNKNOWN
+
+
+_FROM_THE_START: Final = _History()
+
+
+def _after(histories: dict[bytes, _History], known: int) -> dict[bytes, _History]:
+    found = {}
+    for name, history in reversed(histories.items()):
+        if history.changed <= known:
+            break
+        found[name] = history
+    return found
+
+
+class Window:
+    """The present answer of one query, for all sessions with the same rights.
+
+    :ivar name: its id in messages.
+    :ivar pattern: that of its query.
+    :ivar size: the bytes that it counts for among the subscriptions of the node.
+    :ivar is_stale: whether writes were noted since the last refresh.
+    """
+
+    def __init__(self, database: Database, selection: Selection) -> None:
+        self._database, self._selection = database, selection
+        self.name, self.pattern = selection.query.name, selection.query.pattern
+        self._query, self._order = selection.query, selection.order
+        # The names in it, in ascending order whatever the direction of the query.
+        self._names: list[bytes] = []
+        # How many items each of them has, which is 1 unless it is a level.
+        self._counts: dict[bytes, int] = {}
+        self._total = selection.count() if self._query.count else 0
+        # None if there were too many to keep.
+        self._noted: list[bytes] | None = []
+        # The names that have changed, and those that have left, in the order of their last change.
+        self._changed: dict[bytes, _History] = {}
+        self._left: dict[bytes, _History] = {}
+        # A session that knows less than this sequence number is sent the whole window.
+        self._remembers_from = 0
+        # A write outside this range cannot change the window.
+        self._low, self._high = self._query.low, self._query.high
+        self._whole = b""
+        if not self._query.count:
+            self._fill({})
+        self.size, self.is_stale = 0, False
+
+    def note(self, items: list[bytes]) -> None:
+        """Note those of some written items that may change the window; the list is sorted."""
+        first = bisect_left(items, self._low)
+        if first == len(items) or items[first] >= self._high:
+            return
+        self.is_stale = True
+        if self._noted is not None and not self._query.count:
+            end = bisect_left(items, self._high, first)
+            if len(self._noted) + end - first > 2 * len(self._names) + SPARE_ITEMS:
+                self._noted = None
+            else:
+                self._noted += items[first:end]
+
+    def growth(self) -> int:
+        """Raise ``size`` to what the window holds now, and return by how many bytes."""
+        query = self._query
+        bounds = len(query.low) + len(query.high) + len(query.after) + len(query.pattern)
+        names = len(self._names) + len(self._changed) + len(self._left)
+        more = max(0, _BASE + bounds + _EACH * (1 << names.bit_length()) - self.size)
+        self.size += more
+        return more
+
+    def entries(self, keys: Iterable[bytes]) -> Iterator[Op]:
+        """Yield the entries of some keys of the window."""
+        return filter(None, map(self._database.find, keys))
+
+    def whole(self) -> bytes:
+        """Return the window as a JSON object, for a session that does not know it."""
+        if self._whole:
+            return self._whole
+        names = self._names[::-1] if self._query.reverse else self._names
+        keys = {"keys": list(map(self._text, names)), **self._levels(names)}
+        whole = self._encode({"count": self._total} if self._query.count else keys)
+        if len(whole) <= self.size:
+            self._whole = whole
+        return whole
+
+    def refresh(self, sequence: int) -> bool:
+        """Bring the window up to date with the noted writes; return whether anything has changed.
+
+        :param sequence: the number of these changes; higher than that of all earlier ones.
+        """
+        noted, self._noted, self.is_stale, selection = self._noted, [], False, self._selection
+        if self._query.count:
+            total = selection.count()
+            if total == self._total:
+                return False
+            self._total, self._whole, self._remembers_from = total, b"", sequence
+            return True
+        # The count that each name had before; 0 if it was not in the window.
+        before: dict[bytes, int] = {}
+        if noted is None:
+            before, self._counts = self._counts, {}
+            self._names.clear()
+        for name in dict.fromkeys(map(selection.name_of, noted or ())):
+            self._set(name, selection.count(name), before)
+        self._fill(before)
+        return self._remember(before, sequence)
+
+    def _remember(self, before: dict[bytes, int], sequence: int) -> bool:
+        has_changed = False
+        for name, had in before.items():
+            count = self._counts.get(name, 0)
+            if had == count and (not count or self._selection.is_level(name)):
+                continue
+            has_changed = True
+            old = self._changed.pop(name, None) or self._left.pop(name, None)
+            _, entered, first_entered = old or (
+                _FROM_THE_START if had else _History(first_entered=sequence)
+            )
+            history = _History(sequence, entered if had else sequence, first_entered)
+            (self._changed if count else self._left)[name] = history
+            if had != count:
+                self._whole = b""
+        for name in list(islice(self._left, max(0, len(self._left) - self._most_left(before)))):
+            self._remembers_from = self._left.pop(name).changed
+        return has_changed
+
+    def _most_left(self, before: dict[bytes, int]) -> int:
+        """The names of the last refresh always fit, so a current session gets a difference."""
+        return max(len(before), len(self._names) + SPARE_NAMES)
+
+    def difference(self, known: int) -> Difference:
+        """Return what a session lacks that knows the window as it was at a sequence number."""
+        is_level, reverse = self._selection.is_level, self._query.reverse
+        changed = _after(self._changed, known)
+        now = self._names if known == UNKNOWN else sorted(changed, reverse=reverse)
+        keys = [self._order.key_of(name) for name in now if not is_level(name)]
+        if known < self._remembers_from:
+            return Difference(self.whole(), keys)
+        placed = [[self._place(n), self._text(n)] for n in now if changed[n].entered > known]
+        left = _after(self._left, known).items()
+        gone = {self._text(name) for name, history in left if history.first_entered <= known}
+        members = {
+            "left": sorted(gone.difference(key for _, key in placed)),
+            "placed": placed,
+            **self._levels(now),
+        }
+        return Difference(self._encode(members) if any(members.values()) else b"", keys)
+
+    def _set(self, name: bytes, count: int, before: dict[bytes, int]) -> None:
+        had = self._counts.pop(name, 0)
+        before.setdefault(name, had)
+        if count:
+            self._counts[name] = count
+        if count and not had:
+            self._names.insert(bisect_left(self._names, name), name)
+        elif had and not count:
+            del self._names[bisect_left(self._names, name)]
+
+    def _fill(self, before: dict[bytes, int]) -> None:
+        """Trim or refill the far end, and find the range that writes are compared with."""
+        query, names, selection = self._query, self._names, self._selection
+        far = 0 if query.reverse else -1
+        while len(names) > query.limit:
+            self._set(names[far], 0, before)
+        if len(names) < query.limit:
+            for name in selection.names(query.limit - len(names), names[far] if names else None):
+                self._set(name, selection.count(name) if selection.is_level(name) else 1, before)
+        ranges = selection.ranges
+        self._low, self._high = (ranges[0][0], ranges[-1][1]) if ranges else (END, END)
+        if len(names) == query.limit and query.reverse:
+            self._low = names[far]
+        elif len(names) == query.limit:
+            self._high = selection.end_of(names[far])
+
+    def _place(self, name: bytes) -> int:
+        place = bisect_left(self._names, name)
+        return len(self._names) - 1 - place if self._query.reverse else place
+
+    def _text(self, name: bytes) -> str:
+        return self._order.key_of(name).decode("utf-8", "replace")
+
+    def _levels(self, names: list[bytes]) -> dict[str, Any]:
+        if not self._query.shallow:
+            return {}
+        levels = filter(self._selection.is_level, names)
+        return {"prefixes": [{"prefix": self._text(n), "count": self._counts[n]} for n in levels]}
+
+    def _encode(self, members: dict[str, Any]) -> bytes:
+        return json.encode({"id": self.name.decode(), **members})

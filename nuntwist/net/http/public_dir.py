@@ -1,0 +1,367 @@
+"""The files of the public directory.
+
+A request names a file after its path is decoded. Only regular files inside the directory are
+served, and none with a name that begins with a dot, except for those below ``/.well-known``. The
+same holds for the target of a symbolic link.
+
+A file is sent in pieces, and only while the client reads. It is opened anew for each piece, so a
+slow client holds no descriptor but its socket, which is what the limit of connections assumes. If
+the file changes meanwhile, the connection is aborted: no client gets parts of two versions.
+
+Anonymous clients reach this code, so it does not use ``twisted.web.static``, which loops or fails
+on some ``Range`` headers.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import stat
+from collections.abc import Sequence
+from dataclasses import dataclass
+from hashlib import sha256
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import quote_from_bytes, unquote_to_bytes
+
+from twisted.internet.interfaces import IPushProducer
+from twisted.web.server import Request
+from zope.interface import implementer
+
+from nuntwist.base.addresses import peer_name
+from nuntwist.net.http.request import respond, tags_in
+from nuntwist.net.limits import ConnectionPolicy
+
+INDEX: Final = "index.html"
+WELL_KNOWN: Final = ".well-known"
+PIECE: Final = 64 << 10
+"""The bytes of a file that are read and sent at once."""
+PIECES_A_TURN: Final = 8
+"""The pieces that all downloads together send in one turn of the reactor, so that many downloads
+do not delay other clients."""
+_EXTENSIONS: Final = {
+    "application/epub+zip": "epub",
+    "application/json": "json map",
+    "application/manifest+json": "webmanifest",
+    "application/msword": "doc",
+    "application/pdf": "pdf",
+    "application/postscript": "eps ps",
+    "application/rtf": "rtf",
+    "application/vnd.apple.mpegurl": "m3u m3u8",
+    "application/vnd.ms-excel": "xls",
+    "application/vnd.ms-powerpoint": "ppt",
+    "application/wasm": "wasm",
+    "application/x-tar": "tar",
+    "application/xhtml+xml": "xhtml",
+    "application/xml": "rdf xsl",
+    "application/zip": "zip",
+    "audio/aac": "aac",
+    "audio/flac": "flac",
+    "audio/mp4": "m4a",
+    "audio/mpeg": "mp3",
+    "audio/ogg": "ogg",
+    "audio/opus": "opus",
+    "audio/x-wav": "wav",
+    "font/otf": "otf",
+    "font/ttf": "ttf",
+    "font/woff": "woff",
+    "font/woff2": "woff2",
+    "image/avif": "avif",
+    "image/bmp": "bmp",
+    "image/gif": "gif",
+    "image/heic": "heic",
+    "image/jpeg": "jpeg jpg",
+    "image/png": "png",
+    "image/svg+xml": "svg",
+    "image/tiff": "tif tiff",
+    "image/vnd.microsoft.icon": "ico",
+    "image/webp": "webp",
+    "text/calendar": "ics",
+    "text/css": "css",
+    "text/csv": "csv",
+    "text/html": "htm html",
+    "text/javascript": "js mjs",
+    "text/markdown": "md",
+    "text/plain": "srt txt",
+    "text/tab-separated-values": "tsv",
+    "text/vtt": "vtt",
+    "text/x-vcard": "vcf",
+    "text/xml": "xml",
+    "video/mp4": "mp4",
+    "video/mpeg": "mpeg mpg",
+    "video/quicktime": "mov",
+    "video/webm": "webm",
+}
+TYPES: Final = {f".{one}": kind for kind, names in _EXTENSIONS.items() for one in names.split()}
+"""The content type of each file name extension. The table of ``mimetypes`` is not used, because it
+differs between versions of Python."""
+_ONE_RANGE: Final = re.compile(rb"bytes=([0-9]{0,18})-([0-9]{0,18})")
+_URL_CHARACTERS: Final = "%/?:@!$&'()*+,;="
+
+
+def _tag_of(status: os.stat_result) -> bytes:
+    """Make the entity tag of a file.
+
+    A build may give each version the same size and date, but it cannot set the time of the last
+    status change. The hash keeps the details of the file system from clients.
+    """
+    facts = (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
+    return sha256(repr(facts).encode()).hexdigest()[:24].encode()
+
+
+@dataclass(frozen=True, slots=True)
+class _File:
+    """One version of a regular file.
+
+    :ivar path: its path, without symbolic links.
+    :ivar size: its length in bytes.
+    :ivar tag: its entity tag, without quotes.
+    :ivar content_type: the type that belongs to the name under which it was requested.
+    """
+
+    path: Path
+    size: int
+    tag: bytes
+    content_type: str
+
+    def read(self, start: int, size: int) -> bytes:
+        """Read ``size`` bytes from the offset ``start``.
+
+        :raise OSError: if the file cannot be read, or is no longer this version.
+        """
+        # A FIFO may have taken the place of the file, and opening that would wait for a writer.
+        descriptor = os.open(self.path, os.O_RDONLY | os.O_NONBLOCK | os.O_NOFOLLOW)
+        try:
+            data = os.pread(descriptor, size, start)
+            if len(data) != size or _tag_of(os.fstat(descriptor)) != self.tag:
+                raise OSError(0, "the file was changed while it was sent")
+            return data
+        finally:
+            os.close(descriptor)
+
+
+def _is_hidden(names: Sequence[str]) -> bool:
+    """Whether a path inside the directory has a name that begins with a dot, such as ``..``."""
+    checked = names[1:] if names and names[0] == WELL_KNOWN else names
+    return any(name.startswith(".") for name in checked)
+
+
+def _type_of(name: str) -> str | None:
+    return TYPES.get(os.path.splitext(name)[1].lower())
+
+
+def _is_navigation(request: Request, names: Sequence[str]) -> bool:
+    """Whether a browser asks for a page, and not for a file or a route that is missing."""
+    is_reserved = bool(names) and (names[0] in ("v1", WELL_KNOWN) or bool(_type_of(names[-1])))
+    return not is_reserved and b"text/html" in (request.getHeader(b"accept") or b"")
+
+
+def _requested_range(request: Request, file: _File) -> range | None:
+    """Find the bytes that the ``Range`` header asks for, clamped to the file.
+
+    :return: an empty range if none of them exists. None stands for the whole file, which RFC 9110
+        allows as the answer to any header, so also to several ranges and to invalid ones.
+    """
+    match = _ONE_RANGE.fullmatch(request.getHeader(b"range") or b"")
+    is_current = request.getHeader(b"if-range") in (None, b'"%b"' % file.tag)
+    if match is None or not is_current or not file.size:
+        return None
+    first, last = match.groups()
+    if not first:
+        return range(max(0, file.size - int(last)), file.size) if last else None
+    if not last:
+        return range(int(first), file.size)
+    return range(int(first), min(int(last) + 1, file.size)) if int(first) <= int(last) else None
+
+
+def _respond_empty(request: Request, status: int) -> None:
+    request.setHeader(b"content-length", b"0")
+    respond(request, status)
+
+
+class PublicFiles:
+    """Answers GET and HEAD with the files of a directory.
+
+    :param directory: its path. It may be missing, or be replaced while the node runs.
+    """
+
+    def __init__(self, directory: str) -> None:
+        self._directory = directory
+        self._turns = _Turns()
+
+    def serve(self, request: Request) -> bool:
+        """Answer a request, now or piece by piece.
+
+        :return: False if there is no file for it. The caller has to answer it then.
+        """
+        path = os.fsdecode(unquote_to_bytes(request.path))
+        names = [name for name in path.split("/") if name]
+        if not path.startswith("/") or "\0" in path or _is_hidden(names):
+            return False
+        has_slash = request.path.endswith(b"/")
+        file = None if has_slash else self._find(names)
+        if file is None:
+            file = self._find([*names, INDEX])
+            if file is not None and not has_slash:
+                self._add_slash(request)
+                return True
+        if file is None and _is_navigation(request, names):
+            file = self._find([INDEX])
+            if file is not None:
+                request.setHeader(b"vary", b"accept")
+        if file is not None:
+            self._send(request, file)
+        return file is not None
+
+    def _find(self, names: Sequence[str]) -> _File | None:
+        """Find the file at a path inside the directory, if it may be served."""
+        try:
+            root = os.path.realpath(self._directory, strict=True)
+            requested = "/".join([root, *names])
+            # The system refuses long paths and chains of links faster than realpath does.
+            status = os.stat(requested)
+            path = Path(os.path.realpath(requested, strict=True))
+        except OSError:
+            return None
+        is_public = path.is_relative_to(root) and not _is_hidden(path.relative_to(root).parts)
+        if not (is_public and stat.S_ISREG(status.st_mode)):
+            return None
+        content_type = _type_of(names[-1]) or "application/octet-stream"
+        if content_type.startswith("text/"):
+            content_type += "; charset=utf-8"
+        return _File(path, status.st_size, _tag_of(status), content_type)
+
+    def _add_slash(self, request: Request) -> None:
+        """Redirect to a directory, so that the relative links of its page work."""
+        path, mark, query = request.uri.partition(b"?")
+        # A relative address works below the prefix of a proxy, and cannot name another host.
+        location = b"./%b/%b%b" % (path.rpartition(b"/")[2], mark, query)
+        request.setHeader(b"location", quote_from_bytes(location, _URL_CHARACTERS))
+        request.setHeader(b"cache-control", b"no-cache")
+        _respond_empty(request, 301)
+
+    def _send(self, request: Request, file: _File) -> None:
+        request.setHeader(b"etag", b'"%b"' % file.tag)
+        request.setHeader(b"cache-control", b"no-cache")
+        request.setHeader(b"accept-ranges", b"bytes")
+        request.setHeader(b"x-content-type-options", b"nosniff")
+        matching = {file.tag, b"*"}
+        required = tags_in(request, b"if-match")
+        part = _requested_range(request, file)
+        if required and matching.isdisjoint(required):
+            _respond_empty(request, 412)
+        elif not matching.isdisjoint(tags_in(request, b"if-none-match")):
+            respond(request, 304)
+        elif part is not None and not part:
+            request.setHeader(b"content-range", b"bytes */%d" % file.size)
+            _respond_empty(request, 416)
+        else:
+            if part is None:
+                part = range(file.size)
+            else:
+                request.setResponseCode(206)
+                content_range = b"bytes %d-%d/%d" % (part[0], part[-1], file.size)
+                request.setHeader(b"content-range", content_range)
+            request.setHeader(b"content-type", file.content_type)
+            request.setHeader(b"content-length", b"%d" % len(part))
+            unsent = range(0) if request.method == b"HEAD" else part
+            _Download(request, file, unsent, self._turns).send_piece()
+
+
+class _Turns:
+    """The downloads whose clients can take another piece; there is one at most per connection."""
+
+    def __init__(self) -> None:
+        self._waiting: dict[_Download, None] = {}
+        self._is_scheduled = False
+
+    def add(self, download: _Download) -> None:
+        self._waiting[download] = None
+        self._schedule(download.policy)
+
+    def discard(self, download: _Download) -> None:
+        self._waiting.pop(download, None)
+
+    def _schedule(self, policy: ConnectionPolicy) -> None:
+        if self._waiting and not self._is_scheduled:
+            self._is_scheduled = True
+            policy.call_later(0.0, self._run, policy)
+
+    def _run(self, policy: ConnectionPolicy) -> None:
+        try:
+            for _ in range(PIECES_A_TURN):
+                if self._waiting:
+                    download = next(iter(self._waiting))
+                    self.discard(download)
+                    download.send_piece()
+        finally:
+            self._is_scheduled = False
+            self._schedule(policy)
+
+
+@implementer(IPushProducer)
+class _Download:
+    """The body of an answer that is being sent.
+
+    :param unsent: the offsets of the bytes to send.
+    """
+
+    def __init__(self, request: Request, file: _File, unsent: range, turns: _Turns) -> None:
+        channel: Any = request.channel
+        self._request = request
+        self._channel = channel
+        self._file = file
+        self._unsent = unsent
+        self._turns = turns
+        self._is_paused = self._is_stopped = False
+        self.policy: ConnectionPolicy = channel.site.policy
+        request.registerProducer(self, True)
+        request.notifyFinish().addErrback(lambda _: self.stopProducing())
+
+    def send_piece(self) -> None:
+        """Send the next piece, then finish the answer or wait for another turn."""
+        request = self._request
+        piece, self._unsent = self._unsent[:PIECE], self._unsent[PIECE:]
+        try:
+            data = self._file.read(piece.start, len(piece))
+        except OSError as error:
+            self._fail(error)
+            return
+        request.write(data)
+        if not self._unsent:
+            request.unregisterProducer()
+            request.finish()
+        elif not (self._is_paused or self._is_stopped):
+            self._turns.add(self)
+
+    def _fail(self, error: OSError) -> None:
+        request = self._request
+        client = f"{peer_name(self._channel.transport)}, for {self._file.path}"
+        self.policy.report("failed_downloads", client, str(error.strerror))
+        self.stopProducing()
+        if request.startedWriting:
+            self._channel.abort("the file cannot be read")
+        else:
+            for name in (b"etag", b"content-range", b"content-type"):
+                request.responseHeaders.removeHeader(name)
+            _respond_empty(request, 403 if isinstance(error, PermissionError) else 503)
+
+    def pauseProducing(self) -> None:
+        """Wait until the client has read what was sent, but not longer than for a command."""
+        self._is_paused = True
+        self._turns.discard(self)
+        self.policy.commands.start(self._channel)
+
+    def resumeProducing(self) -> None:
+        """Go on, because the client has read what was sent."""
+        self._is_paused = False
+        self.policy.commands.cancel(self._channel)
+        self._turns.add(self)
+
+    def stopProducing(self) -> None:
+        """Send nothing more."""
+        self._is_stopped = True
+        self._turns.discard(self)
+        # The request and this object refer to each other, which would keep both in memory.
+        self._request.producer = None
+        self._channel.unregisterProducer()

@@ -1,0 +1,1 @@
+"""The operations of plugins, and of the program that embeds a node."""

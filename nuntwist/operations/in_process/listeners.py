@@ -1,0 +1,176 @@
+"""Tells the listeners of plugins what has changed.
+
+A listener has a session that watches its patterns, as a page does. That session is paused while
+changes wait for their commit or for the listener, so :mod:`nuntwist.watches.catch_up` treats a slow
+listener like any slow watcher. However the session ends (a full sync, a restore, too many changed
+keys, an exception of the listener), the next one goes on from the last position that was handled.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Final
+
+from msgspec import json
+from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.internet.interfaces import IDelayedCall
+from twisted.python.failure import Failure
+
+from nuntwist.base.log_entry import NO_EPOCH, Epoch
+from nuntwist.base.metrics import NodeInfo
+from nuntwist.commit.journal import Currency, Journal
+from nuntwist.commit.scheduler import Scheduler
+from nuntwist.database.catalogue import Catalogue
+from nuntwist.errors import RequestFailed, StorageUnavailable
+from nuntwist.interfaces import IChangeListener
+from nuntwist.operations.in_process.local_database import LocalDatabase
+from nuntwist.operations.in_process.local_session import NodeSession
+from nuntwist.operations.writes.validators import PluginCalls
+from nuntwist.plugins import Changes
+from nuntwist.protocol.jsonrpc.methods import WatchParams, watch
+from nuntwist.watches.resume import index_of
+
+CHECK_SECONDS: Final = 0.25
+"""How often it is checked whether a listener has to begin or to end."""
+LONGEST_DELAY: Final = 60.0
+"""Seconds to which the delay after a failure grows; it begins at one, and doubles."""
+
+
+class _Inbox:
+    """The changes that a session was sent and the listener was not; the latest of each key.
+
+    :ivar position: up to which they are complete; empty while more of them are on their way.
+    """
+
+    def __init__(self) -> None:
+        self.entries: dict[str, dict[str, Any]] = {}
+        self.position, self.has_ended = "", False
+        self._arrived: Deferred[None] | None = None
+
+    def add(self, message: bytes | None) -> None:
+        if message is None:
+            self.has_ended = True
+        else:
+            params = json.decode(message)
+            self.entries.update((entry["key"], entry) for entry in params["changes"])
+            self.position = params["position"]
+        if self._arrived is not None:
+            arrived, self._arrived = self._arrived, None
+            arrived.callback(None)
+
+    async def take(self, reset: bool) -> Changes | None:
+        """Wait for a position, and return the changes up to it; None if the session ends."""
+        while not (self.position or self.has_ended):
+            self._arrived = Deferred()
+            await self._arrived
+        entries, position, self.entries, self.position = self.entries, self.position, {}, ""
+        values = {key: entry["value"] for key, entry in entries.items() if "value" in entry}
+        removed = [] if reset else [key for key in entries if key not in values]
+        return Changes(values, removed, position, reset) if position else None
+
+
+@dataclass(eq=False)
+class Listening:
+    """Runs one listener, whenever its database exists and the node has the role for it."""
+
+    listener: IChangeListener
+    database: LocalDatabase
+    open_session: Callable[[], NodeSession]
+    catalogue: Catalogue
+    journal: Journal
+    scheduler: Scheduler
+    info: NodeInfo
+    calls: PluginCalls
+    _timer: IDelayedCall | None = None
+    _running: Deferred[None] | None = None
+    _term: Epoch | None = None
+    _position: str | None = None
+    _delay: float = 0.0
+    _not_before: float = 0.0
+
+    def start(self) -> None:
+        """Begin to listen as soon as that is possible."""
+        self._timer = self.scheduler.call_later(0.0, self._check)
+
+    def stop(self) -> None:
+        """End, and cancel what the listener waits for."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        if self._running is not None:
+            self._running.cancel()
+
+    def _current_term(self) -> Epoch | None:
+        """Return a value that stays equal while the listener may go on; None if it may not run."""
+        if self._timer is None or (self.listener.primary_only and self.info.role != "Primary"):
+            return None
+        return self.journal.epoch if self.listener.primary_only else NO_EPOCH
+
+    def _check(self) -> None:
+        self._timer = self.scheduler.call_later(CHECK_SECONDS, self._check)
+        term = self._current_term()
+        if term != self._term and self._running is not None:
+            self._running.cancel()
+        if self._running is not None:
+            return
+        if term != self._term:
+            # Another primary may have gone further, so the listener is asked for its position.
+            self._term, self._position, self._not_before = term, None, 0.0
+        is_there = self.database.name.encode() in self.catalogue.by_name
+        is_ready = is_there and self.journal.currency is Currency.CURRENT
+        if term is not None and is_ready and self.scheduler.seconds() >= self._not_before:
+            self._running = Deferred.fromCoroutine(self._listen())
+            self._running.addBoth(self._ended)
+
+    def _ended(self, failure: Failure | None) -> None:
+        self._running = None
+        if failure is not None and self._current_term() == self._term:
+            self._delay = min(max(1.0, 2 * self._delay), LONGEST_DELAY)
+            self._not_before = self.scheduler.seconds() + self._delay
+            self.calls.failed(self.listener.name, failure, "it will be told the changes again")
+
+    async def _listen(self) -> None:
+        if self._position is None:
+            stored = await maybeDeferred(self.listener.position, self.database)
+            if not isinstance(stored, str | None):
+                raise TypeError("a position is a str or None")
+            self._position = stored or ""
+        database = self.catalogue.by_name.get(self.database.name.encode())
+        if database is None or self._current_term() != self._term:
+            return
+        session, inbox = self.open_session(), _Inbox()
+        session.heard, session.client.peer = inbox.add, f"the watch of {self.listener.name}"
+        session.select(database)
+        params = WatchParams(list(self.listener.patterns), self._position)
+        try:
+            try:
+                position, reset, _ = await session.ask(watch(params))
+            except RequestFailed as error:
+                if error.kind in ("invalid", "too_large"):
+                    raise
+                return
+            inbox.position = position.decode()
+            while (changes := await inbox.take(reset)) and await self._tell(session, changes):
+                reset = False
+        finally:
+            session.end()
+
+    async def _tell(self, session: NodeSession, changes: Changes) -> bool:
+        """Give changes to the listener once they are committed; return whether to go on."""
+        if session.client.closed:
+            # The log that the position belongs to may have been replaced.
+            return False
+        session.pipeline.connections.set_paused(session.client, True)
+        # The journal calls back inside the pipeline, where no code of a plugin may run.
+        later: Deferred[object] = Deferred()
+        committed = self.journal.when_committed(index_of(changes.position))
+        committed.addErrback(lambda failure: failure.trap(StorageUnavailable))
+        committed.addCallback(lambda lost: self.scheduler.call_later(0.0, later.callback, lost))
+        if await later or self._current_term() != self._term:
+            return False
+        if changes.values or changes.removed or changes.reset:
+            await maybeDeferred(self.listener.changed, self.database, changes)
+        self._position, self._delay = changes.position, 0.0
+        session.pipeline.connections.set_paused(session.client, False)
+        return True

@@ -1,0 +1,169 @@
+"""A session inside the process: it calls operations directly, and gets their results as values.
+
+REST, server-sent events and the node itself use it. Its calls take the same way as those of any
+client, so they are forwarded to the primary, and answered only when what they depend on is visible.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from twisted.internet.defer import Deferred
+
+from nuntwist.access.policy import UNRESTRICTED, Principal
+from nuntwist.database.database import Database
+from nuntwist.errors import Error, RequestFailed, outcome_unknown
+from nuntwist.pipeline.pipeline import Pipeline
+from nuntwist.protocol.calls.call import Call
+from nuntwist.protocol.calls.results import Notice
+from nuntwist.protocol.classic.encoding import LINES
+from nuntwist.protocol.jsonrpc.encoding import Notify, notification_of
+from nuntwist.sessions.session import Audience, Session
+
+_ANSWER: Final = b"\xff"
+"""Stands for an answer in the output of the session. No text in UTF-8 has this byte."""
+
+
+def _no_bytes(method: bytes, position: bytes, members: bytes) -> bytes:
+    return b""
+
+
+class LocalSession:
+    """Both the connection and the encoding of its session. A subclass takes what comes back.
+
+    :param peer: the address of the client, for logs.
+    :param notify: lays out notifications for :meth:`notified`; by default they are dropped.
+    :ivar client: the session.
+    :ivar receive: takes its calls.
+    """
+
+    is_own = False
+
+    def __init__(self, pipeline: Pipeline, peer: str, notify: Notify = _no_bytes) -> None:
+        self.pipeline, self.notify = pipeline, notify
+        self.client = Session(self, self, peer, audience=Audience(notify))
+        self.receive: Callable[[Session, tuple[tuple[Call, ...], bool]], None] = pipeline.receive
+        self._unsent: deque[tuple[Call, Any]] = deque()
+        pipeline.connections.connect(self.client, self.is_own)
+
+    def send(self, *calls: Call) -> None:
+        """Make calls; they run in order."""
+        self.receive(self.client, (calls, False))
+
+    def answered(self, call: Call, result: Any) -> None:
+        """A call has a result or an Error. The pipeline is sending, and must not be called."""
+
+    def notified(self, data: bytes) -> None:
+        """Notifications have come. The pipeline is sending, and must not be called."""
+
+    # -- the encoding of the session -----------------------------------------------------------
+
+    def answer(self, call: Call, result: Any) -> bytes:
+        self._unsent.append((call, result))
+        return _ANSWER
+
+    def again(self, errors: Sequence[Error]) -> bytes:
+        for place, error in enumerate(errors, -len(errors)):
+            self._unsent[place] = self._unsent[place][0], error
+        return _ANSWER * len(errors)
+
+    def notice(self, notice: Notice) -> bytes:
+        return self.notify(*notification_of(notice))
+
+    # -- the connection of the session ---------------------------------------------------------
+
+    def write(self, data: bytes) -> None:
+        for place, notifications in enumerate(data.split(_ANSWER)):
+            if place:
+                self.answered(*self._unsent.popleft())
+            if notifications:
+                self.notified(notifications)
+
+    def pause_reading(self) -> None:
+        """There is nothing to pause."""
+
+    def resume_reading(self) -> None:
+        """There is nothing to resume."""
+
+    def end(self) -> None:
+        self.pipeline.connections.disconnect(self.client)
+        # The session refers to this object, and a cycle might never be collected (nuntwist.base.log_entry).
+        self.client.encoding = LINES
+
+    def abort(self, reason: str) -> None:
+        self.end()
+
+
+def _changes_only(method: bytes, position: bytes, members: bytes) -> bytes:
+    # No JSON text has the byte 0.
+    return b'{"position":"%b",%b}\0' % (position, members) if method == b"changes" else b""
+
+
+class NodeSession(LocalSession):
+    """A session of the node itself, for the code of plugins and of the program around the node.
+
+    It is an admin's, is not counted in ``$connections``, and does not delay a stop. It reports all
+    that comes back in order, but in a later turn, so that other code never runs in the pipeline.
+
+    :ivar heard: is called with the JSON parameters of each notification ``changes``, and with None
+        when the session has ended.
+    :ivar unanswered: the Deferreds of its calls that have no result yet.
+    """
+
+    is_own = True
+
+    def __init__(self, pipeline: Pipeline) -> None:
+        super().__init__(pipeline, "this node", _changes_only)
+        self.client.principal = Principal(admin=True)
+        self.heard: Callable[[bytes | None], None] = lambda message: None
+        self.unanswered: deque[Deferred[Any]] = deque()
+        self._reports: deque[tuple[Callable[[Any], None], Any]] = deque()
+
+    def select(self, database: Database) -> None:
+        """Use a database for the calls that have not run yet."""
+        if self.client.database is not database:
+            self.client.database = database
+            self.client.audience = Audience(self.notify, b"%d" % database.number, UNRESTRICTED)
+
+    def ask(self, call: Call) -> Deferred[Any]:
+        """Make a call, after all earlier ones.
+
+        :return: fires with its result; fails with RequestFailed. Cancelling it does not stop the
+            call.
+        """
+        self.unanswered.append(Deferred())
+        self.client.backlog.append(((call,), 0, False))
+        self.pipeline.scheduler.enqueue(self.client)
+        return self.unanswered[-1]
+
+    def answered(self, call: Call, result: Any) -> None:
+        if self.unanswered:
+            done = self.unanswered.popleft()
+            if isinstance(result, Error):
+                self._report(done.errback, RequestFailed(result))
+            else:
+                self._report(done.callback, result)
+
+    def notified(self, data: bytes) -> None:
+        for message in data.split(b"\0")[:-1]:
+            self._report(self.heard, message)
+
+    def end(self) -> None:
+        if not self.client.closed:
+            super().end()
+            while self.unanswered:
+                self.answered(Call(""), outcome_unknown(b"the node has stopped"))
+            self._report(self.heard, None)
+
+    def _report(self, function: Callable[[Any], None], argument: Any) -> None:
+        if not self._reports:
+            self.pipeline.scheduler.call_later(0.0, self.flush)
+        self._reports.append((function, argument))
+
+    def flush(self) -> None:
+        """Report all that has come back."""
+        reports, self._reports = self._reports, deque()
+        for function, argument in reports:
+            function(argument)

@@ -1,0 +1,192 @@
+"""Sends conflicts to arbiters: an open conflict goes to each arbiter of its database.
+
+A conflict is a replicated key, so each node sends it to the arbiters that are connected to it. The
+first ``resolve`` decides it; later ones are answered ``no such conflict``.
+
+Each arbiter has a *window*, a limit for the conflicts (and their bytes) that were sent to it and
+are not decided. The next ones follow as those are decided, by any arbiter. So thousands of open
+conflicts do not overflow the connection of a new arbiter.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Final
+
+from nuntwist.access.policy import Action
+from nuntwist.base.limits import Limits
+from nuntwist.base.log_entry import INDEX, KEY, VALUE, Op
+from nuntwist.commit.journal import Journal
+from nuntwist.commit.scheduler import Scheduler
+from nuntwist.database.database import CONFLICT_PREFIX, RESOLVED, Database
+from nuntwist.pipeline.batches import Batches
+from nuntwist.pipeline.state_machine import Feed
+from nuntwist.protocol.calls.results import ConflictOpened
+from nuntwist.sessions.lifecycle import Connections
+from nuntwist.sessions.session import Session
+
+WINDOW_SHARE: Final = 4
+"""A window holds at most the output limit of a connection divided by this."""
+AT_ONCE: Final = 1_000
+"""Conflicts that are checked in one turn."""
+
+
+@dataclass(slots=True)
+class _Window:
+    """The conflicts of one arbiter.
+
+    :ivar sent: undecided conflicts that were sent, with their bytes; ``size`` is the sum of these.
+    :ivar waiting: conflicts that are still to be sent, oldest first. Some may be decided by now.
+    """
+
+    sent: dict[bytes, int] = field(default_factory=dict)
+    size: int = 0
+    waiting: deque[bytes] = field(default_factory=deque)
+
+
+class Arbitration:
+    """Sends open conflicts to the arbiters that are connected to this node."""
+
+    def __init__(
+        self,
+        feed: Feed,
+        connections: Connections,
+        journal: Journal,
+        scheduler: Scheduler,
+        batches: Batches,
+        limits: Limits,
+    ) -> None:
+        self._journal, self._scheduler, self._batches = journal, scheduler, batches
+        self._most = limits.arbiter_window
+        self._bytes = limits.output_limit // WINDOW_SHARE
+        self._windows: dict[Session, _Window] = {}
+        self._ready: dict[Session, None] = {}
+        self._is_sending = False
+        feed.of_keys.append((CONFLICT_PREFIX, self._conflict_changed))
+        connections.left_listeners.append(self.drop)
+
+    @property
+    def count(self) -> int:
+        """How many arbiters are connected to this node."""
+        return len(self._windows)
+
+    @property
+    def databases(self) -> frozenset[int]:
+        """The ids of the databases that have an arbiter connected to this node."""
+        return frozenset(c.database.number for c in self._windows if c.database is not None)
+
+    def has_arbiter(self, database: Database) -> bool:
+        """Whether a database has an arbiter, on any node."""
+        return bool(database.arbiters) or self._journal.log.has_arbiter(database.number)
+
+    def begin(self, client: Session, database: Database) -> list[Op]:
+        """Make a session an arbiter, if it is none yet; return the first conflicts to send it."""
+        if client not in database.arbiters:
+            database.arbiters[client], self._windows[client] = None, _Window()
+            self._journal.log.arbiters_changed()
+        self._offer(client, again=True)
+        return self._take(client)
+
+    def review(self, client: Session, database: Database) -> None:
+        """A session has another principal: check whether it may still be an arbiter."""
+        if not client.policy.allows_any(Action.ARBITRATE):
+            self.drop(client, database)
+        elif client in database.arbiters:
+            self.rights_changed(database)
+
+    def drop(self, client: Session, database: Database) -> None:
+        """A session is no arbiter of a database any more, if it was one."""
+        if client in database.arbiters:
+            del database.arbiters[client], self._windows[client]
+            self._ready.pop(client, None)
+            self._journal.log.arbiters_changed()
+
+    def send_again(self) -> None:
+        """Send all open conflicts again: answers of arbiters may be lost, or the state was
+        replaced."""
+        for client in self._windows:
+            self._offer(client, again=True)
+            self._send_later(client)
+
+    def rights_changed(self, database: Database) -> None:
+        """Send arbiters the conflicts that new permissions let them decide."""
+        for client in database.arbiters:
+            self._offer(client, again=False)
+            self._send_later(client)
+
+    def _offer(self, client: Session, again: bool) -> None:
+        """Queue all open conflicts; without ``again`` only those that were not sent."""
+        window, database = self._windows[client], client.database
+        if again:
+            window.sent.clear()
+            window.size = 0
+        conflicts = () if database is None else database.conflicts.values()
+        window.waiting = deque(conflict for pending in conflicts for conflict in pending)
+
+    def _conflict_changed(self, database: Database, op: Op) -> None:
+        conflict, now_open = op[KEY], _is_open(op)
+        for client in database.arbiters:
+            window = self._windows[client]
+            if now_open:
+                window.waiting.append(conflict)
+                self._send(client)
+            elif conflict in window.sent:
+                window.size -= window.sent.pop(conflict)
+                # After the answer to the command that decided it.
+                self._send_later(client)
+
+    def _take(self, client: Session) -> list[Op]:
+        """Remove and return the next conflicts that fit into an arbiter's window."""
+        window, database, taken = self._windows[client], client.database, list[Op]()
+        assert database is not None
+        for _ in range(min(len(window.waiting), AT_ONCE)):
+            conflict = window.waiting[0]
+            entry = database.find(conflict)
+            if (
+                entry is not None
+                and _is_open(entry)
+                and conflict not in window.sent
+                and client.policy.allows(Action.ARBITRATE, _key_of(conflict))
+            ):
+                size = len(entry[VALUE] or b"")
+                is_full = len(window.sent) >= self._most or window.size + size > self._bytes
+                if window.sent and is_full:
+                    return taken
+                window.sent[conflict] = size
+                window.size += size
+                taken.append(entry)
+            window.waiting.popleft()
+        if window.waiting:
+            self._send_later(client)
+        return taken
+
+    def _send(self, client: Session) -> None:
+        for entry in self._take(client):
+            self._batches.tell(client, ConflictOpened(entry[VALUE] or b""), entry[INDEX])
+
+    def _send_later(self, client: Session) -> None:
+        self._ready[client] = None
+        if not self._is_sending:
+            self._is_sending = True
+            self._scheduler.work(self._send_ready())
+
+    def _send_ready(self) -> Iterator[None]:
+        while self._ready:
+            client = next(iter(self._ready))
+            del self._ready[client]
+            self._send(client)
+            yield None
+        self._is_sending = False
+
+
+def _key_of(conflict: bytes) -> bytes:
+    """The key that a conflict, ``$conflicts_KEY_OPID``, is about."""
+    return conflict[len(CONFLICT_PREFIX) :].rpartition(b"_")[0]
+
+
+def _is_open(entry: Op | None) -> bool:
+    """Whether a conflict, given by its entry, is still to be decided."""
+    value = None if entry is None else entry[VALUE]
+    return value is not None and not value.startswith(RESOLVED)

@@ -1,0 +1,137 @@
+"""The fast path of the JSON dialect: ``set`` without a condition or a lifetime.
+
+It is to :mod:`nuntwist.operations.writes.writer` what :mod:`nuntwist.pipeline.fast_path` is to the
+classic commands, and a test compares every byte of both. Two things are done once for writes that
+arrive together: their session is stored, and their changes are sent to a writer that watches them.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Literal
+
+from msgspec import MsgspecError, Raw, Struct, json
+
+from nuntwist.access.policy import Action
+from nuntwist.base.log_entry import KEY, SET, VERSION
+from nuntwist.database.database import MASK, Database
+from nuntwist.database.json_values import to_text
+from nuntwist.errors import CommandError
+from nuntwist.pipeline.fast_path import Core, fast_database
+from nuntwist.pipeline.idempotency import UNANSWERED
+from nuntwist.protocol.calls.requests import Write
+from nuntwist.protocol.jsonrpc.encoding import JsonEncoding
+from nuntwist.protocol.jsonrpc.methods import Count
+from nuntwist.protocol.jsonrpc.parser import LONGEST_ID
+from nuntwist.sessions.session import Session
+
+_ANSWER = b'{"jsonrpc":"2.0","id":%d,"result":{"version":"%b"}}'
+_KEPT = b'[["Written","%b",[]]]'
+_is_ordinary = re.compile(r"(?![$.])(?:[!-$&-)+-.0-\[\]-~]++|/(?!\.)|[^\x00-\x7f\s])++").fullmatch
+"""Matches the keys that need no further check. They have no white space, ``%``, ``*`` or backslash,
+do not begin with ``$``, and have no segment that begins with a dot."""
+_IDS = 10**LONGEST_ID
+
+
+class _Params(Struct, forbid_unknown_fields=True, gc=False):
+    key: str
+    value: Raw
+    once: Count = 0
+    answered: Count = 0
+    again: bool = False
+
+
+class _Set(Struct, gc=False):
+    id: int
+    method: Literal["set"]
+    params: _Params
+
+
+_decode = json.Decoder(_Set).decode
+
+
+def run(pipeline: Core, client: Session, lines: list[bytes], at: int, stop: int) -> int:
+    """Run the messages ``lines[at:stop]`` as far as the fast path takes them.
+
+    :return: the place of the first message that it did not take.
+    """
+    database, journal, encoding = fast_database(pipeline, client), pipeline.journal, client.encoding
+    if database is None or database.usage or database.scans or journal.refusal:
+        return at
+    # A look at the text costs less than to decode another method twice.
+    if type(encoding) is not JsonEncoding or b'"set"' not in lines[at]:
+        return at
+    numbers, versions = _sets(pipeline, client, database, lines[at:stop])
+    if not numbers:
+        return at
+    database.last_index = client.needed = journal.index
+    pipeline.counters.sets += len(numbers)
+    must_wait = False
+    if client.watch_count:
+        written = [Write("json", "set", op[KEY]) for op in journal.ops[-len(numbers) - 2 :]]
+        must_wait = pipeline.changes.before_answer(client, written, not journal.is_stalled)
+    encoding.answered += numbers
+    answers = list(map(encoding.wrap, map(_ANSWER.__mod__, zip(numbers, versions, strict=True))))
+    if must_wait:
+        client.parked += answers
+        client.parked_needed, client.waiting = journal.index, True
+    else:
+        pipeline.delivery.add_answers(client, answers)
+    return at + len(numbers)
+
+
+def _sets(
+    pipeline: Core, client: Session, database: Database, lines: list[bytes]
+) -> tuple[list[int], list[bytes]]:
+    """Do the leading writes; return the id of each, and the version of each."""
+    journal, stamps, ending = pipeline.journal, pipeline.journal.stamps, database.lifetimes.by_key
+    policy, shards, longest = client.policy, database.shards, pipeline.limits.key
+    numbers: list[int] = []
+    versions: list[bytes] = []
+    kept, has_added = None, False
+    if not journal.ops:
+        stamps.catch_up()
+    for line in lines:
+        try:
+            message = _decode(line)
+            params = message.params
+            value = to_text(bytes(params.value))
+        except (MsgspecError, ValueError, RecursionError, CommandError):
+            break
+        name, once = params.key, params.once
+        if not _is_ordinary(name):
+            break
+        key, version = name.encode(), 0
+        shard = shards[hash(key) & MASK]
+        old = shard.get(key)
+        if old is not None:
+            version, key = old[VERSION] + 1, old[KEY]
+        if version < 0 or key in ending or len(key) > longest or not 0 < message.id < _IDS:
+            break
+        if policy.text is not None and not policy.allows(Action.WRITE, key):
+            break
+        index, stamp = journal.index + 1, stamps.last + 1
+        shown = b"%d-%x" % (index, stamp)
+        if once:
+            # The general path decides about a repeated write, and about the first of a session.
+            kept = kept or pipeline.retries.find(database, client.name)
+            if kept is None or params.again or once < kept.lowest or once in kept.answers:
+                break
+            if not kept.follows(once, params.answered):
+                break
+            kept.add(once, max(params.answered, once - UNANSWERED) + 1, _KEPT % shown)
+            has_added = True
+        journal.index, stamps.last = index, stamp
+        shard[key] = op = (value, version, index, stamp, SET, database.number, key)
+        if not version or database.order.followers:
+            database.order.note(key, old, op)
+        journal.ops.append(op)
+        numbers.append(message.id)
+        versions.append(shown)
+        if database.watchers or database.order.followers:
+            pipeline.subscriptions.notify(database, op)
+            if pipeline.scheduler.turn_is_over():
+                break
+    if kept is not None and has_added:
+        pipeline.retries.keep(database, client.name, kept)
+    return numbers, versions

@@ -1,0 +1,104 @@
+"""Sends the classic listing of a large database in slices, so that other sessions do not wait.
+
+While a long answer is being sent, nothing else is written to that session: replies and events wait
+in ``ready`` and follow it. The answer begins when all that was sent before it has left, and only
+then is the database read. So an event that was sent earlier tells of a change that the answer
+includes, and an event that comes later tells of a later change. All operations that the answer
+depends on must be visible before its first byte is sent.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from itertools import chain
+from typing import Final
+
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from nuntwist.commit.journal import Journal
+from nuntwist.commit.scheduler import Scheduler
+from nuntwist.database.queries.listing import Listing
+from nuntwist.errors import NO_DATABASE, UNCOMMITTED, Error
+from nuntwist.protocol.classic.encoding import Encoding
+from nuntwist.sessions.output import Delivery
+from nuntwist.sessions.session import Session
+
+SENT: Final = object()
+"""The result of a call whose answer was sent already."""
+
+
+@dataclass(eq=False)
+class LongAnswers:
+    """Sends the long answers of a node."""
+
+    _scheduler: Scheduler
+    _delivery: Delivery
+    _journal: Journal
+
+    def write(self, client: Session, listing: Listing) -> Deferred[object]:
+        """Answer ``keys`` with a listing.
+
+        :return: fires with ``SENT`` when all is written or the client has disconnected, or with
+            the Error to answer with.
+        """
+        answer: list[Error] = []
+        if client.direct:
+            self._begin(client, listing)
+        done = self._scheduler.work(self._steps(client, listing, answer))
+        return done.addCallback(lambda _: answer[0] if answer else SENT)
+
+    def _steps(
+        self, client: Session, listing: Listing, answer: list[Error]
+    ) -> Iterator[Deferred[None] | None]:
+        journal = self._journal
+        if not client.streaming:
+            while not client.closed and (client.held or client.ready or client.paused):
+                needed = max((one[0] for one in client.held), default=0)
+                if needed <= journal.visible:
+                    yield self._delivery.drained(client)
+                elif journal.is_stalled:
+                    answer.append(UNCOMMITTED)
+                    return
+                else:
+                    # A full sync drops the held output, so the listing can go on.
+                    yield journal.when_visible_or_stalled(needed).addErrback(lambda _: None)
+            if client.closed:
+                return
+            # A full sync may have replaced the contents, and with them the order of keys.
+            yield from listing.database.order.build()
+            if client.database is not listing.database:
+                answer.append(NO_DATABASE)
+                return
+            self._begin(client, listing)
+        try:
+            lost: list[Failure] = []
+            yield journal.when_visible_or_stalled(listing.index).addErrback(lost.append)
+            if lost or listing.index > journal.visible:
+                answer.append(UNCOMMITTED)
+            else:
+                yield from self._write(client, listing)
+        finally:
+            listing.close()
+            client.streaming = False
+            self._delivery.send_ready(client)
+
+    def _write(self, client: Session, listing: Listing) -> Iterator[Deferred[None] | None]:
+        head, encoding = None, client.encoding
+        assert isinstance(encoding, Encoding)
+        for piece in chain(listing.pieces(), [b"\n" + encoding.ok]):
+            while client.paused and not client.closed:
+                yield self._delivery.drained(client)
+            if client.closed:
+                return
+            if piece is not None:
+                if head is None:
+                    head = encoding.message_head(listing.length + len(b"keys \n"))
+                    client.write(head + b"keys ")
+                client.write(piece)
+            yield None
+
+    def _begin(self, client: Session, listing: Listing) -> None:
+        client.streaming, client.direct = True, False
+        listing.begin()

@@ -1,0 +1,248 @@
+"""The pipeline: it takes the input of sessions, runs it in order, and lets it wait if it must.
+
+    input ──▶ fast path, or: parse ──▶ forward to the primary
+                                   ├─▶ run alone, and wait    (blocking)
+                                   └─▶ run at once            (dispatch) ──▶ batch ──▶ output
+
+Input that cannot run yet waits in the backlog of its session: while an earlier call of the session
+waits, while its client does not read, and when others go first (``scheduler``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Set
+from typing import Any, Final
+
+from nuntwist.base.limits import Limits
+from nuntwist.base.metrics import Counters
+from nuntwist.commit.journal import Journal
+from nuntwist.commit.scheduler import NO_TURN, Scheduler
+from nuntwist.database.catalogue import Catalogue
+from nuntwist.pipeline import fast_path, fast_path_json
+from nuntwist.pipeline.batches import Batches
+from nuntwist.pipeline.blocking import BlockingCalls
+from nuntwist.pipeline.dispatch import Dispatcher
+from nuntwist.pipeline.idempotency import Retries
+from nuntwist.pipeline.long_answers import LongAnswers
+from nuntwist.pipeline.registry import Registry
+from nuntwist.pipeline.state_machine import StateMachine
+from nuntwist.sessions.lifecycle import Connections
+from nuntwist.sessions.output import Delivery
+from nuntwist.sessions.session import Input, Inputs, Session
+from nuntwist.sessions.subscriptions import Subscriptions
+from nuntwist.watches.send_changes import Changes
+
+_SAMPLED: Final = 128
+"""One of this many reads is timed."""
+
+
+class Pipeline:
+    """The parts of the engine, and the way of a session's input through them.
+
+    Transports give their input to :meth:`receive`. All other code is given the parts that it needs.
+
+    :param wall: wall time in seconds since 1970.
+    :param call_later: as for the scheduler; so are ``seconds`` and ``call_at_end``.
+    :ivar validated: the names of the databases whose writes plugins check; the empty name stands
+        for all.
+    """
+
+    def __init__(
+        self,
+        *,
+        catalogue: Catalogue,
+        journal: Journal,
+        registry: Registry,
+        limits: Limits,
+        counters: Counters,
+        wall: Callable[[], float],
+        call_later: Callable[..., Any],
+        seconds: Callable[[], float],
+        call_at_end: Callable[[Callable[[], None]], object] | None = None,
+        validated: Set[bytes] = frozenset(),
+    ) -> None:
+        self.journal, self.limits, self.counters = journal, limits, counters
+        self.validated = validated
+        scheduler = self.scheduler = Scheduler(
+            limits.turn_seconds,
+            counters,
+            call_later,
+            seconds,
+            call_at_end,
+            self._end_turn,
+            lambda: self.batches.commit(),
+            self._resume,
+        )
+        delivery = self.delivery = Delivery(limits, counters, scheduler.enqueue)
+        watches = self.subscriptions = Subscriptions(limits, counters, delivery)
+        changes = self.changes = Changes(journal, scheduler, delivery, watches, limits, counters)
+        batches = self.batches = Batches(
+            journal, scheduler, delivery, watches, changes, counters, registry.operations
+        )
+        self.connections = Connections(
+            counters,
+            watches,
+            delivery,
+            scheduler.enqueue,
+            scheduler.assign_account,
+            batches.commit,
+            scheduler.work,
+            batches.notify,
+            call_later,
+        )
+        self.state = StateMachine(
+            catalogue, journal, scheduler, batches, changes, watches, self.connections
+        )
+        self.retries = Retries(self.state, wall)
+        self.dispatcher = Dispatcher(registry, journal, self.retries, counters, limits.line)
+        long_answers = LongAnswers(scheduler, delivery, journal)
+        self._blocking = BlockingCalls(self.dispatcher, batches, long_answers, journal, scheduler)
+        self._until_timed = 1
+        journal.oplog.progressed = self._log_progressed
+
+    def receive(
+        self, client: Session, chunk: tuple[Inputs, bool], is_admitted: bool = False
+    ) -> None:
+        """Run input of a session, or queue it behind what the session still waits for.
+
+        :param chunk: the items, and whether they are plain classic lines (see ``framing.Chunk``).
+        :param is_admitted: whether the scheduler has let the account of the session run now.
+        """
+        if client.closed or client.ending:
+            return
+        (lines, plain), scheduler, account = chunk, self.scheduler, client.account
+        if account is None:
+            scheduler.trusted_at = scheduler.seconds()
+        elif not (is_admitted or account is scheduler.running):
+            if not scheduler.run_now(account, self.receive, client, chunk, True):
+                client.backlog.append((lines, 0, plain))
+                self._postpone(client)
+            return
+        started = scheduler.seconds() if self._until_timed <= 1 else None
+        is_ready = not (client.waiting or client.paused or client.backlog)
+        # A single get or set is run even if the turn is over: to queue it would cost more.
+        if not (
+            is_ready
+            and plain
+            and len(lines) == 1
+            and isinstance(lines, list)
+            and fast_path.run(self, client, lines, 0, 1)
+        ):
+            if not is_ready or scheduler.seconds() > scheduler.deadline:
+                client.backlog.append((lines, 0, plain))
+                self._postpone(client)
+                return
+            # The turn begins before the commands run, so that their time counts.
+            scheduler.open_turn()
+            self._run(client, lines, 0, plain)
+        if started is None:
+            self._until_timed -= 1
+        else:
+            self._time(client, started, len(lines))
+        dirty = self.delivery.dirty
+        if dirty:
+            journal = self.journal
+            if scheduler.deadline is NO_TURN:
+                scheduler.open_turn()
+            if not journal.ops or (len(dirty) >= self.limits.early_commit and journal.keeps_up):
+                self.batches.commit()
+
+    def time_next_read(self) -> None:
+        """Measure the latency of the next input, however few reads there were since the last."""
+        self._until_timed = 1
+
+    def _resume(self, client: Session) -> None:
+        """Continue with a session's backlog; when it is empty, read from the connection again, or
+        end it."""
+        if client.forwards is not None:
+            self._postpone(client)
+            return
+        while not (client.waiting or client.paused or client.closed):
+            if not client.backlog:
+                if client.ending:
+                    self.connections.end_if_answered(client)
+                elif not client.stalled:
+                    client.connection.resume_reading()
+                return
+            is_other = client.account is not None and client.account is not self.scheduler.running
+            if is_other or self.scheduler.turn_is_over():
+                self.scheduler.enqueue(client)
+                return
+            if not self._run(client, *client.backlog.popleft()):
+                return
+
+    def _postpone(self, client: Session) -> None:
+        """Leave the backlog of a session to the forwarder, or to a later turn."""
+        if client.forwards is not None:
+            self.journal.log.forwarder.pull(client)
+            return
+        client.connection.pause_reading()
+        if not (client.waiting or client.paused):
+            self.scheduler.enqueue(client)
+
+    def _run(self, client: Session, lines: Inputs, at: int, plain: bool) -> bool:
+        """Run lines until the turn is over, or the session waits or has used up its output for now.
+
+        :return: whether all were run.
+        """
+        client.room, account = self.limits.output_high_water, client.account
+        while True:
+            stop = at + self.limits.slice_commands
+            if stop > len(lines):
+                stop = len(lines)
+            if isinstance(lines, list):
+                if plain:
+                    at = fast_path.run(self, client, lines, at, stop)
+                elif client.audience is not None:
+                    at = fast_path_json.run(self, client, lines, at, stop)
+            # The time is checked after each call, because a listing takes milliseconds.
+            if at < stop and client.room >= 0 and not client.waiting:
+                at += self._run_call(client, lines[at])
+            if at == len(lines) or client.closed:
+                return True
+            # After a login, a visitor has to take its own place in the fair queue.
+            is_other = client.account is not account and client.account is not None
+            if client.waiting or client.room < 0 or is_other or self.scheduler.turn_is_over():
+                client.backlog.appendleft((lines, at, plain))
+                self._postpone(client)
+                return False
+
+    def _run_call(self, client: Session, item: Input) -> bool:
+        """Run one item on the general path; return False if it is left to the forwarder."""
+        call, forwarder = self.dispatcher.parse(client, item), self.journal.log.forwarder
+        operation = self.dispatcher.operations[call.operation]
+        if operation.writes and forwarder.takes(client, call):
+            forwarder.take_over(client)
+            return False
+        self.counters.note_command(call.name)
+        batches = self.batches
+        if operation.waits or (client.has_concern and batches.concerns.holds(client, operation)):
+            batches.commit()
+            self._blocking.run(client, call, operation)
+        else:
+            batches.answer(client, call, self.dispatcher.outcome(client, call))
+        return True
+
+    def _time(self, client: Session, started: float, count: int) -> None:
+        """Measure how long some commands took to run, and until their answers may be sent."""
+        self._until_timed = _SAMPLED
+        self.counters.note_time((self.scheduler.seconds() - started) / count)
+        # The time of a command that waits says nothing about the speed of this node.
+        if not client.waiting:
+            self.journal.when_visible(self.journal.index).addCallbacks(
+                lambda _: self.counters.latency.observe(self.scheduler.seconds() - started),
+                lambda _: None,
+            )
+
+    def _end_turn(self) -> bool:
+        self.batches.commit()
+        if self.journal.log.forwarder.pending:
+            self.journal.log.forwarder.start()
+        # The answers have gone first, so that a writer does not wait for a thousand pages.
+        has_passes = self.changes.run_passes()
+        self.delivery.pump()
+        return has_passes or self.delivery.busy
+
+    def _log_progressed(self) -> None:
+        self.batches.progress()
+        self.journal.log.acknowledge()

@@ -1,0 +1,37 @@
+"""All that clients can ask of a node: its operations, and their commands and methods.
+
+Built-in parts and plugins are added in the same way. The dispatcher, ``help``, REST, the OpenAPI
+description and the reference (``make docs``) all read this one registry.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from nuntwist.protocol.calls.call import INVALID, Operation
+from nuntwist.protocol.classic.commands import BY_WORD, Command
+from nuntwist.protocol.jsonrpc.methods import METHODS, Method
+
+
+class Registry:
+    """The operations of one node.
+
+    :ivar operations: by name.
+    :ivar commands: the classic commands, by each of their words.
+    :ivar methods: the methods of the JSON dialect, by name.
+    :ivar write_kinds: the names of the kinds of writes.
+    """
+
+    def __init__(self) -> None:
+        self.operations = {INVALID: Operation(lambda client: None, reads=False)}
+        self.commands: dict[bytes, Command] = dict(BY_WORD)
+        self.methods: dict[str, Method] = dict(METHODS)
+        self.write_kinds: set[str] = set()
+
+    def add(self, *subjects: object) -> None:
+        """Add the methods of objects that :func:`nuntwist.protocol.calls.call.operation` has declared."""
+        for subject in subjects:
+            for name, method in vars(type(subject)).items():
+                declared = getattr(method, "operation", None)
+                if isinstance(declared, Operation):
+                    self.operations[name] = replace(declared, run=getattr(subject, name))

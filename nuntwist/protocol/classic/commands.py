@@ -1,0 +1,351 @@
+"""The table of classic commands: each command of the language, as data.
+
+The parser, ``list-commands``, ``help`` and the reference (``make docs``) follow from this table. A
+command calls the operation of its name (``create_db`` for ``create-db``), unless its row says
+otherwise. What that needs and does is in :mod:`nuntwist.operations`.
+
+The style follows Valkey's ``src/commands/*.json``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Any, Final, TypeAlias
+
+from nuntwist.database.versions import ANY_VERSION
+from nuntwist.protocol.calls.requests import Write
+from nuntwist.protocol.classic import messages
+from nuntwist.protocol.classic.messages import Show, fixed, formatted, names
+
+Build: TypeAlias = Callable[..., tuple[str, tuple[Any, ...]]]
+"""Takes the arguments of a command, and returns an operation with its arguments."""
+
+
+class Kind(StrEnum):
+    """How an argument is cut from the text."""
+
+    WORD = "word"
+    """Up to the next space, not empty."""
+    REST = "rest"
+    """Everything that is left, spaces and all."""
+    VERSION = "version"
+    """A word that is a version: a whole number."""
+    NUMBER = "number"
+    """A word that is a signed 64 bit number."""
+
+
+@dataclass(frozen=True, slots=True)
+class Argument:
+    """One argument of a command.
+
+    :param name: as shown by ``help``.
+    :param default: the value if it is missing; None if it is required.
+    :param secret: whether it is never logged: a token, a value, or a command that may contain one.
+    """
+
+    name: str
+    kind: Kind = Kind.WORD
+    default: bytes | int | None = None
+    secret: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Command:
+    """One command of the language.
+
+    :param word: its first word.
+    :param arguments: in order; optional ones come last, and a REST is the last of all.
+    :param operation: the name of the operation that it calls, with its arguments as they are.
+    :param build: chooses another operation, or other arguments; None if that is not needed.
+    :param show: makes the messages of the result; None if the closing line says all.
+    :param missing: the error if a required argument is missing.
+    :param help: one line.
+    :param aliases: other words for the same command.
+    :param cluster: whether it is meant for other nodes.
+    :param answer: the forms of its message to a client, with ``|`` between them.
+    :param kind: the kind of write that it does, if any.
+    """
+
+    word: str
+    arguments: tuple[Argument, ...]
+    operation: str
+    help: str
+    missing: str = ""
+    build: Build | None = None
+    show: Show | None = None
+    aliases: tuple[str, ...] = ()
+    cluster: bool = False
+    answer: str = ""
+    kind: str = ""
+
+    @property
+    def synopsis(self) -> str:
+        """The word and its arguments, optional ones in brackets."""
+        names = [a.name if a.default is None else f"[{a.name}]" for a in self.arguments]
+        return " ".join([self.word, *names])
+
+
+_NUMBERS: Final = frozenset({"N", "ID", "STAMP", "POSITION", "DB-ID", "KEEP_BYTES"})
+_SECRETS: Final = frozenset({"TOKEN", "PWD", "VALUE", "VALUE64", "BASE64", "COMMAND", "KEYS"})
+
+
+def command(usage: str, help: str, missing: str = "", **more: Any) -> Command:
+    """Make a command.
+
+    :param usage: its word with aliases (``use-db|use``), then the names of its arguments.
+        ``[NAME]`` is optional and ``[NAME=1]`` has a default; ``NAME...`` takes the rest.
+    :param missing: the error if a required argument is missing, where it is another than usual.
+    :param more: further fields of the command.
+    """
+    first, *given = usage.split()
+    word, *aliases = first.split("|")
+    required = [name for name in given if name[0] != "["]
+    if required and not missing:
+        what = "contain a key" if required[0] == "KEY" else f"be followed by {' '.join(required)}"
+        missing = f"{word} must {what}"
+    operation = more.pop("operation", word.replace("-", "_"))
+    arguments = tuple(map(_argument, given))
+    return Command(word, arguments, operation, help, missing, aliases=tuple(aliases), **more)
+
+
+def write(usage: str, kind: str, help: str, missing: str = "", **more: Any) -> Command:
+    """Make a command that does a kind of write.
+
+    :param usage: as for :func:`command`. Its arguments are among ``DB`` (another database than the
+        selected one), ``KEY``, ``VERSION``, ``VALUE`` and ``N``.
+    """
+    given = [_argument(name).name for name in usage.split()[1:]]
+
+    def build(*arguments: Any) -> tuple[str, tuple[Any, ...]]:
+        by_name = dict(zip(given, arguments, strict=True))
+        key, version = by_name["KEY"], by_name.get("VERSION", ANY_VERSION)
+        one = Write(
+            "classic", kind, key, by_name.get("VALUE"), by_name.get("N", 1), version=version
+        )
+        if "DB" in by_name:
+            return "write_in", (by_name["DB"], one)
+        return "write_secure" if key.startswith(b"$$") else "write", (one,)
+
+    operation = "write_in" if "DB" in given else "write"
+    return command(usage, help, missing, operation=operation, build=build, kind=kind, **more)
+
+
+def plugin_command(word: str, operation: str, help: str) -> Command:
+    """Make the command of a plugin."""
+
+    def build(key: bytes, value: bytes) -> tuple[str, tuple[Any, ...]]:
+        return operation, (key, value or None, b"classic")
+
+    usage, show = f"{word} KEY [VALUE...]", messages.plugin_value
+    return command(usage, help, operation=operation, build=build, show=show)
+
+
+def _ignored(usage: str) -> Command:
+    return command(usage, "Ignored.", operation="ignore", cluster=True)
+
+
+def _argument(text: str) -> Argument:
+    named, _, default = text.strip("[]").partition("=")
+    name = named.removesuffix("...")
+    kind = Kind.VERSION if name == "VERSION" else Kind.NUMBER if name in _NUMBERS else Kind.WORD
+    value: bytes | int | None = None
+    if text.startswith("["):
+        value = int(default) if kind is Kind.NUMBER else default.encode()
+    return Argument(name, Kind.REST if name != named else kind, value, name in _SECRETS)
+
+
+# fmt: off
+TABLE: tuple[Command, ...] = (
+    command(
+        "auth [USER] [PWD...]", "Makes this connection an admin's.",
+        answer="valid auth|invalid auth", show=messages.authenticated,
+    ),
+    command(
+        "use-db|use DB USER_OR_TOKEN [TOKEN...]",
+        "Selects a database with its token, as one of its users, or (as jwt) with a signed token.",
+        "use-db must be followed by a database name and a token",
+    ),
+    command(
+        "create-db DB TOKEN [STRATEGY=none]",
+        "Creates a database; the strategy for conflicts is none, newer or arbiter.",
+        "create-db must be followed by a token", answer="create-db success",
+        show=fixed(b"create-db success"),
+    ),
+    command(
+        "drop-db DB",
+        "Removes a database with all it holds; closes connections that watch a key of it.",
+        show=fixed(b"drop-db success"),
+    ),
+    command("get KEY", "Reads a key.", answer="value VALUE|value <Empty>", show=messages.value),
+    command(
+        "get-safe KEY", "Reads a key and its version.", answer="value-version VERSION VALUE",
+        show=messages.value_and_version, operation="get",
+    ),
+    write("set KEY [VALUE...]", "set", "Sets a key."),
+    write(
+        "set-safe KEY VERSION [VALUE...]", "set",
+        "Sets a key if its version is not higher than VERSION. Versions begin again when a key is"
+        " removed: set it to an empty value instead.",
+        "set-safe must be followed by a version and key",
+    ),
+    write(
+        "increment KEY [N=1]", "increment",
+        "Adds N (1 if not given) to a key that holds a whole number.",
+    ),
+    write("remove KEY", "remove", "Removes a key."),
+    command(
+        "keys|ls [PATTERN]",
+        "Lists all keys, or those that begin with x (x*), end with x (*x) or contain x (x).",
+        answer="keys ,KEY,KEY|keys ", show=names(b"keys"),
+    ),
+    command(
+        "watch KEY", "Reports each change of a key, or of all keys that begin with x (x*).",
+    ),
+    command("unwatch KEY", "Ends the watch of a key or pattern."),
+    command("unwatch-all", "Ends all watches of this connection on the database."),
+    command(
+        "arbiter", "Makes this connection an arbiter: it is sent all open conflicts.",
+        show=messages.conflicts,
+    ),
+    command("resolve OPID DB KEY VERSION [VALUE...]", "Decides a conflict, as an arbiter."),
+    command(
+        "create-user NAME TOKEN", "Creates a user, or gives one a new token.",
+        "create-user must contain a name and a token",
+    ),
+    command(
+        "set-permissions NAME LIST...",
+        "Sets what a user (or all) may do, for example: rwxl cards/*,=title|i =count",
+        "permission list is mandatory",
+    ),
+    command("drop-user NAME", "Removes a user, and closes its connections."),
+    command("list-users", "Lists the users of the selected database.", show=names(b"users-list")),
+    command(
+        "get-permissions NAME", "Shows what a user (or all) may do.", show=messages.permissions,
+    ),
+    command(
+        "set-token keep|close USER_OR_TOKEN [TOKEN]",
+        "Gives the database or a user a new token; their connections are kept or closed.",
+    ),
+    command(
+        "set-signing-keys keep|close KEYS...",
+        "Sets the keys for signed tokens: a JWK set, a secret of 32 bytes or more, or none.",
+    ),
+    command(
+        "get-signing-keys", "Lists the algorithms and names of signing keys.",
+        show=names(b"signing-keys"),
+    ),
+    command(
+        "snapshot [RECLAIM] [DB|DB...]",
+        "Writes snapshots of databases to storage; the default is the selected one.",
+    ),
+    command(
+        "cluster-state [json]",
+        "Lists the members of the replica set and their roles; json adds all details.",
+        show=messages.set_state,
+    ),
+    command("metrics-state", "Shows counters of this node.", show=messages.metrics),
+    command("oplog-state", "Shows what the log of this node holds.", show=messages.log_state),
+    command(
+        "oplog-clean [KEEP_BYTES=0]",
+        "Shortens the log of this node by what snapshots contain, but keeps KEEP_BYTES of it.",
+        show=formatted(b"oplog-clean %d bytes"),
+    ),
+    command(
+        "debug [WHAT] [json]",
+        "Shows pending-ops, pending-conflicts, list-dbs [json], elections or process-info; "
+        "force-election starts an election.",
+        show=messages.debug,
+    ),
+    command(
+        "backup-begin [DB|DB...]", "Begins a backup, by default of everything; use nun-db backup.",
+        show=formatted(b"backup %d %d"),
+    ),
+    command("backup-read ID", "Returns the next piece of a backup.", show=messages.backup_piece),
+    command("backup-drop ID", "Ends a backup early."),
+    command(
+        "restore-begin MODE [DB|DB...]",
+        "Begins a restore in the mode new, force or merge; use nun-db restore.",
+        show=formatted(b"restore %d"),
+    ),
+    command("restore-write ID BASE64...", "Restores the next piece of a backup."),
+    command(
+        "restore-commit ID", "Completes a restore: all its databases appear at once.",
+        show=formatted(b"restored %d %d"),
+    ),
+    command("restore-drop ID", "Ends a restore early."),
+    command(
+        "replay DB-ID STAMP VERSION KEY64 [VALUE64] [LIFETIME64]",
+        "Writes an entry that a failover has cut off; use nun-db oplog replay.",
+    ),
+    command(
+        "link-db DB URLS USER TOKEN",
+        "Links a database with the one of its name at another site; put commas between URLs.",
+    ),
+    command(
+        "unlink-db DB LINK",
+        "Removes a link, by its name in link-state; the name all makes it a plain database again.",
+    ),
+    command(
+        "link-state DB", "Shows the links of a database, with their lag and their problems.",
+        answer="link-state JSON", show=messages.link_state,
+    ),
+    command(
+        "conflicts DB [AFTER]", "Lists the keys that linked sites have written concurrently.",
+        answer="conflicts JSON", show=messages.conflict_list,
+    ),
+    command("list-commands", "Lists the words of all commands.", show=names(b"commands-list")),
+    command(
+        "help [WORD]", "Explains commands, one line each.", answer="help TEXT",
+        show=messages.help_lines,
+    ),
+    command("ping", "Tests the connection.", answer="pong", show=fixed(b"pong")),
+    command(
+        "write-concern [CONCERN...]",
+        "Shows or sets what writes wait for: primary or majority, with milliseconds; or default.",
+        answer="write-concern TEXT", show=messages.write_concern,
+    ),
+    command(
+        "read-concern CONCERN",
+        "Sets how current the reads of this connection must be: local or linearizable.",
+    ),
+    command("full-sync", "Replaces the state of this node, a secondary, by that of its primary."),
+    command("join ADDRESS", "Adds the node at an address to the set.", cluster=True),
+    command("leave ADDRESS", "Removes the member at an address from the set.", cluster=True),
+    _ignored("replicate-join [NODE]"),
+    _ignored("replicate-leave [NODE]"),
+    command("set-primary [NODE]", "Starts an election.", cluster=True),
+    command("set-secoundary [NODE]", "Makes this node step down.", cluster=True),
+    command(
+        "election WHAT [REST...]", "win starts an election; candidate and alive are ignored.",
+        "election must be followed by candidate, alive or win", cluster=True,
+    ),
+    _ignored("replicate-since NODE POSITION"),
+    command(
+        "rp OPID COMMAND...", "Carries a command of another node.", operation="ignore",
+        cluster=True,
+    ),
+    _ignored("ack OPID NODE"),
+    write("replicate DB KEY VERSION [VALUE...]", "set", "Sets a key of a database.", cluster=True),
+    write("replicate-remove DB KEY", "remove", "Removes a key of a database.", cluster=True),
+    write(
+        "replicate-increment DB KEY [N=1]", "increment", "Adds to a key of a database.",
+        cluster=True,
+    ),
+    command(
+        "replicate-snapshot DB|DB [RECLAIM=false]", "Writes snapshots of databases to storage.",
+        cluster=True,
+    ),
+)
+# fmt: on
+
+
+BY_WORD = {word.encode(): one for one in TABLE for word in (one.word, *one.aliases)}
+"""Every word of the language, aliases too, with its command."""
+
+
+def help_line(one: Command) -> str:
+    """The line of ``help`` for a command."""
+    also = f" (also: {', '.join(one.aliases)})" if one.aliases else ""
+    return f"{one.synopsis}: {one.help}{also}"

@@ -1,0 +1,176 @@
+"""Encodes answers and events in the classic dialect, for each transport.
+
+A command is answered with messages, then one closing line. An :class:`Encoding` lays them out for a
+transport: as lines (TCP), as one text frame each (WebSocket), or with marks between them (HTTP),
+because a request gets only the first message of each command. Encodings have no state; an event is
+encoded once for all watchers with the same encoding.
+
+Frames are those of RFC 6455 from a server: final, text, not masked.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Any, Final
+
+from nuntwist.errors import Error
+from nuntwist.protocol.calls.call import Call
+from nuntwist.protocol.calls.results import (
+    ConflictOpened,
+    Notice,
+    RightsChanged,
+    TokenExpired,
+    TokenExpiring,
+)
+
+_ERRORS: Final[dict[str, tuple[Sequence[bytes], bytes]]] = {
+    "no_database": ((b"error no-db-selected\n",), b"error no-db-selected\n"),
+    "denied": ((b"permission denied\n",), b"permission denied\n"),
+    "secure_key": ((), b"To read security keys you must auth as an admin!"),
+    "unknown_database": ((), b"Not a valid database name"),
+}
+"""The errors for which NunDB has words of its own: their messages, and their closing line."""
+
+
+class Encoding:
+    """How messages, closing lines and events are encoded for one kind of transport.
+
+    This class is that of TCP, which sends each message as it is.
+    """
+
+    __slots__ = ()
+    ok = b"ok \n"
+
+    def answer(self, call: Call, result: Any) -> bytes:
+        """Encode the result of a call, or its error."""
+        if isinstance(result, Error):
+            return self._error(result)
+        if call.encode is None:
+            return self.ok
+        return self._lay_out(call.encode(result, *call.arguments), None)
+
+    def again(self, errors: Sequence[Error]) -> bytes:
+        """Answer the last calls with an error each, because their own answers were never sent."""
+        return b"".join(map(self._error, errors))
+
+    def _error(self, error: Error) -> bytes:
+        return self._lay_out(*_ERRORS.get(error.code, ((), error.message)))
+
+    def notice(self, notice: Notice) -> bytes:
+        """Encode a notice."""
+        match notice:
+            case RightsChanged(patterns):
+                return self._event(b"unwatched %b\n" % b" ".join(patterns))
+            case TokenExpiring(seconds):
+                return self._event(b"token-expiring %d\n" % seconds)
+            case TokenExpired(database):
+                return self._event(b"token-expired %b\n" % database)
+            case ConflictOpened(stored):
+                return self._event(stored)
+        return b""
+
+    def message_head(self, length: int) -> bytes:
+        """The bytes before a message of a given length."""
+        return b""
+
+    def changed(self, key: bytes, value: bytes, version: int) -> bytes:
+        return b"changed %b %b\nchanged-version %b %d %b\n" % (key, value, key, version, value)
+
+    def removed(self, key: bytes) -> bytes:
+        return self._event(b"removed %b\n" % key)
+
+    def _lay_out(self, messages: Sequence[bytes], error: bytes | None) -> bytes:
+        return b"".join([*messages, self.ok if error is None else b"error %b \n" % error])
+
+    def _event(self, message: bytes) -> bytes:
+        return message
+
+
+SMALL_HEADS = [bytes((0x81, n)) for n in range(126)]
+
+
+def frame_head(length: int) -> bytes:
+    """The head of a final, unmasked text frame with ``length`` bytes of payload."""
+    if length < 126:
+        return SMALL_HEADS[length]
+    if length < 65536:
+        return b"\x81\x7e" + length.to_bytes(2, "big")
+    return b"\x81\x7f" + length.to_bytes(8, "big")
+
+
+def frame(message: bytes) -> bytes:
+    """A final, unmasked text frame."""
+    return frame_head(len(message)) + message
+
+
+class FrameEncoding(Encoding):
+    """WebSocket: a text frame for every message and for the closing line."""
+
+    ok = frame(b"ok \n")
+    message_head = staticmethod(frame_head)
+    _event = staticmethod(frame)
+
+    def _lay_out(self, messages: Sequence[bytes], error: bytes | None) -> bytes:
+        closing = self.ok if error is None else frame(b"error %b \n" % error)
+        return b"".join([*map(frame, messages), closing])
+
+    def changed(self, key: bytes, value: bytes, version: int) -> bytes:
+        return frame(b"changed %b %b\n" % (key, value)) + frame(
+            b"changed-version %b %d %b\n" % (key, version, value)
+        )
+
+
+_MARK, _END = b"\xfe", b"\xff"
+"""What stands before each text, and after each command. No text in UTF-8 has these bytes."""
+_EVENT, _MESSAGE, _ERROR = _MARK + b"v", _MARK + b"m", _MARK + b"e"
+
+
+class MarkedEncoding(Encoding):
+    """HTTP: all texts with marks, for :func:`first_messages` to choose from.
+
+    A request gets no events but those of its own writes.
+    """
+
+    ok = _END
+
+    def message_head(self, length: int) -> bytes:
+        return _MESSAGE
+
+    def _lay_out(self, messages: Sequence[bytes], error: bytes | None) -> bytes:
+        closing = self.ok if error is None else _ERROR + error + _END
+        return b"".join([*(_MESSAGE + message for message in messages), closing])
+
+    def _event(self, message: bytes) -> bytes:
+        return b""
+
+    def changed(self, key: bytes, value: bytes, version: int) -> bytes:
+        return _EVENT + b"changed %b %b\n" % (key, value)
+
+    def removed(self, key: bytes) -> bytes:
+        return _EVENT + b"removed %b\n" % key
+
+
+def first_messages(output: bytes, commands: Iterable[bytes]) -> bytes:
+    """The answer to a request over HTTP: of each command the first message, or the error, or
+    ``empty``, separated by ``;``.
+
+    An event may arrive while a command waits. It takes the place of ``empty`` if the command is a
+    write to the same key.
+
+    :param output: what the session was sent.
+    :param commands: in order.
+    """
+    answers = []
+    for command, part in zip(commands, output.split(_END)[:-1], strict=False):
+        found: dict[bytes, bytes] = {}
+        for text in part.split(_MARK)[1:]:
+            kind, text = text[:1], text[1:]
+            if kind != b"v" or text[:-1].split(b" ", 2)[1:2] == command.split(b" ", 2)[1:2]:
+                found.setdefault(kind, text)
+        answers.append(found.get(b"m") or found.get(b"e") or found.get(b"v") or b"empty")
+    return b";".join(answers)
+
+
+LINES = Encoding()
+FRAMES = FrameEncoding()
+MARKED = MarkedEncoding()

@@ -1,0 +1,175 @@
+"""The classic text of each result.
+
+Each function takes a result and the arguments of its call, and returns the messages that come
+before the closing line. The table of commands says which command uses which.
+"""
+
+from __future__ import annotations
+
+import binascii
+import dataclasses
+import json
+from collections.abc import Callable, Iterable, Sequence
+from datetime import UTC, datetime
+from typing import Any, TypeAlias
+
+import msgspec
+
+from nuntwist.base.log_entry import VALUE, VERSION, Op
+from nuntwist.database.json_values import EMPTY, to_text
+from nuntwist.protocol.calls.requests import Concern
+from nuntwist.protocol.calls.results import (
+    Authenticated,
+    ConflictList,
+    DatabaseState,
+    LogState,
+    Metrics,
+    ReplicaView,
+    SetState,
+    Written,
+)
+
+Messages: TypeAlias = Sequence[bytes]
+Show: TypeAlias = Callable[..., Messages]
+
+
+def fixed(text: bytes) -> Show:
+    """Show the same message for every result."""
+    return lambda *_: (text + b"\n",)
+
+
+def formatted(template: bytes) -> Show:
+    """Show a number, or a tuple of numbers, by a template."""
+    return lambda result, *_: (template % result + b"\n",)
+
+
+def names(title: bytes) -> Show:
+    """Show names after a title, with a comma before each."""
+    return lambda found, *_: (b"%b %b\n" % (title, b"".join(b"," + name for name in found)),)
+
+
+def _lines(title: bytes, lines: Iterable[str]) -> Messages:
+    return (title + b" \n" + "".join(line + "\n" for line in lines).encode(),)
+
+
+# -- keys ------------------------------------------------------------------------------------------
+
+
+def value(entry: Op | None, *_: object) -> Messages:
+    return (b"value %b\n" % (EMPTY if entry is None else entry[VALUE] or b""),)
+
+
+def value_and_version(entry: Op | None, *_: object) -> Messages:
+    # NunDB gives a missing key the version 1.
+    shown = (1, EMPTY) if entry is None else (entry[VERSION], entry[VALUE] or b"")
+    return (b"value-version %d %b\n" % shown,)
+
+
+def plugin_value(result: Written, *_: object) -> Messages:
+    return [b"value %b\n" % to_text(text.encode()) for text in result.values]
+
+
+def conflicts(entries: Iterable[Op], *_: object) -> Messages:
+    return [entry[VALUE] or b"" for entry in entries]
+
+
+# -- sessions and users ----------------------------------------------------------------------------
+
+
+def authenticated(result: Authenticated, *_: object) -> Messages:
+    return (b"valid auth\n" if result.is_admin else b"invalid auth\n",)
+
+
+def write_concern(concern: Concern | None, *_: object) -> Messages:
+    if concern is None:
+        return ()
+    word = b"majority" if concern.majority else b"primary"
+    limit = b"" if concern.milliseconds is None else b" %d" % concern.milliseconds
+    return (b"write-concern %b%b\n" % (word, limit),)
+
+
+def permissions(text: bytes | None, *_: object) -> Messages:
+    return (b"permissions %b\n" % (EMPTY if text is None else text),)
+
+
+def help_lines(lines: Sequence[str], word: bytes) -> Messages:
+    return (f"help {lines[0]}\n".encode(),) if word else _lines(b"help", lines)
+
+
+# -- administration --------------------------------------------------------------------------------
+
+
+def backup_piece(piece: bytes, *_: object) -> Messages:
+    return (b"backup-data " + binascii.b2a_base64(piece) if piece else b"backup-end\n",)
+
+
+def link_state(result: Written, *_: object) -> Messages:
+    return [f"link-state {text}\n".encode() for text in result.values]
+
+
+def conflict_list(result: ConflictList, *_: object) -> Messages:
+    return (b"conflicts %b\n" % msgspec.json.encode(result),)
+
+
+def set_state(result: SetState, form: bytes) -> Messages:
+    if not form:
+        members = "".join(f" {_member(replica)}," for replica in result.view.replicas)
+        return (f"cluster-state {members}\n".encode(),)
+    figures = result._asdict()
+    state = dataclasses.asdict(figures.pop("view")) | figures
+    state["workers"] = [one._asdict() for one in result.workers]
+    for replica in state["replicas"]:
+        index, epoch = replica.pop("index"), replica.pop("epoch")
+        replica["position"] = None if index is None else {"epoch": epoch, "index": index}
+        replica["index"] = index
+        heard = replica.pop("heard")
+        replica["last_heartbeat_ms"] = None if heard is None else round(heard * 1000.0)
+        replica["role"] = "Secondary" if replica["role"] == "Secoundary" else replica["role"]
+    return (b"cluster-state-json " + json.dumps(state).encode() + b"\n",)
+
+
+def _member(replica: ReplicaView) -> str:
+    # Published clients know only the three roles of NunDB.
+    role = "Secoundary" if replica.role == "Reader" else replica.role
+    if replica.is_self:
+        return f"{replica.address}(self):{role} "
+    reached = "Connected" if replica.connected else "Disconnected"
+    return f"{replica.address}({reached}):{role}"
+
+
+def metrics(result: Metrics) -> Messages:
+    text = (
+        b"metrics-state pending_ops: %d, op_log_file_size: %d, op_log_count: %d,"
+        b"replication_time_moving_avg: %.1f, get_query_time_moving_avg: %.1f\n\n"
+    )
+    return (text % result,)
+
+
+def log_state(result: LogState) -> Messages:
+    # Early exporters send this command and take the first number as pending operations.
+    text = (
+        b"oplog-state pending_ops: %d, segments: %d, bytes: %d, count: %d, first: %d, last: %d,"
+        b" epoch: %d, covered: %d, writes: %b\n"
+    )
+    return (text % (*result[:-1], b"taken" if result.takes_writes else b"refused"),)
+
+
+def debug(result: Any, word: bytes, form: bytes) -> Messages:
+    if result is None:
+        return ()
+    if word == b"list-dbs":
+        return _databases(result, form == b"json")
+    if word in (b"pending-conflicts", b"pendding-conflitcts"):
+        return names(b"conflitcts-list")(result)
+    return _lines(word, [f"process_id: {result}"] if word == b"process-info" else result)
+
+
+def _databases(databases: Sequence[DatabaseState], as_json: bool) -> Messages:
+    if not as_json:
+        return _lines(b"dbs-list", (f"{one.name} : {one.strategy}" for one in databases))
+    described = [dataclasses.asdict(one) for one in databases]
+    for one in described:
+        for name in ("last_write", "last_selected", "last_snapshot"):
+            time = datetime.fromtimestamp(one[name], UTC).isoformat(timespec="milliseconds")
+            one[name] = time if one[name] else None
+    return (b"dbs-list-json " + json.dumps(described, ensure_ascii=False).encode() + b"\n",)

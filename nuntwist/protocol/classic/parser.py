@@ -1,0 +1,97 @@
+"""Parses the text of one command into a call, by the table of commands.
+
+Leading spaces are skipped, ``;`` and line ends are stripped from the end, and words are separated
+by single spaces. A value keeps its inner and trailing spaces. Two spaces in a row make an empty
+word, which counts as missing.
+
+``parse`` never raises, whatever the bytes are: a wrong command gives a call that has an error.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final, TypeAlias
+
+from nuntwist.database.json_values import whole_number
+from nuntwist.database.versions import VERSION_MAX, VERSION_MIN
+from nuntwist.errors import CommandError, shorten
+from nuntwist.protocol.calls.call import INVALID, Call
+from nuntwist.protocol.classic.commands import BY_WORD, Argument, Command, Kind
+from nuntwist.protocol.classic.framing import is_text
+
+Value: TypeAlias = bytes | int
+
+_LIMITS: Final = {Kind.VERSION: (VERSION_MIN, VERSION_MAX), Kind.NUMBER: (-(2**63), 2**63 - 1)}
+
+
+def parse(text: bytes, commands: Mapping[bytes, Command] = BY_WORD) -> Call:
+    """Parse one command.
+
+    :param text: a line, or the text between two ``;``.
+    :param commands: all commands of the node, by word.
+    """
+    try:
+        command, words = split(text, commands)
+    except CommandError as error:
+        return Call(INVALID, error=error.error)
+    if command.word == "rp":
+        return _carried(bytes(words[1]), commands)
+    name, arguments = command.build(*words) if command.build else (command.operation, words)
+    return Call(name, arguments, command.word, command.show, words)
+
+
+def _carried(text: bytes, commands: Mapping[bytes, Command]) -> Call:
+    """Parse the command inside ``rp``, with which a node of NunDB sends one to another."""
+    if text.lstrip(b" ").partition(b" ")[0] == b"rp":
+        call = Call(INVALID, error=CommandError(b"rp cannot carry rp").error)
+    else:
+        call = parse(text, commands)
+    call.as_admin = True
+    return call
+
+
+def split(
+    text: bytes, commands: Mapping[bytes, Command] = BY_WORD
+) -> tuple[Command, tuple[Value, ...]]:
+    """Find a command, and one value for each of its arguments, defaults included.
+
+    :raise CommandError: with the message that the language defines.
+    """
+    if not is_text(text):
+        raise CommandError(b"command is not valid UTF-8")
+    text = text.rstrip(b";\r\n").lstrip(b" ")
+    word, _, rest = text.partition(b" ")
+    if not word:
+        raise CommandError(b"empty command")
+    command = commands.get(word)
+    if command is None:
+        raise CommandError(b"unknown command: " + shorten(word))
+    arguments: list[Value] = []
+    for argument in command.arguments:
+        value, rest = _take(command, argument, rest)
+        arguments.append(value)
+    return command, tuple(arguments)
+
+
+def _take(command: Command, argument: Argument, rest: bytes) -> tuple[Value, bytes]:
+    limits = _LIMITS.get(argument.kind)
+    if argument.kind is Kind.REST:
+        word, rest = rest.replace(b"\n", b""), b""
+    elif limits is not None and argument is command.arguments[-1]:
+        # All that is left must be the number: a wrong number would be worse than an error.
+        word, rest = rest.strip(b" "), b""
+    else:
+        word, _, rest = rest.partition(b" ")
+        if argument.secret and argument is command.arguments[-1] and rest.strip(b" "):
+            # The rest would be ignored, and the token would be another one.
+            raise CommandError(b"a token cannot hold spaces")
+    if not word:
+        if argument.default is None:
+            raise CommandError(command.missing.encode())
+        return argument.default, rest
+    if limits is None:
+        return word, rest
+    number = whole_number(word, *limits)
+    if number is None:
+        raise CommandError(b"invalid number: " + shorten(word))
+    return number, rest

@@ -1,0 +1,146 @@
+"""Encodes the answers and the notifications of a session as JSON-RPC."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, Final, TypeAlias
+
+from msgspec import json
+
+from nuntwist.database.json_values import members_of
+from nuntwist.errors import Error
+from nuntwist.protocol.calls.call import Call
+from nuntwist.protocol.calls.results import (
+    ConflictOpened,
+    LinkFrame,
+    Notice,
+    RightsChanged,
+    TokenExpired,
+    TokenExpiring,
+)
+from nuntwist.protocol.classic.encoding import frame
+
+_SPARE_IDS: Final = 64
+"""Ids of sent answers that are dropped together."""
+_CODES: Final = {
+    "parse_error": -32700,
+    "invalid_request": -32600,
+    "unknown_method": -32601,
+    "invalid_params": -32602,
+}
+"""The errors that JSON-RPC numbers itself; all others have their HTTP status as their number."""
+
+Notify: TypeAlias = Callable[[bytes, bytes, bytes], bytes]
+"""Lays out a notification for a transport. It takes the method, the position or nothing, and the
+other members of the parameters as JSON text. Sessions with the same function share the bytes."""
+
+
+def error_members(error: Error) -> bytes:
+    """Return what an error says beside its message, as members of a JSON object."""
+    parts = [b'"kind":"%b"' % error.kind.value.encode()]
+    if error.retry:
+        parts.append(b'"retry":true')
+    if error.index is not None:
+        parts.append(b'"index":%d' % error.index)
+    if error.current is not None:
+        parts.append(members_of(error.current))
+    if error.details:
+        parts.append(json.encode(error.details)[1:-1])
+    return b",".join(parts)
+
+
+def result_of(call: Call, result: Any) -> bytes:
+    """Return the result of a call as JSON."""
+    return b"{}" if call.encode is None else call.encode(result, *call.arguments)
+
+
+def ended(patterns: Sequence[bytes], reason: bytes) -> tuple[bytes, bytes, bytes]:
+    """Return the arguments of the notification that watches have ended."""
+    texts = [one.decode("utf-8", "replace") for one in patterns]
+    return b"ended", b"", json.encode({"patterns": texts, "reason": reason.decode()})[1:-1]
+
+
+def notification_of(notice: Notice) -> tuple[bytes, bytes, bytes]:
+    """Return the arguments of the notification for a notice."""
+    match notice:
+        case RightsChanged(patterns):
+            return ended(patterns, b"rights")
+        case TokenExpired():
+            return ended([b"*"], b"token expired")
+        case TokenExpiring(seconds):
+            event, text = "token-expiring", str(seconds)
+        case ConflictOpened(stored):
+            event, _, text = stored.decode("utf-8", "replace").rstrip("\n").partition(" ")
+        case LinkFrame(text):
+            event = "link"
+        case _:
+            return ended([b"*"], b"no primary")
+    return b"event", b"", json.encode({"event": event, "text": text})[1:-1]
+
+
+def line(message: bytes) -> bytes:
+    """Return a message as it is sent over TCP."""
+    return message + b"\n"
+
+
+def _notifier(wrap: Callable[[bytes], bytes]) -> Notify:
+    def notify(method: bytes, position: bytes, members: bytes) -> bytes:
+        known = b'"position":"%b",' % position if position else b""
+        return wrap(b'{"jsonrpc":"2.0","method":"%b","params":{%b%b}}' % (method, known, members))
+
+    return notify
+
+
+_NOTIFIERS: Final[dict[object, Notify]] = {wrap: _notifier(wrap) for wrap in (line, frame)}
+
+
+class JsonEncoding:
+    """The encoding of one session.
+
+    :param wrap: ``line`` or ``frame``; it puts a message into a unit of the transport.
+    :ivar answered: the ids of the last answers, at least of those that wait for the log.
+    """
+
+    __slots__ = ("answered", "notify", "trim_at", "wrap")
+
+    def __init__(self, wrap: Callable[[bytes], bytes]) -> None:
+        self.wrap, self.notify = wrap, _NOTIFIERS[wrap]
+        self.answered: list[bytes | int | None] = []
+        self.trim_at = _SPARE_IDS
+
+    def trim(self, unsent: int) -> None:
+        """Forget the ids of all answers but the last ``unsent`` ones."""
+        del self.answered[: len(self.answered) - unsent]
+        self.trim_at = 2 * unsent + _SPARE_IDS
+
+    def answer(self, call: Call, result: Any) -> bytes:
+        """Encode the result of a call, or its error."""
+        self.answered.append(call.id)
+        if isinstance(result, Error):
+            return self._error(call.id, result)
+        if call.id is None:
+            return b""
+        return self.wrap(
+            b'{"jsonrpc":"2.0","id":%b,"result":%b}' % (call.id, result_of(call, result))
+        )
+
+    def again(self, errors: Sequence[Error]) -> bytes:
+        """Answer the last calls with an error each, because their own answers were never sent."""
+        numbers = self.answered[len(self.answered) - len(errors) :]
+        return b"".join(map(self._error, numbers, errors))
+
+    def _error(self, number: bytes | int | None, error: Error) -> bytes:
+        if number is None:
+            return b""
+        text = b"%d" % number if isinstance(number, int) else number
+        code, message = _CODES.get(error.code, error.kind.status), json.encode(error.text)
+        body = b'{"code":%d,"message":%b,"data":{%b}}' % (code, message, error_members(error))
+        return self.wrap(b'{"jsonrpc":"2.0","id":%b,"error":%b}' % (text, body))
+
+    def notice(self, notice: Notice) -> bytes:
+        """Encode a notice."""
+        return self.notify(*notification_of(notice))
+
+    def farewell(self, reason: bytes) -> bytes:
+        """Encode the last message of a session that the node closes for a reason."""
+        return self.notify(*ended([b"*"], reason))

@@ -1,0 +1,483 @@
+"""The table of methods: the parameters of each, the call that they make, and its result as JSON.
+
+``make docs`` writes the table into the reference. The methods that write one key are not listed
+here: each kind of write gets one by :func:`write_method`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container
+from dataclasses import dataclass, field
+from typing import Annotated, Any, Final, Literal
+
+from msgspec import Meta, Raw, Struct, json, structs
+
+from nuntwist.base.log_entry import Op
+from nuntwist.database.json_values import encode_entry, key_of, members_of, pattern_of
+from nuntwist.database.queries.query import MOST_IN_WINDOW, Query
+from nuntwist.errors import wrong_parameters
+from nuntwist.protocol.calls.call import Call
+from nuntwist.protocol.calls.requests import (
+    MOST_WRITES,
+    Credentials,
+    Numbering,
+    Question,
+    SessionFilter,
+    Transaction,
+    Write,
+)
+from nuntwist.protocol.calls.results import Counted, Entries, Watching, Written
+from nuntwist.protocol.jsonrpc.queries import MISSING, QueryParams, cursor_of, query_of
+
+MOST_PATTERNS: Final = 1_000
+"""Patterns of one request."""
+MOST_SESSIONS: Final = 200
+"""Sessions of one page."""
+Count = Annotated[int, Meta(ge=0, lt=2**53)]
+
+
+class Numbered(Struct):
+    """The parameters that make a write run once; see :class:`Numbering`."""
+
+    once: Count = 0
+    answered: Count | None = None
+    again: bool = False
+
+
+class Change(Struct, forbid_unknown_fields=True, gc=False):
+    """One change of a key; :class:`Write` explains the fields."""
+
+    key: str
+    op: str = "set"
+    value: Raw = MISSING
+    by: Annotated[int, Meta(ge=-(2**63), le=2**63 - 1)] = 1
+    if_version: str | None = None
+    if_exists: bool | None = None
+    ttl_ms: Annotated[int, Meta(ge=-(2**63), le=2**63 - 1)] | None = None
+    ephemeral: bool = False
+    keep_ttl: bool = False
+    renew: bool = False
+
+    def write(self, kind: str) -> Write:
+        return Write(
+            "json",
+            kind,
+            self.key.encode(),
+            bytes(self.value) or None,
+            self.by,
+            self.if_version,
+            self.if_exists,
+            self.ttl_ms,
+            self.ephemeral,
+            self.keep_ttl,
+            self.renew,
+        )
+
+
+class WriteParams(Change):
+    """A write of one key."""
+
+    once: Count = 0
+    answered: Count | None = None
+    again: bool = False
+
+
+class RemoveParams(WriteParams):
+    """The removal of one key, or of keys of a pattern."""
+
+    key: str = ""
+    pattern: str | None = None
+
+
+def numbering_of(params: Numbered | WriteParams) -> Numbering | None:
+    """Return the numbering of a write; None if it has no number."""
+    return Numbering(params.once, params.answered or 0, params.again) if params.once else None
+
+
+class TransactionParams(Numbered, kw_only=True, forbid_unknown_fields=True):
+    """Changes that are done together or not at all."""
+
+    operations: list[Change]
+
+
+class PluginParams(Numbered, kw_only=True, forbid_unknown_fields=True):
+    """A command of a plugin."""
+
+    key: str
+    value: Raw = MISSING
+
+
+class GetParams(QueryParams):
+    """Read a key, or ask a query."""
+
+    key: str | None = None
+
+
+class WatchParams(Struct, forbid_unknown_fields=True):
+    """Watch patterns or one live query, or end such watches.
+
+    :ivar since: the position up to which the client knows them.
+    """
+
+    patterns: Annotated[list[str], Meta(max_length=MOST_PATTERNS)] | None = None
+    since: str = ""
+    query: QueryParams | None = None
+
+
+class PublishParams(Struct, forbid_unknown_fields=True):
+    """A message to those who watch a key now."""
+
+    key: str
+    value: Raw
+
+
+class LoginParams(Struct, forbid_unknown_fields=True):
+    """Select a database.
+
+    :ivar token: is empty for a visitor who has none yet.
+    :ivar session: a secret name, by which the client goes on after a reconnect.
+    :ivar client: is ignored, because the public name of a client follows from ``session``.
+    """
+
+    database: str
+    token: str = ""
+    user: str = ""
+    session: str = ""
+    client: str = ""
+
+
+class RulesParams(Struct, forbid_unknown_fields=True):
+    """The text of rules; None removes them."""
+
+    text: str | None
+
+
+class QuestionParams(Struct, forbid_unknown_fields=True):
+    """What a visitor would like to do; see :class:`Question`."""
+
+    action: Literal["read", "list", "create", "update", "delete", "publish"]
+    key: str
+    user: str | None = None
+    roles: Annotated[list[str], Meta(max_length=1_000)] = []
+    value: Raw = MISSING
+
+
+class SessionsParams(Struct, forbid_unknown_fields=True):
+    """Which sessions to list; see :class:`SessionFilter`."""
+
+    limit: Annotated[int, Meta(ge=1, le=MOST_SESSIONS)] = 50
+    after: Count = 0
+    match: str = ""
+    backlog: bool = False
+
+
+class KeyParams(Struct, forbid_unknown_fields=True):
+    """One key."""
+
+    key: str
+
+
+class DisconnectParams(Struct, forbid_unknown_fields=True):
+    """The session to close."""
+
+    id: Count
+
+
+class FiguresParams(Struct, forbid_unknown_fields=True):
+    """The time of the last sample that the client has, in seconds since 1970."""
+
+    after: float = 0.0
+
+
+class NoParams(Struct, forbid_unknown_fields=True):
+    """A method without parameters."""
+
+
+class LinkParams(Struct, forbid_unknown_fields=True):
+    """A frame of a link."""
+
+    text: str
+
+
+class CommandParams(Struct, forbid_unknown_fields=True):
+    """A classic command."""
+
+    text: str
+
+
+@dataclass(slots=True)
+class Method:
+    """One method of the dialect.
+
+    :ivar params: the struct of its parameters.
+    :ivar call: makes the call from them, or raises CommandError; None for ``command``.
+    :ivar takes: its main parameters, optional ones in brackets.
+    :ivar gives: the members of its result.
+    :ivar over_http: whether REST takes it, as ``POST /v1/db/DB/METHOD``.
+    :ivar decode: parses the parameters.
+    """
+
+    params: type[Struct]
+    call: Callable[[Any], Call] | None
+    takes: str
+    gives: str
+    help: str
+    over_http: bool = False
+    decode: Callable[[bytes | Raw], Any] = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.decode = json.Decoder(self.params).decode
+
+
+# -- results ---------------------------------------------------------------------------------------
+
+
+def _entry(entry: Op | None, *_: object) -> bytes:
+    return b"{}" if entry is None else b"{%b}" % members_of(entry)
+
+
+def _answer(found: Entries | Counted, query: Query) -> bytes:
+    if isinstance(found, Counted):
+        return b'{"count":%d,"position":"%b"}' % found
+    members: dict[str, object] = {"more": found.last is not None}
+    if found.last is not None:
+        members["next"] = cursor_of(query, found.last)
+    if query.shallow:
+        members["prefixes"] = [{"prefix": cursor_of(query, p), "count": n} for p, n in found.levels]
+    entries, rest = b",".join(map(encode_entry, found.entries)), json.encode(members)[1:-1]
+    return b'{"entries":[%b],%b,"position":"%b"}' % (entries, rest, found.position)
+
+
+def _watching(watching: Watching, *_: object) -> bytes:
+    window = b',"window":"%b"' % watching.window if watching.window else b""
+    reset = json.encode(watching.reset)
+    return b'{"position":"%b","reset":%b%b}' % (watching.position, reset, window)
+
+
+def _removed(written: Written, *_: object) -> bytes:
+    count, more = (value.encode() for value in written.values)
+    return b'{"version":%b,"removed":%b,"more":%b}' % (json.encode(written.version), count, more)
+
+
+def _written(written: Written, *_: object) -> bytes:
+    value = b',"value":' + written.values[0].encode() if written.values else b""
+    return b'{"version":%b%b}' % (json.encode(written.version), value)
+
+
+def _all_written(written: Written, *_: object) -> bytes:
+    values = ",".join(written.values).encode()
+    return b'{"version":%b,"values":[%b]}' % (json.encode(written.version), values)
+
+
+def _struct(result: Struct, *_: object) -> bytes:
+    return json.encode(result)
+
+
+# -- calls -----------------------------------------------------------------------------------------
+
+
+def login(params: LoginParams, may_be_new: bool = True) -> Call:
+    """Make the call of a login; ``may_be_new`` is as in :class:`Credentials`."""
+    database, token, user = params.database.encode(), params.token.encode(), params.user.encode()
+    words = (database, user, token) if user else (database, token, b"")
+    credentials = Credentials(database, token, user, params.session.encode(), may_be_new)
+    return Call("login", (credentials,), "json-login", _struct, words)
+
+
+def get(params: GetParams) -> Call:
+    """Make the call that reads a key, or asks a query."""
+    if (params.key is None) == (params.pattern is None):
+        raise wrong_parameters("give either `key` or `pattern`")
+    if params.key is None:
+        return Call("query", (query_of(params),), "json-list", _answer)
+    if params != GetParams(key=params.key):
+        given = (one for one in structs.fields(params) if getattr(params, one.name) != one.default)
+        raise wrong_parameters(f"`{next(given).encode_name}` needs `pattern`, not `key`")
+    return Call("get", (key_of(params.key),), "json-get", _entry)
+
+
+def _watched(params: WatchParams) -> list[bytes] | Query:
+    if params.patterns is not None and params.query is None:
+        return [pattern_of(text) for text in dict.fromkeys(params.patterns)]
+    if params.patterns is not None or params.query is None:
+        raise wrong_parameters("give either `patterns` or `query`")
+    query = query_of(params.query)
+    if query.limit > MOST_IN_WINDOW:
+        raise wrong_parameters(f"the `limit` of a live query is {MOST_IN_WINDOW} at most")
+    return query
+
+
+def watch(params: WatchParams) -> Call:
+    """Make the call that watches patterns, or a live query."""
+    return Call("watch_json", (_watched(params), params.since), "json-watch", _watching)
+
+
+def _unwatch(params: WatchParams) -> Call:
+    watched = _watched(params)
+    names = [watched.name] if isinstance(watched, Query) else watched
+    return Call("unwatch", tuple(names), "json-unwatch")
+
+
+def remove_matching(pattern: str, numbering: Numbering | None = None) -> Call:
+    """Make the call that removes keys of a pattern."""
+    arguments = (pattern_of(pattern),)
+    return Call("remove_matching", arguments, "json-write", _removed, numbering=numbering)
+
+
+def _publish(params: PublishParams) -> Call:
+    return Call("publish", (params.key.encode(), bytes(params.value)), "json-publish")
+
+
+def _set_rules(params: RulesParams) -> Call:
+    if params.text is None:
+        return Call("remove_rules", (), "json-rules")
+    return Call("set_rules", (params.text.encode(),), "json-rules")
+
+
+def _check_access(params: QuestionParams) -> Call:
+    user, roles = params.user and params.user.encode(), tuple(map(str.encode, params.roles))
+    key, value = pattern_of(params.key), bytes(params.value) or None
+    question = Question(user or None, roles, params.action, key, value)
+    return Call("check_access", (question,), "json-rules", _struct)
+
+
+def _report(operation: str, *arguments: object) -> Call:
+    return Call(operation, arguments, "json-admin", _struct)
+
+
+def _sessions(params: SessionsParams) -> Call:
+    wanted = SessionFilter(params.limit, params.after, params.match, params.backlog)
+    return _report("sessions", wanted)
+
+
+def write_call(write: Write, numbering: Numbering | None = None) -> Call:
+    """Make the call of one write."""
+    return Call("write", (write,), "json-write", _written, numbering=numbering)
+
+
+def write_method(kind: str, takes: str, gives: str, help: str) -> Method:
+    """Make the method of a kind of write."""
+
+    def call(params: WriteParams) -> Call:
+        return write_call(params.write(kind), numbering_of(params))
+
+    def remove(params: RemoveParams) -> Call:
+        if params.pattern is None:
+            return call(params)
+        numbers = params.once, params.answered, params.again
+        plain = RemoveParams(pattern=params.pattern)
+        if params != structs.replace(plain, once=numbers[0], answered=numbers[1], again=numbers[2]):
+            raise wrong_parameters("`pattern` takes no `key`, and no conditions")
+        return remove_matching(params.pattern, numbering_of(params))
+
+    if kind == "remove":
+        return Method(RemoveParams, remove, takes, f"{gives} [removed] [more]", help, True)
+    return Method(WriteParams, call, takes, gives, help, over_http=True)
+
+
+def transaction_method(kinds: Container[str]) -> Method:
+    """Make the method ``transaction``.
+
+    :param kinds: the names of all kinds of writes.
+    """
+
+    def call(params: TransactionParams) -> Call:
+        # One operation too many is enough for the writer to refuse the transaction.
+        del params.operations[MOST_WRITES + 1 :]
+        for one in params.operations:
+            if one.op not in kinds:
+                raise wrong_parameters(f"there is no such `op`: {one.op:.50}")
+        writes = Transaction([one.write(one.op) for one in params.operations])
+        numbering = numbering_of(params)
+        return Call("transaction", (writes,), "json-write", _all_written, numbering=numbering)
+
+    help = "Does all operations or none."
+    return Method(TransactionParams, call, "operations", "version values", help, over_http=True)
+
+
+def plugin_method(name: str, plain: str, numbered: str, help: str) -> Method:
+    """Make the method of a plugin's command.
+
+    :param plain: the operation for a call without a number.
+    :param numbered: the one for a call with a number. It runs on the primary even if it only reads,
+        because the next write of the session waits for that number.
+    """
+
+    def call(params: PluginParams) -> Call:
+        arguments = key_of(params.key), bytes(params.value) or None, b"json"
+        numbering = numbering_of(params)
+        operation = numbered if numbering else plain
+        return Call(operation, arguments, f"json-{name}", _written, numbering=numbering)
+
+    return Method(PluginParams, call, "key [value]", "version [value]", help, over_http=True)
+
+
+# fmt: off
+METHODS: Final = {
+    "login": Method(
+        LoginParams, login, "database [token] [user] [session]",
+        "resumed time user rights message_limit [roles] [token]",
+        "Selects a database, or renews the token.",
+    ),
+    "get": Method(
+        GetParams, get,
+        "[key] [pattern] [limit] [after] [reverse] [order_by] [from] [to] [equal] [count]"
+        " [shallow]",
+        "[value] [version] [entries] [more] [next] [prefixes] [count] [position]",
+        "Reads a key, or answers a query.",
+    ),
+    "watch": Method(
+        WatchParams, watch, "[patterns] [query] [since]", "position reset [window]",
+        "Sends what the client lacks, then each change.",
+    ),
+    "unwatch": Method(WatchParams, _unwatch, "[patterns] [query]", "", "Ends watches."),
+    "publish": Method(
+        PublishParams, _publish, "key value", "", "Sends a message to watchers of a key.",
+        over_http=True,
+    ),
+    "command": Method(CommandParams, None, "text", "[messages]", "Runs a classic command."),
+    "set_rules": Method(
+        RulesParams, _set_rules, "text", "", "For admins: sets the rules; null removes them.",
+    ),
+    "get_rules": Method(
+        NoParams, lambda _: Call("get_rules", (), "json-rules", _struct), "", "text",
+        "For admins: gives the rules as they were set, or null.",
+    ),
+    "check_access": Method(
+        QuestionParams, _check_access, "action key [user] [roles] [value]",
+        "allowed template reason", "For admins: tells whether a visitor would be allowed that.",
+    ),
+    "check_values": Method(
+        NoParams, lambda _: Call("check_values", (), "json-rules", _struct), "",
+        "invalid examples", "For admins: counts the stored values that the rules would refuse.",
+    ),
+    "databases": Method(
+        NoParams, lambda _: _report("databases"), "", "databases",
+        "For admins: lists the databases.",
+    ),
+    "lifetime": Method(
+        KeyParams, lambda params: _report("lifetime", key_of(params.key)), "key",
+        "expires ephemeral", "For admins: tells when a key ends by itself.",
+    ),
+    "sessions": Method(
+        SessionsParams, _sessions, "[limit] [after] [match] [backlog]", "total sessions next",
+        "For admins: lists the sessions of this node, a page at a time.",
+    ),
+    "disconnect": Method(
+        DisconnectParams, lambda params: Call("disconnect", (params.id,), "json-admin"), "id", "",
+        "For admins: closes a session.",
+    ),
+    "refusals": Method(
+        NoParams, lambda _: _report("refusals"), "", "refusals",
+        "For admins: lists the latest requests and logins that were refused.",
+    ),
+    "figures": Method(
+        FiguresParams, lambda params: _report("figures", params.after), "[after]",
+        "interval samples", "For admins: gives the load of this node over the last ten minutes.",
+    ),
+    "link": Method(
+        LinkParams, lambda params: Call("link_frame", (params.text,), "json-link"), "text", "",
+        "For other sites: carries a frame of a link.",
+    ),
+}
+# fmt: on

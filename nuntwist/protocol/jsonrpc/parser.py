@@ -1,0 +1,133 @@
+"""Parses a JSON-RPC message into a call, by the table of methods.
+
+``parse`` never raises: a wrong message gives a call that has an error, and the id to answer with.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Any, Final
+
+from msgspec import MsgspecError, Raw, Struct, ValidationError, json
+
+from nuntwist.errors import CommandError, Error, ErrorKind, shorten
+from nuntwist.protocol.calls.call import INVALID, Call
+from nuntwist.protocol.classic import parser as classic
+from nuntwist.protocol.classic.commands import Command
+from nuntwist.protocol.classic.framing import is_text
+from nuntwist.protocol.jsonrpc.methods import Method, Numbered, numbering_of
+from nuntwist.protocol.jsonrpc.queries import MISSING
+
+LONGEST_ID: Final = 100
+"""Bytes of the id of a request."""
+MALFORMED: Final = (MsgspecError, ValueError, RecursionError)
+"""What the decoder raises for wrong input."""
+_REPLACED: Final = {
+    **{"use-db": "login", "keys": "get", "watch": "watch"},
+    **{"unwatch": "unwatch", "unwatch-all": "unwatch"},
+}
+"""Classic commands that ``command`` does not run, with the method to use instead."""
+_FIRST_ID: Final = re.compile(rb'\{(?:"jsonrpc":"2.0",)?"id":([1-9][0-9]{0,15}),')
+
+
+class _Message(Struct, gc=False):
+    method: str
+    params: Raw = Raw(b"{}")
+    id: Raw = MISSING
+
+
+class _Id(Struct):
+    id: Raw = MISSING
+
+
+_message = json.Decoder(_Message).decode
+
+
+def parse(text: bytes, methods: Mapping[str, Method], commands: Mapping[bytes, Command]) -> Call:
+    """Parse a message.
+
+    :param methods: all methods of the node, by name.
+    :param commands: its classic commands by word, for the method ``command``; none for a visitor.
+    """
+    try:
+        message = _message(text)
+    except MALFORMED as error:
+        return _malformed(text, error)
+    number = bytes(message.id)
+    if not _is_id(number):
+        why = f"an id is a number, or a string of up to {LONGEST_ID} bytes"
+        return _refused("invalid_request", why, b"null")
+    method = methods.get(message.method)
+    if method is None:
+        call = _refused("unknown_method", f"there is no such method: {message.method}")
+    else:
+        call = call_of(method, message.params, commands)
+    call.id = number or None
+    return call
+
+
+def call_of(method: Method, params: bytes | Raw, commands: Mapping[bytes, Command]) -> Call:
+    """Make the call of a method from the JSON text of its parameters."""
+    try:
+        decoded = method.decode(params)
+        return _classic(decoded.text, commands) if method.call is None else method.call(decoded)
+    except CommandError as error:
+        call = Call(INVALID, error=error.error)
+    except MALFORMED as error:
+        call = _refused("invalid_params", error)
+    if "once" in method.params.__struct_fields__:
+        # The refusal of a numbered write takes its place in the order, so it goes to the primary.
+        with suppress(*MALFORMED):
+            call.numbering = numbering_of(json.decode(params, type=Numbered))
+        call.operation = "write" if call.numbering else INVALID
+    return call
+
+
+def _is_id(text: bytes) -> bool:
+    """Whether a JSON value can be the id of a request: a short string, a number or null."""
+    return len(text) <= LONGEST_ID and text[:1] in b'"-0123456789n' and is_text(text)
+
+
+def _refused(code: str, why: object, number: bytes | None = None) -> Call:
+    error = Error(ErrorKind.INVALID, shorten(str(why).encode(), 200), code)
+    return Call(INVALID, id=number, error=error)
+
+
+def _malformed(text: bytes, error: Exception) -> Call:
+    """Refuse a text that is no request, under its id if that can be found."""
+    # A value may be too deep to parse, and its sender waits for the answer.
+    first = _FIRST_ID.match(text)
+    number = b"null" if first is None else first[1]
+    if not isinstance(error, ValidationError):
+        return _refused("parse_error", error, number)
+    try:
+        # The decoder stops at the first wrong type, and the text after that may be malformed.
+        json.decode(text, type=Raw)
+    except MALFORMED as syntax:
+        return _refused("parse_error", syntax, number)
+    with suppress(*MALFORMED):
+        number = bytes(json.decode(text, type=_Id).id)
+    return _refused("invalid_request", error, number if number and _is_id(number) else b"null")
+
+
+def _classic(text: str, commands: Mapping[bytes, Command]) -> Call:
+    if not commands:
+        raise CommandError(b"visitors have no classic commands", ErrorKind.FORBIDDEN)
+    if "\n" in text:
+        raise CommandError(b"a command is one line")
+    call = classic.parse(text.encode(), commands)
+    if call.name in _REPLACED:
+        raise CommandError(b"use the method " + _REPLACED[call.name].encode())
+    if call.encode is not None:
+        call.encode = _as_messages(call.encode)
+    return call
+
+
+def _as_messages(show: Callable[..., Any]) -> Callable[..., bytes]:
+    def encode(*result: object) -> bytes:
+        lines = [message.decode("utf-8", "replace").rstrip("\n") for message in show(*result)]
+        return json.encode({"messages": lines} if lines else {})
+
+    return encode

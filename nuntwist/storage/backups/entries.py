@@ -1,0 +1,127 @@
+"""Checks what an archive may bring into a node. All functions are pure.
+
+An archive may come from another node, or may have been made by hand. A name, key or value that no
+client could set would break the lines of the protocol for every reader, so it is refused. Keys that
+belong to the original node or set (its token, its members) are left out.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from nuntwist.access.permissions import check_list
+from nuntwist.base.log_entry import IN_RESOLUTION, INDEX, KEY, SET, VALUE, VERSION, Op
+from nuntwist.database.database import (
+    CONFLICT_PREFIX,
+    CONNECTIONS_KEY,
+    PERMISSION_PREFIX,
+    RESERVED_NAMES,
+    SERVER_PREFIXES,
+    TOKEN_KEY,
+    USER_PREFIX,
+    Database,
+)
+from nuntwist.errors import SHOWN, CommandError, NuntwistError, shorten
+
+LARGEST: Final = 8 << 20
+"""The limit for a key and its value together, in bytes."""
+HIGHEST_VERSION: Final = (1 << 53) - 1
+"""The highest version that every JSON parser reads exactly."""
+
+
+class WrongEntry(NuntwistError):
+    """An entry is invalid; the text is the reason, such as ``the key is empty``."""
+
+
+def check(key: bytes, value: bytes, version: int) -> None:
+    """Check that a client could have set an entry.
+
+    :param version: 0 or more, or IN_RESOLUTION.
+    :raise WrongEntry: if no client could have set it.
+    """
+    if not key:
+        raise WrongEntry("the key is empty")
+    if b" " in key or b"\n" in key:
+        raise WrongEntry("the key holds a space or a line break")
+    if b"\n" in value:
+        raise WrongEntry("the value holds a line break")
+    if key.startswith(USER_PREFIX) and key.removeprefix(USER_PREFIX) in RESERVED_NAMES:
+        raise WrongEntry("no user can have this name")
+    if not (0 <= version <= HIGHEST_VERSION or version == IN_RESOLUTION):
+        # A number in JSON may have thousands of digits.
+        shown = version if abs(version) < 1 << 64 else "a number of so many digits"
+        raise WrongEntry(f"{shown} is not a version")
+    for what, text in (("key", key), ("value", value)):
+        if not text.isascii():
+            try:
+                text.decode()
+            except UnicodeDecodeError:
+                raise WrongEntry(f"the {what} is not valid UTF-8") from None
+    if key.startswith(PERMISSION_PREFIX):
+        try:
+            check_list(value)
+        except CommandError as error:
+            raise WrongEntry(str(error)) from None
+
+
+def entry(key: bytes, value: bytes, version: int) -> Op:
+    """Make an entry.
+
+    :raise WrongEntry: if no client could have set it.
+    """
+    check(key, value, version)
+    if len(key) + len(value) > LARGEST:
+        raise WrongEntry(f"the key and the value have over {LARGEST} bytes")
+    return value, version, 0, 0, SET, 0, key
+
+
+def is_name(name: bytes) -> bool:
+    """Whether a client could have created a database of this name."""
+    return bool(name) and not name.startswith(b"$") and not set(name) & set(b" |;\r\n")
+
+
+def check_entry(op: Op) -> None:
+    """Check an entry of an archive.
+
+    :raise CommandError: if no client could have set it.
+    """
+    try:
+        check(op[KEY], op[VALUE] or b"", op[VERSION])
+    except WrongEntry as error:
+        what = b"%b: %b" % (printable(op[KEY]), str(error).encode())
+        raise CommandError(b"the backup holds what no client could set: " + what) from None
+
+
+def conflict_in(name: bytes, key: bytes, message: bytes) -> bytes | None:
+    """Adapt the message of an open conflict to the database that it is restored into. The message
+    names the original database, and an arbiter answers with that name.
+
+    :param name: the name of the new database.
+    :return: None if the message does not belong to its key: no answer could resolve it.
+    """
+    parts = message.split(b" ", 5)
+    if len(parts) < 6 or parts[0] != b"resolve":
+        return None
+    _, number, _, version, about, values = parts
+    if key != b"%b%b_%b" % (CONFLICT_PREFIX, about, number):
+        return None
+    return b"resolve %b %b %b %b %b" % (number, name, version, about, values)
+
+
+def printable(text: bytes, longest: int = SHOWN) -> bytes:
+    """Make a text from outside safe for an answer, which must be one line of UTF-8."""
+    letters = text[: 2 * longest].decode("utf-8", "replace")
+    return shorten("".join(one if one.isprintable() else "?" for one in letters).encode(), longest)
+
+
+def is_local(key: bytes) -> bool:
+    """Whether a key of ``$admin`` belongs to the node or set that the archive comes from."""
+    return key in (TOKEN_KEY, CONNECTIONS_KEY) or key.startswith(
+        (*SERVER_PREFIXES, CONFLICT_PREFIX)
+    )
+
+
+def is_listing(op: Op, by_id: dict[int, Database]) -> bool:
+    """Whether an entry of ``$admin`` is derived from an existing database."""
+    database = by_id.get(op[INDEX])
+    return database is not None and database.name == op[KEY]

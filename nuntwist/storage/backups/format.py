@@ -1,0 +1,286 @@
+"""The format of archives and of partition files (docs/reference/formats.md).
+
+An archive is a row of blocks, each with its length and checksum. The first one names the databases.
+Each database follows with a block that begins it and any number of blocks with entries. The last
+block counts the entries, so that an archive that was cut short is recognized. A partition file of a
+snapshot is an archive of one database, with a part of its entries.
+
+:class:`Writer` gives bytes, and :class:`Reader` takes bytes in pieces of any size; neither uses
+files or sockets.
+"""
+
+from __future__ import annotations
+
+import json
+import struct
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from io import BytesIO
+from itertools import repeat
+from typing import Final
+from zlib import crc32
+
+from nuntwist.base.log_entry import KEY, SET, VALUE, Op
+from nuntwist.errors import CorruptData
+
+MAGIC: Final = b"NUNDATA\n"
+FORMAT: Final = 2
+LARGEST_BLOCK: Final = 1 << 27
+"""A block that claims to be longer than this is damaged."""
+
+BLOCK_ENTRIES, BLOCK_BYTES = 1_000, 256 << 10
+"""The limits of a block that is written; one large value may exceed them."""
+
+_SHARED_STAMPS: Final = 1 << 16
+"""How many stamps a reader remembers: a table of under 3 MB."""
+
+HEAD_BLOCK, DATABASE_BLOCK, ENTRY_BLOCK, END_BLOCK = 1, 2, 3, 4
+
+_START = struct.Struct("<BI")
+"""Kind, and length of the body."""
+_HEAD_SIZE: Final = 9
+"""The head of a block: kind, length, and the CRC-32 of both and the body."""
+_COLUMNS: Final = "<{0}I{0}I{0}q{0}Q{0}Q"
+"""The columns of a block of entries: key lengths, value lengths, versions, indexes and stamps.
+Columns are written and read without a loop in Python."""
+_ENTRY_SIZE: Final = struct.calcsize(_COLUMNS.format(1))
+_END = struct.Struct("<QI")
+"""The number of entries, and the checksum of the archive."""
+
+
+@dataclass(frozen=True, slots=True)
+class DatabaseHead:
+    """A database in an archive.
+
+    :ivar name: UTF-8.
+    :ivar strategy: ``none``, ``newer`` or ``arbiter``.
+    """
+
+    name: bytes
+    strategy: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class Head:
+    """The head of an archive.
+
+    :ivar made: when it was made, as ISO 8601 with time zone; empty in a snapshot.
+    :ivar index: the index of the last operation in it; 0 if it was not made from a log.
+    :ivar release: the program that wrote it.
+    :ivar databases: the databases, in order.
+    """
+
+    made: str
+    index: int
+    release: str
+    databases: tuple[DatabaseHead, ...]
+
+
+Piece = Head | DatabaseHead | list[Op]
+"""The head of an archive, the beginning of a database, or some of its entries as SET operations."""
+
+
+def _head(kind: int, body: bytes) -> bytes:
+    """The head of a block."""
+    start = _START.pack(kind, len(body))
+    return start + crc32(body, crc32(start)).to_bytes(4, "little")
+
+
+class Writer:
+    """Writes one archive. Call ``begin``; for each database ``database`` and then ``entries``; at
+    last ``end``.
+
+    :ivar checksum: the checksum of the archive: CRC-32 of the heads of its blocks. These hold the
+        checksums of the bodies, so it covers every byte and costs next to nothing.
+    """
+
+    def __init__(self) -> None:
+        self._count = 0
+        self.checksum = 0
+
+    def begin(self, head: Head) -> bytes:
+        """The first bytes."""
+        fields = {
+            "format": FORMAT,
+            "made": head.made,
+            "index": head.index,
+            "release": head.release,
+            "databases": [[one.name.decode(), one.strategy.decode()] for one in head.databases],
+        }
+        return MAGIC + self._block(HEAD_BLOCK, json.dumps(fields, ensure_ascii=False).encode())
+
+    def database(self, database: DatabaseHead) -> bytes:
+        """The beginning of the next database."""
+        return self._block(DATABASE_BLOCK, database.name)
+
+    def entries(self, ops: Sequence[Op]) -> bytes:
+        """Some entries of the current database; each must have a value."""
+        if not ops:
+            return b""
+        values, versions, indexes, stamps, _, _, keys = zip(*ops, strict=True)
+        texts, count = keys + values, len(ops)
+        numbers = struct.pack(
+            _COLUMNS.format(count), *map(len, texts), *versions, *indexes, *stamps
+        )
+        self._count += count
+        return self._block(ENTRY_BLOCK, b"".join((count.to_bytes(4, "little"), numbers, *texts)))
+
+    def end(self) -> bytes:
+        """The last bytes."""
+        return self._block(END_BLOCK, _END.pack(self._count, self.checksum))
+
+    def _block(self, kind: int, body: bytes) -> bytes:
+        head = _head(kind, body)
+        if kind != END_BLOCK:
+            self.checksum = crc32(head, self.checksum)
+        return head + body
+
+
+def archive_of(head: Head, contents: Iterable[Iterable[Op]]) -> Iterator[bytes]:
+    """Write a whole archive, in blocks of a moderate size.
+
+    :param contents: the entries of each database of the head.
+    """
+    writer = Writer()
+    yield writer.begin(head)
+    for database, entries in zip(head.databases, contents, strict=True):
+        yield writer.database(database)
+        block, size = [], 0
+        for op in entries:
+            block.append(op)
+            size += len(op[KEY]) + len(op[VALUE] or b"")
+            if len(block) >= BLOCK_ENTRIES or size >= BLOCK_BYTES:
+                yield writer.entries(block)
+                block, size = [], 0
+        if block:
+            yield writer.entries(block)
+    yield writer.end()
+
+
+class Reader:
+    """Reads one archive.
+
+    :param name: for errors.
+    :ivar database: the id of the database in the entries that come next.
+    :ivar ended: whether the last block was read.
+    :param stamps: shared by the readers of one snapshot. The entries of a batch have equal stamps;
+        to make these one object saves 32 bytes a key.
+    """
+
+    def __init__(self, name: str, database: int = 0, stamps: dict[int, int] | None = None) -> None:
+        self._name = name
+        self.database = database
+        self._stamps = {} if stamps is None else stamps
+        self._unread = bytearray()
+        self._offset = 0
+        self._count = 0
+        self.checksum = 0
+        self._head: Head | None = None
+        self._begun = 0
+        self.ended = False
+
+    def feed(self, data: bytes) -> Iterator[Piece]:
+        """Read the next bytes; return the parts that are complete. The iterator must be exhausted.
+
+        :raise CorruptData: if the bytes are damaged, or are not an archive.
+        """
+        for kind, body in self.blocks(data):
+            if kind == HEAD_BLOCK and self._head is None:
+                self._head = self._decode_head(body)
+                yield self._head
+            elif kind == DATABASE_BLOCK and self._head is not None:
+                databases = self._head.databases
+                if self._begun == len(databases) or databases[self._begun].name != body:
+                    raise self._damaged("it has a database that its head does not name there")
+                self._begun += 1
+                yield databases[self._begun - 1]
+            elif kind == ENTRY_BLOCK and self._begun:
+                yield self._entries(body)
+            elif kind != END_BLOCK or self._head is None:
+                raise self._damaged("it has a block where none of that kind may be")
+            elif body != _END.pack(self._count, self.checksum):
+                raise self._damaged("it does not hold what its end says")
+            elif self._begun < len(self._head.databases):
+                raise self._damaged("it lacks databases that its head names")
+
+    def finish(self, checksum: int | None = None) -> None:
+        """Check that the archive is complete.
+
+        :param checksum: the checksum that its :class:`Writer` computed, if a manifest has it.
+        :raise CorruptData: if the archive is truncated, or has another checksum.
+        """
+        if not self.ended or self._unread:
+            raise self._damaged("it is cut short")
+        if checksum not in (None, self.checksum):
+            raise CorruptData(self._name, 0, "it is not the file that the manifest names")
+
+    def blocks(self, data: bytes) -> Iterator[tuple[int, bytes]]:
+        """Read the next bytes as :meth:`feed` does, but only check the blocks.
+
+        :return: kind and body of each.
+        """
+        unread = self._unread
+        unread += data
+        if self._offset == 0:
+            if not MAGIC.startswith(unread[: len(MAGIC)]):
+                raise self._damaged("it does not begin as a backup or a snapshot does")
+            if len(unread) >= len(MAGIC):
+                self._take(len(MAGIC))
+        while len(unread) >= _HEAD_SIZE:
+            if self.ended:
+                raise self._damaged("something follows its end")
+            kind, length = _START.unpack_from(unread)
+            if length > LARGEST_BLOCK:
+                raise self._damaged("the length of a block makes no sense")
+            if len(unread) < _HEAD_SIZE + length:
+                return
+            offset, head, body = self._offset, self._take(_HEAD_SIZE), self._take(length)
+            if _head(kind, body) != head:
+                raise CorruptData(self._name, offset, "a block does not match its checksum")
+            self.ended = kind == END_BLOCK
+            if not self.ended:
+                self.checksum = crc32(head, self.checksum)
+            yield kind, body
+
+    def _take(self, size: int) -> bytes:
+        taken = bytes(memoryview(self._unread)[:size])
+        del self._unread[:size]
+        self._offset += size
+        return taken
+
+    def _decode_head(self, body: bytes) -> Head:
+        try:
+            fields = json.loads(body)
+            if fields["format"] != FORMAT:
+                raise self._damaged("another release wrote it")
+            databases = tuple(
+                DatabaseHead(name.encode(), strategy.encode())
+                for name, strategy in fields["databases"]
+            )
+            made, index, release = fields["made"], int(fields["index"]), fields["release"]
+        except (ValueError, KeyError, TypeError, AttributeError, ArithmeticError, RecursionError):
+            raise self._damaged("its head cannot be read") from None
+        return Head(str(made), index, str(release), databases)
+
+    def _entries(self, body: bytes) -> list[Op]:
+        read = BytesIO(body).read
+        count = int.from_bytes(read(4), "little")
+        text_size = len(body) - 4 - count * _ENTRY_SIZE
+        if not count or text_size < 0:
+            raise self._damaged("a block has a wrong number of entries")
+        numbers = struct.unpack(_COLUMNS.format(count), read(count * _ENTRY_SIZE))
+        key_sizes, value_sizes, versions, indexes, stamps = (
+            numbers[at : at + count] for at in range(0, len(numbers), count)
+        )
+        if sum(key_sizes) + sum(value_sizes) != text_size:
+            raise self._damaged("a block is not as long as its entries")
+        self._count += count
+        known = self._stamps
+        shared = map(known.setdefault if len(known) < _SHARED_STAMPS else known.get, stamps, stamps)
+        keys, values = list(map(read, key_sizes)), map(read, value_sizes)
+        return list(
+            zip(values, versions, indexes, shared, repeat(SET), repeat(self.database), keys)
+        )
+
+    def _damaged(self, reason: str) -> CorruptData:
+        return CorruptData(self._name, self._offset, reason)

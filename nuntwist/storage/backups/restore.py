@@ -1,0 +1,378 @@
+"""A restore: the databases of an archive appear in a running node, all of them or none.
+
+The archive comes in pieces. Each database is written into a *staged* one
+(:mod:`nuntwist.database.catalogue`), which no client can see, with ordinary operations, a batch for
+each piece. So recovery and other nodes get them like any other change. The commit is one batch: it
+gives all staged databases their names, drops the databases that had these names, and sets the keys
+of ``$admin``. Staged databases of an unfinished restore are dropped when
+a node becomes primary.
+
+The mode ``merge`` is different: entries are set in the existing databases as they come, like the
+writes of a client. An entry that replaces another gets a higher version, and its lifetime, which
+names the version, is changed to match.
+
+Open conflicts are restored only into a new database with the strategy ``arbiter``, under its own
+name. Everywhere else they are left out, and their keys get an ordinary version, because a key in
+resolution without its conflict, or a conflict without its key, could never be resolved.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager
+
+from twisted.internet.defer import Deferred
+from twisted.logger import Logger
+
+from nuntwist.base.log_entry import (
+    ADMIN_ID,
+    CREATE_DATABASE,
+    DATABASE,
+    IN_RESOLUTION,
+    KEY,
+    NAME_DATABASE,
+    REMOVE,
+    SET,
+    VALUE,
+    VERSION,
+    Op,
+)
+from nuntwist.commit.journal import Journal
+from nuntwist.commit.scheduler import Scheduler
+from nuntwist.database.catalogue import ADMIN_NAME, STAGED, STRATEGIES, Catalogue
+from nuntwist.database.database import (
+    CONFLICT_PREFIX,
+    CONNECTIONS_KEY,
+    HAD_RULES_KEY,
+    LIFETIME_PREFIX,
+    RESOLVED,
+    SERVER_PREFIXES,
+    SHARDS,
+    TOKEN_KEY,
+    Database,
+)
+from nuntwist.database.lifetimes import Lifetime
+from nuntwist.database.versions import version_of
+from nuntwist.errors import CommandError, CorruptData, ErrorKind, shorten
+from nuntwist.pipeline.idempotency import RESTORED
+from nuntwist.pipeline.state_machine import StateMachine
+from nuntwist.storage.backups.entries import (
+    check_entry,
+    conflict_in,
+    is_listing,
+    is_local,
+    is_name,
+    printable,
+)
+from nuntwist.storage.backups.format import DatabaseHead, Head, Reader
+
+NEW, FORCE, MERGE = b"new", b"force", b"merge"
+MODES = (NEW, FORCE, MERGE)
+AT_ONCE = 100
+"""Lifetimes that are set in one turn."""
+ADMIN_BYTES = 32 << 20
+"""The limit for all keys of ``$admin`` together, because they are written in one record."""
+
+
+def _refuse_linked(database: Database) -> None:
+    """Refuse to merge into a linked database, because these writes would get no ids."""
+    if database.links is not None:
+        text = b"%b is linked, so nothing can be merged into it: write the keys with a client"
+        raise CommandError(text % shorten(database.name), ErrorKind.CONFLICT)
+
+
+class Restore:
+    """A restore that is being written.
+
+    :param take_if_due: takes snapshots if the log has grown; fires with None.
+    :param mode: NEW refuses existing databases, FORCE replaces them, MERGE adds to them.
+    :param names: the databases to restore; empty for all.
+    """
+
+    _log = Logger()
+
+    def __init__(
+        self,
+        state: StateMachine,
+        journal: Journal,
+        scheduler: Scheduler,
+        commit: Callable[[], None],
+        catalogue: Catalogue,
+        take_if_due: Callable[[], Deferred[None]],
+        mode: bytes,
+        names: Collection[bytes],
+    ) -> None:
+        self._state = state
+        self._journal, self._scheduler, self._commit = journal, scheduler, commit
+        self._catalogue = catalogue
+        self._take_if_due = take_if_due
+        self._mode = mode
+        self._names = frozenset(names)
+        self._reader = Reader("the backup")
+        self._staged: dict[bytes, Database] = {}
+        self._in_resolution: list[tuple[Database, bytes]] = []
+        self._lifetimes: list[tuple[Database, Op]] = []
+        # This maps each merged key that got another version to its archived and its new version.
+        self._renumbered: dict[Database, dict[bytes, tuple[int, int]]] = {}
+        self._left_out = 0
+        self._target: Database | None = None
+        self._admin: dict[bytes, Op] | None = None
+        self._admin_bytes = 0
+        self._count = 0
+        self._databases = 0
+        self._busy = False
+        self._over = False
+
+    # -- pieces ------------------------------------------------------------------------------
+
+    async def write(self, data: bytes) -> None:
+        """Write the next piece, and wait until it is in the log.
+
+        :raise CommandError: if it failed; the restore must be closed.
+        """
+        with self._step():
+            # Otherwise a large restore would exceed the limit of the log.
+            await self._take_if_due()
+            for piece in self._reader.feed(data):
+                if isinstance(piece, Head):
+                    self._check_head(piece)
+                elif isinstance(piece, DatabaseHead):
+                    self._target = self._target_for(piece)
+                elif self._target is not None:
+                    self._set(self._target, piece)
+                    self._count += len(piece)
+            await self._logged()
+
+    @contextmanager
+    def _step(self) -> Iterator[None]:
+        if self._busy or self._over:
+            raise CommandError(b"the restore is busy: wait for the last answer")
+        self._busy = True
+        self._commit()
+        try:
+            yield
+        except CorruptData as error:
+            raise CommandError(str(error).encode()) from None
+        finally:
+            self._busy = False
+
+    def _logged(self) -> Deferred[None]:
+        self._commit()
+        return self._journal.when_visible_or_stalled(self._journal.index)
+
+    def _is_wanted(self, name: bytes) -> bool:
+        return not self._names or name in self._names
+
+    def _check_head(self, head: Head) -> None:
+        names = [database.name for database in head.databases]
+        if len(set(names)) != len(names):
+            raise CommandError(b"the backup names a database twice")
+        missing = sorted(self._names.difference(names))
+        if missing:
+            raise CommandError(b"the backup has no database " + shorten(missing[0]))
+        wanted = [one for one in head.databases if self._is_wanted(one.name)]
+        self._databases = len(wanted)
+        for database in wanted:
+            if database.strategy not in STRATEGIES:
+                raise CommandError(b"unknown strategy: " + printable(database.strategy))
+            if database.name != ADMIN_NAME and not is_name(database.name):
+                raise CommandError(b"invalid database name: " + printable(database.name))
+            if self._mode == NEW:
+                self._check_free(database.name)
+            elif self._mode == MERGE and database.name in self._catalogue.by_name:
+                _refuse_linked(self._catalogue.by_name[database.name])
+
+    def _check_free(self, name: bytes) -> None:
+        """Refuse to replace an existing database.
+
+        :raise CommandError: if it exists.
+        """
+        catalogue = self._catalogue
+        if name == ADMIN_NAME:
+            if self._admin_keys():
+                raise CommandError(
+                    b"database already exists: $admin holds keys", ErrorKind.CONFLICT
+                )
+        elif name in catalogue.by_name:
+            raise CommandError(b"database already exists: " + shorten(name), ErrorKind.CONFLICT)
+
+    def _admin_keys(self) -> list[bytes]:
+        """The keys of ``$admin``, without those that only the server writes."""
+        catalogue = self._catalogue
+        return [
+            op[KEY]
+            for shard in range(SHARDS)
+            for op in catalogue.admin.entries(shard)
+            if not is_listing(op, catalogue.by_id) and not op[KEY].startswith(SERVER_PREFIXES)
+        ]
+
+    def _target_for(self, database: DatabaseHead) -> Database | None:
+        if not self._is_wanted(database.name):
+            return None
+        there = self._catalogue.by_name.get(database.name)
+        if self._mode == MERGE and there is not None:
+            _refuse_linked(there)
+            self._mark_restored(there)
+            return there
+        if database.name == ADMIN_NAME:
+            # $admin cannot be staged, so its entries wait for the commit.
+            self._admin = {}
+            return there
+        name, value = STAGED + database.name, database.strategy + b" "
+        op = self._state.decide(CREATE_DATABASE, None, name, value)
+        staged = self._staged[database.name] = self._catalogue.by_id[op[DATABASE]]
+        self._mark_restored(staged)
+        return staged
+
+    def _mark_restored(self, database: Database) -> None:
+        """Record that the database has writes whose sessions it does not know."""
+        if database.number != ADMIN_ID:
+            self._state.change(database, SET, RESTORED, b"")
+
+    def _set(self, database: Database, entries: list[Op]) -> None:
+        if self._catalogue.by_id.get(database.number) is not database:
+            raise CommandError(b"the database was dropped meanwhile")
+        _refuse_linked(database)
+        merging = database.name in self._catalogue.by_name
+        for op in entries:
+            key, value, version = op[KEY], op[VALUE], op[VERSION]
+            if key == CONNECTIONS_KEY or (database.number == ADMIN_ID and is_local(key)):
+                continue
+            check_entry(op)
+            if database.number == ADMIN_ID and self._admin is not None:
+                self._admin[key] = op
+                self._admin_bytes += len(key) + len(value or b"")
+                if self._admin_bytes > ADMIN_BYTES:
+                    raise CommandError(b"the keys of $admin are too large together")
+            elif key.startswith(SERVER_PREFIXES):
+                if key.startswith(LIFETIME_PREFIX):
+                    self._lifetimes.append((database, op))
+            elif key.startswith(CONFLICT_PREFIX):
+                self._set_conflict(database, op, merging)
+            elif not merging:
+                if version == IN_RESOLUTION:
+                    self._in_resolution.append((database, key))
+                self._state.change(database, SET, key, value, version)
+            elif key != TOKEN_KEY:
+                held = version_of(database.find(key))
+                if held == IN_RESOLUTION:
+                    raise CommandError(b"a conflict is open on the key " + shorten(key))
+                renumbered = self._renumbered.setdefault(database, {})
+                if version <= held:
+                    renumbered[key] = version, held + 1
+                else:
+                    # An import may name a key twice.
+                    renumbered.pop(key, None)
+                self._state.change(database, SET, key, value, max(version, held + 1))
+
+    def _set_conflict(self, database: Database, op: Op, merging: bool) -> None:
+        value = op[VALUE] or b""
+        message = None if merging else value
+        if not value.startswith(RESOLVED):
+            fits = not merging and database.strategy == b"arbiter"
+            name = database.name.removeprefix(STAGED)
+            message = conflict_in(name, op[KEY], value) if fits else None
+            self._left_out += message is None
+        if message is not None:
+            self._state.change(database, SET, op[KEY], message, max(op[VERSION], 0))
+
+    def _check_conflicts(self) -> None:
+        """Make keys and conflicts consistent: each key in resolution has an open conflict, and each
+        open conflict a key in resolution.
+        """
+        change = self._state.change
+        for database, key in self._in_resolution:
+            if key not in database.conflicts:
+                change(database, SET, key, database.value(key), 0)
+        for database in self._staged.values():
+            for key, pending in tuple(database.conflicts.items()):
+                if version_of(database.find(key)) != IN_RESOLUTION:
+                    for conflict in tuple(pending):
+                        change(database, REMOVE, conflict)
+                        self._left_out += 1
+
+    # -- commit ------------------------------------------------------------------------------
+
+    async def commit(self) -> tuple[int, int]:
+        """Let all databases appear; return the numbers of databases and entries.
+
+        :raise CommandError: if it failed; no database appears.
+        """
+        with self._step():
+            self._reader.finish()
+            # Restore lifetimes after their keys; an expired one would otherwise end before its key
+            # exists.
+            if self._lifetimes:
+                await self._scheduler.work(self._set_lifetimes())
+            self._check_conflicts()
+            await self._logged()
+            self._commit_all()
+            self._over = True
+            await self._logged()
+        self._log.info(
+            "restored databases: {databases}, entries: {entries}",
+            databases=self._databases,
+            entries=self._count,
+        )
+        if self._left_out:
+            self._log.warn(
+                "{count} open conflicts of the backup were left out: their keys have the value from"
+                " before the conflict",
+                count=self._left_out,
+            )
+        return self._databases, self._count
+
+    def _set_lifetimes(self) -> Iterator[None]:
+        for count, (database, op) in enumerate(self._lifetimes, 1):
+            self._set_lifetime(database, op[KEY].removeprefix(LIFETIME_PREFIX), op[VALUE])
+            if count % AT_ONCE == 0:
+                yield None
+
+    def _set_lifetime(self, database: Database, key: bytes, stored: bytes | None) -> None:
+        """Give a restored entry the lifetime that it has in the archive."""
+        lifetime, entry = Lifetime.decode(stored), database.find(key)
+        if lifetime is None or entry is None:
+            return
+        renumbered = self._renumbered.get(database, {}).get(key)
+        archived, restored = renumbered or (lifetime.version, lifetime.version)
+        # The lifetime may be that of an earlier entry, or a client has written the key meanwhile.
+        if archived == lifetime.version and restored == version_of(entry):
+            self._state.set_lifetime(database, entry, lifetime.expires, lifetime.owner)
+
+    def _commit_all(self) -> None:
+        """Make all databases appear, with one batch.
+
+        :raise CommandError: if one of them cannot appear; nothing has changed then.
+        """
+        catalogue = self._catalogue
+        for name, database in self._staged.items():
+            if not database.value(TOKEN_KEY):
+                raise CommandError(b"no token for the database " + shorten(name))
+            if self._mode != FORCE:
+                self._check_free(name)
+        for name, database in self._staged.items():
+            there = catalogue.by_name.get(name)
+            if there is not None and there.has_had_visitors and not database.has_had_visitors:
+                # The backup is older than the rules, so this restore removes them.
+                self._state.change(database, SET, HAD_RULES_KEY, b"true")
+            if there is not None and there.links is not None and there.links.family:
+                self._log.warn(
+                    "the restore has removed the links of the database {name}, and the other sites"
+                    " refuse it as unrelated; to get their data, link an empty database",
+                    name=name.decode(),
+                )
+            old = b"" if there is None else b"%d" % there.number
+            self._state.decide(NAME_DATABASE, database.number, name, old)
+        if self._admin is not None:
+            for key in self._admin_keys():
+                if key not in self._admin:
+                    self._state.change(catalogue.admin, REMOVE, key)
+            for key, op in self._admin.items():
+                self._state.change(catalogue.admin, SET, key, op[VALUE], max(op[VERSION], 0))
+
+    def close(self) -> None:
+        """Drop the staged databases, unless they were committed."""
+        if self._over:
+            return
+        self._over = True
+        self._state.drop_staged(list(self._staged.values()))

@@ -1,0 +1,187 @@
+"""Archives from other sources: entries as lines of JSON, and the files of a NunDB server.
+
+A line is one key, ``{"key": "k", "value": "v", "version": 3}``, in UTF-8. Without a version it gets
+0. Empty lines are skipped. An unknown field is an error, with the number of the line, because it is
+probably misspelled.
+
+The files of a NunDB server have little endian numbers:
+
+- ``DB-nun.data.keys``: a run of [key length u64][key][version i32][address u64]. Version -1 marks a
+  deleted key; its address has no meaning.
+- ``DB-nun.data.values``: at an address [value length u64][value][status i32].
+- ``DB-nun.madadata`` (the name is spelled so): [id u64][strategy i32: 0 none, 1 newer, 2 arbiter].
+  Without this file NunDB uses ``newer``.
+
+The functions take the content of the files. For any content the only exception is CorruptData, with
+the file and the place.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import struct
+from codecs import BOM_UTF8
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final
+
+import msgspec
+
+from nuntwist.base.log_entry import KEY, VALUE, VERSION, Op
+from nuntwist.database.catalogue import ADMIN_NAME, NAMED
+from nuntwist.database.database import CONNECTIONS_KEY, TOKEN_KEY, USER_PREFIX
+from nuntwist.errors import CorruptData, NuntwistError
+from nuntwist.storage.backups.entries import LARGEST, WrongEntry, entry, printable
+
+_HASHED = re.compile(rb"\$scrypt\$ln=\d+,r=\d+,p=\d+\$[A-Za-z0-9+/]+\$[A-Za-z0-9+/]+\Z")
+
+
+class NoToken(NuntwistError):
+    """A database has no token, so that no client could open it."""
+
+
+def secured(
+    entries: Iterable[Op], token: bytes | None, hash_secret: Callable[[bytes], bytes]
+) -> Iterator[Op]:
+    """Prepare the entries of a database for an archive: hash tokens, and leave out keys that the
+    server keeps for itself.
+
+    :param token: the token of the database, in clear text; None for the one among the entries.
+    :param hash_secret: hashes a token.
+    """
+    if token is not None:
+        yield entry(TOKEN_KEY, hash_secret(token), 0)
+    for op in entries:
+        key, value = op[KEY], op[VALUE] or b""
+        if key == CONNECTIONS_KEY or (key == TOKEN_KEY and token is not None):
+            continue
+        if not (key == TOKEN_KEY or key.startswith(USER_PREFIX)) or _HASHED.match(value):
+            yield op
+        elif value:
+            yield (hash_secret(value), *op[1:])
+
+
+def with_token(name: bytes, entries: Iterable[Op]) -> Iterator[Op]:
+    """Pass on entries, and check at the end that there was a token.
+
+    :raise NoToken: if there was none.
+    """
+    found = name == ADMIN_NAME
+    for op in entries:
+        found = found or op[KEY] == TOKEN_KEY
+        yield op
+    if not found:
+        raise NoToken(
+            f"The database {name.decode()} has no token: give one with --token, or --merge the"
+            " entries into one that is there."
+        )
+
+
+# -- lines of JSON -------------------------------------------------------------------------------
+
+LONGEST: Final = 6 * LARGEST + 1_000
+"""The limit for a line in bytes: JSON may need six bytes for one."""
+_quoted = json.JSONEncoder(ensure_ascii=False).encode
+
+
+class _Line(msgspec.Struct, forbid_unknown_fields=True):
+    key: str
+    value: str
+    version: int = 0
+
+
+class WrongLine(NuntwistError):
+    """A line is invalid; the text is ``line N: REASON``."""
+
+
+def line_of(op: Op) -> str:
+    """An entry as a line, without its line end."""
+    key, value = _quoted(op[KEY].decode()), _quoted((op[VALUE] or b"").decode())
+    return f'{{"key": {key}, "value": {value}, "version": {op[VERSION]}}}'
+
+
+def read_lines(lines: Iterable[bytes]) -> Iterator[Op]:
+    """Read entries from lines.
+
+    :param lines: each at most LONGEST + 1 bytes long.
+    :raise WrongLine: if a line is invalid.
+    """
+    for number, line in enumerate(lines, 1):
+        try:
+            if len(line) > LONGEST:
+                raise WrongEntry(f"it has over {LONGEST} bytes")
+            if line.strip():
+                found = msgspec.json.decode(line.removeprefix(BOM_UTF8), type=_Line)
+                yield entry(found.key.encode(), found.value.encode(), found.version)
+        except (WrongEntry, msgspec.DecodeError, UnicodeError) as error:
+            raise WrongLine(f"line {number}: {printable(str(error).encode()).decode()}") from None
+
+
+# -- files of NunDB ------------------------------------------------------------------------------
+
+KEYS, VALUES, META = "-nun.data.keys", "-nun.data.values", "-nun.madadata"
+OLD: Final = "-nun.data"
+"""The single file of a database in early releases of NunDB."""
+DELETED: Final = -1
+_STRATEGIES = {0: b"none", 1: b"newer", 2: b"arbiter"}
+_LENGTH_SIZE = 8
+_PLACE = struct.Struct("<iQ")
+_STATUS_SIZE = 4
+_META = struct.Struct("<Qi")
+
+
+def databases_in(names: Iterable[str], ending: str = KEYS) -> list[str]:
+    """The databases that have a kind of file, from the names in a directory; sorted."""
+    return sorted(name.removesuffix(ending) for name in names if name[1:].endswith(ending))
+
+
+def strategy_in(file: str, content: bytes) -> bytes:
+    """Read the strategy from a file of metadata.
+
+    :param file: its name, for the error.
+    :raise CorruptData: if it is damaged.
+    """
+    if len(content) != _META.size:
+        raise CorruptData(file, 0, f"it has {len(content)} bytes, not {_META.size}")
+    strategy = _STRATEGIES.get(_META.unpack(content)[1])
+    if strategy is None:
+        raise CorruptData(file, 8, "its strategy is not known")
+    return strategy
+
+
+def entries_in(name: str, keys: bytes, values: bytes) -> Iterator[Op]:
+    """Read the entries of a database.
+
+    :param name: the name of the database.
+    :raise CorruptData: if a file is cut short, or damaged.
+    """
+    # The last occurrence of a key counts.
+    places: dict[bytes, tuple[int, int, int]] = {}
+    at = 0
+    while at < len(keys):
+        key, end = _text_at(name + KEYS, keys, at, _PLACE.size)
+        places[key] = (at, *_PLACE.unpack_from(keys, end))
+        at = end + _PLACE.size
+    for key, (at, version, address) in places.items():
+        if version != DELETED:
+            value, _ = _text_at(name + VALUES, values, address, _STATUS_SIZE)
+            try:
+                yield entry(key, value, version)
+            except WrongEntry as error:
+                raise CorruptData(name + KEYS, at, str(error)) from None
+
+
+def _text_at(file: str, content: bytes, at: int, followed_by: int) -> tuple[bytes, int]:
+    """Read a length-prefixed text; return it and the offset of its end."""
+    start = at + _LENGTH_SIZE
+    end = start + int.from_bytes(content[at:start], "little")
+    if end + followed_by > len(content):
+        raise CorruptData(file, at, "it ends within an entry")
+    return content[start:end], end
+
+
+def of_admin(entries: Iterable[Op]) -> list[Op]:
+    """The entries of NunDB's ``$admin``, without those that name databases."""
+    return [
+        op for op in entries if op[VALUE] != NAMED and op[KEY] not in (TOKEN_KEY, CONNECTIONS_KEY)
+    ]

@@ -1,0 +1,97 @@
+"""Running backups and restores: each has a number, with which clients ask for or send its pieces.
+
+Pieces are sent as commands of an admin, so every transport can carry them, and a slow client does
+not delay others: a backup makes the next piece when it is asked for, and a restore takes the next
+one when the last is in the log. A transfer ends when it fails, or when no command for it comes for
+a while.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Generic, TypeVar
+
+from twisted.logger import Logger
+
+from nuntwist.errors import CommandError, ErrorKind
+from nuntwist.storage.backups.backup import Backup
+from nuntwist.storage.backups.restore import Restore
+
+IDLE_SECONDS = 60.0
+"""A transfer without a command for this long is ended."""
+AT_ONCE = 4
+"""How many backups may run at the same time. The same limit applies to restores."""
+
+
+_T = TypeVar("_T", bound=Backup | Restore)
+
+
+class Transfers(Generic[_T]):
+    """The backups of a node, or its restores.
+
+    :param kind: ``backup`` or ``restore``, for error texts.
+    :param call_later: IReactorTime.callLater.
+    :param ended: is called when one has ended, finished or not.
+    """
+
+    _log = Logger()
+
+    def __init__(
+        self, kind: str, call_later: Callable[..., Any], ended: Callable[[], None] | None = None
+    ) -> None:
+        self._kind, self._ended = kind, ended
+        self._call_later = call_later
+        self._last = 0
+        self._under_way: dict[int, tuple[_T, Any]] = {}
+
+    def check_room(self) -> None:
+        """Check that another one may begin.
+
+        :raise CommandError: if there are too many.
+        """
+        if len(self._under_way) >= AT_ONCE:
+            raise CommandError(f"too many {self._kind}s at once".encode(), ErrorKind.RATE_LIMITED)
+
+    def add(self, transfer: _T) -> int:
+        """Add a transfer; return its number."""
+        self._last += 1
+        timer = self._call_later(IDLE_SECONDS, self._expire, self._last)
+        self._under_way[self._last] = (transfer, timer)
+        return self._last
+
+    def find(self, number: int) -> _T:
+        """Find a transfer, and restart its timeout.
+
+        :raise CommandError: if there is none with this number.
+        """
+        found = self._under_way.get(number)
+        if found is None:
+            raise CommandError(f"no such {self._kind}".encode(), ErrorKind.NOT_FOUND)
+        transfer, timer = found
+        timer.reset(IDLE_SECONDS)
+        return transfer
+
+    def drop(self, number: int) -> None:
+        """End a transfer, finished or not. An unknown number is no error."""
+        found = self._under_way.pop(number, None)
+        if found is not None:
+            transfer, timer = found
+            if timer.active():
+                timer.cancel()
+            transfer.close()
+            if self._ended is not None:
+                self._ended()
+
+    def drop_all(self) -> None:
+        """End all transfers, because the node stops."""
+        for number in tuple(self._under_way):
+            self.drop(number)
+
+    def _expire(self, number: int) -> None:
+        self._log.warn(
+            "{kind} {number} was ended: there was no command for it within {seconds:g} s",
+            kind=self._kind,
+            number=number,
+            seconds=IDLE_SECONDS,
+        )
+        self.drop(number)

@@ -1,0 +1,663 @@
+"""The log of a node in files: a row of segments, the last of which is appended to.
+
+A write that was decided cannot be refused any more, so ``append`` does not fail. A *reserve* makes
+that possible: blocks that are allocated after the end of the last segment. When the disk is too
+full to extend it, the log sets ``refusal``, so that nothing new is decided, and writes the rest
+into the reserve. It accepts writes again when twice the reserve is free. If a write or a flush
+fails all the same, ``fatal`` ends the process: after a failed flush the system may have dropped
+data, and only a restart reads back what is on the disk.
+
+What a write has given to the operating system survives the end of the process; what was flushed
+survives a loss of power too. The *durability* says which of them ``durable`` means:
+
+- ``os``: written. Flushes run beside the writes.
+- ``interval``: written, and flushed every second by :meth:`FileOplog.tick`.
+- ``disk``: flushed. One flush covers all batches before it (group commit).
+
+Flushes run in a thread, one at a time. A write during a flush would block the node, so with
+``interval`` and ``disk`` batches wait in memory until the flush ends::
+
+    append ── no flush runs ──▶ written ──▶ flushed
+       └───── a flush runs ───▶ waits ────▶ written when the flush ends
+
+At the start all checksums are checked. A torn record at the very end is cut off and reported; any
+other damage, and any gap, stops the start. A segment is full when it has a tenth of the limit of
+the log. The next one begins when all of it was flushed, so a gap between two segments is always
+damage. The oldest segments are removed when snapshots cover them and the log is over its limit; at
+twice the limit new writes are refused.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from operator import itemgetter
+from typing import Final, NoReturn
+
+from twisted.internet.defer import Deferred, execute, fail, succeed
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+from zope.interface import implementer
+
+from nuntwist.base.log_entry import INDEX, NO_EPOCH, STAMP, Epoch, Op, Position
+from nuntwist.errors import LogFailed, StartError, StorageUnavailable
+from nuntwist.interfaces import IOplog, Received
+from nuntwist.storage.files import Files, InThread, WriteBack, pieces_of, write_all
+from nuntwist.storage.oplog.record import check_row, encode
+from nuntwist.storage.oplog.segment import (
+    Segment,
+    copy_tail,
+    read_base,
+    rewrite_unflushed,
+    segment_name,
+    segments_in,
+    write_base,
+)
+
+SEGMENTS: Final = 10
+"""The limit of the log, in full segments."""
+LIMIT: Final = 1 << 30
+"""The default limit of the log, in bytes."""
+WAITING_LIMIT: Final = 64 << 20
+"""Bytes that wait in memory for a flush to end; above it new writes are refused."""
+_FULL: Final = "No space left on device"
+
+
+@implementer(IOplog)
+class FileOplog:
+    """The log of a node on a disk.
+
+    :param files: the data directory.
+    :param node: the id of this node.
+    :param in_thread: runs a function in a thread and gives a Deferred of its result.
+    :param limit: in bytes; above it, segments that snapshots cover are removed.
+    :param durability: ``os``, ``interval`` or ``disk``.
+    :param fatal: called with the reason if the log cannot be written; it ends the process.
+    :ivar appended: bytes appended since ``open``.
+    :ivar committed: the commit index in the last record that was found by ``open``.
+    """
+
+    _log = Logger()
+
+    def __init__(
+        self,
+        files: Files,
+        node: int,
+        in_thread: InThread = execute,
+        limit: int = LIMIT,
+        durability: str = "os",
+        fatal: Callable[[str], object] = lambda reason: None,
+    ) -> None:
+        self._files = files
+        self._in_thread = in_thread
+        self._node = node
+        self._limit = limit
+        self._segment_bytes = limit // SEGMENTS
+        self._flush_each_batch = durability == "disk"
+        self._waits_for_flush = durability != "os"
+        self._every_second = durability == "interval"
+        self._fatal = fatal
+        self.progressed: Callable[[], None] = lambda: None
+        self._reset()
+
+    def _reset(self) -> None:
+        self.base = self.committed = 0
+        self._closed = True
+        self._segments: list[Segment] = []
+        self._dropping = 0
+        self._overfull: Segment | None = None
+        # This lists each epoch with its first index. Only starts and elections add to it.
+        self._epochs: list[tuple[Epoch, int]] = []
+        self._epoch = NO_EPOCH
+        self._reserve_at = 0
+        self._write_back = WriteBack(self._in_thread)
+        self._last = self._written = self._flushed = 0
+        self.last_stamp = 0
+        self.size = 0
+        self.appended = 0
+        self.written: Callable[[int, int, bytes], None] | None = None
+        self.refusal: str | None = None
+        self.failed: str | None = None
+        self._is_full = self._warned = False
+        # Records that wait for a flush to end, each with its first and last index.
+        self._waiting: list[tuple[bytes, int, int]] = []
+        self._waiting_bytes = 0
+        self._flushing = self._in_call = False
+        self._flushing_up_to = 0
+        self._syncs: list[Deferred[None]] = []
+        self._closing: list[Segment] = []
+
+    # -- content -----------------------------------------------------------------------------
+
+    @property
+    def last(self) -> Position:
+        """The position of the last operation, written or waiting."""
+        return Position(self._epoch, self._last)
+
+    @property
+    def durable(self) -> int:
+        """The last index that is as durable as configured."""
+        return self._flushed if self._flush_each_batch else self._written
+
+    @property
+    def first(self) -> int:
+        """The index of the first operation in the log."""
+        return self._segments[0].first if self._segments else 1
+
+    @property
+    def count(self) -> int:
+        """The number of operations in the log."""
+        return self._last - self.first + 1
+
+    @property
+    def segments(self) -> int:
+        """The number of files."""
+        return len(self._segments)
+
+    @property
+    def file_names(self) -> frozenset[str]:
+        """The files the log needs, without those that are being removed."""
+        needed = (one.name for one in self._segments if one.last > self._dropping or one.handle)
+        return frozenset(needed)
+
+    def epoch_at(self, index: int) -> Epoch | None:
+        """The epoch of an operation; None if the log does not know it."""
+        begun = self._epochs_up_to(index)
+        return self._epochs[begun - 1][0] if begun and index <= self._last else None
+
+    def _epochs_up_to(self, index: int) -> int:
+        return bisect_right(self._epochs, index, key=itemgetter(1))
+
+    def _add_epoch(self, epoch: Epoch, first: int) -> None:
+        if epoch != self._epoch:
+            self._epoch = epoch
+            self._epochs.append((epoch, first))
+
+    def latest_epochs(self, count: int) -> Sequence[tuple[Epoch, int]]:
+        """The last epochs, each with its first index."""
+        return tuple(self._epochs[-count:])
+
+    def records(self, after: int, limit: int) -> bytes:
+        """Return records of one segment only, so they may be fewer than the limit allows. Records
+        that wait to be written are left out.
+        """
+        if self._written <= after <= self._last:
+            return b""
+        for segment in self._segments:
+            if segment.first <= after + 1 <= segment.last:
+                # A thread may have just removed it.
+                with suppress(FileNotFoundError):
+                    begin, end = segment.span(after, limit)
+                    return b"".join(pieces_of(self._files, segment.name, begin, end))
+        raise ValueError(f"no record begins with index {after + 1}")
+
+    def read(self, after: int) -> Iterator[Sequence[Op]]:
+        """Return the written operations after an index, a record at a time."""
+        for segment in tuple(self._segments):
+            if segment.last > after:
+                yield from segment.read(after)
+
+    # -- opening -----------------------------------------------------------------------------
+
+    def open(self) -> None:
+        """Check all records, cut off a torn tail, and open the last segment for appending."""
+        self._reset()
+        name = segment_name(1)
+        try:
+            base = read_base(self._files)
+            segments = segments_in(self._files)
+            if segments:
+                name = segments[-1].name
+                rewrite_unflushed(self._files, name)
+            if base.index + 1 == (segments[0].first if segments else 1):
+                self._add_epoch(base.epoch, base.index)
+            self._scan(segments)
+            self._segments = segments or [Segment(self._files, 1)]
+            active = self._segments[-1]
+            torn = active.torn if active.size else 0
+            active.activate()
+            # The previous process may not have flushed its last records, and they are served from
+            # now on: a loss of power must not remove them.
+            active.sync()
+            self._update_end()
+        except OSError as error:
+            raise StartError(f"The log {name} cannot be opened: {error.strerror}.") from None
+        if torn:
+            self._log.warn(
+                "cut {lost} bytes of an incomplete last record off {name}: the node stopped while"
+                " it wrote them, and no client was told that the write succeeded",
+                lost=torn,
+                name=name,
+            )
+        self._closed = False
+        self.base = base.index
+        self.committed = max(segment.committed for segment in self._segments)
+
+    def _scan(self, segments: list[Segment]) -> None:
+        for before, segment in zip([None, *segments], segments, strict=False):
+            if gap := segment.gap_after(before):
+                raise gap
+            for _ in segment.scan(segment is segments[-1]):
+                pass
+            for epoch, first in segment.epochs:
+                self._add_epoch(epoch, first)
+
+    def _update_end(self) -> None:
+        """Compute end and size of the log from its segments; all of it is on the disk."""
+        self._last = self._written = self._flushed = self._segments[-1].last
+        self._flushing_up_to = min(self._flushing_up_to, self._last)
+        del self._epochs[self._epochs_up_to(self._last) :]
+        self._epoch = self._epochs[-1][0] if self._epochs else NO_EPOCH
+        filled = [one for one in self._segments if one.last >= one.first]
+        # A thread may have just removed it.
+        with suppress(FileNotFoundError):
+            self.last_stamp = filled[-1].last_stamp() if filled else 0
+        self.size = sum(segment.size for segment in self._segments)
+        if not self._is_full:
+            self._reserve()
+
+    def begin_after(self, position: Position) -> None:
+        """Begin a new first segment after a position."""
+        if self.count:
+            raise ValueError("the log holds operations")
+        try:
+            self._replace_all(position)
+        except OSError as error:
+            raise StartError(f"The log cannot be begun: {error.strerror}.") from None
+
+    def _replace_all(self, position: Position) -> None:
+        """Replace all segments with an empty one after a position. The old ones are removed first,
+        because one of them may have the same name, and the disk may be full.
+        """
+        old, segment = self._segments, Segment(self._files, position.index + 1)
+        self._segments = [segment]
+        self.base, self.committed = position.index, 0
+        self._epochs, self._epoch = [], NO_EPOCH
+        self._add_epoch(position.epoch, position.index)
+        for one in old:
+            self._close_segment(one)
+            self._files.remove(one.name)
+        write_base(self._files, position)
+        segment.activate()
+        self._update_end()
+
+    # -- appending ---------------------------------------------------------------------------
+
+    def append(self, epoch: Epoch, ops: Sequence[Op], committed: int = 0) -> None:
+        """Append a batch as one record.
+
+        :raise ValueError: if the operations do not follow the last one. A log with a gap could not
+            be read back.
+        """
+        first, last = ops[0][INDEX], ops[-1]
+        if self._closed:
+            raise StorageUnavailable("the log is closed")
+        if first != self._last + 1:
+            raise ValueError(f"index {first} was to be logged after {self._last}")
+        if epoch != self._epoch:
+            self._add_epoch(epoch, first)
+        self._put(encode(epoch, self._node, ops, committed), first, last)
+
+    def append_records(self, records: Sequence[Received]) -> None:
+        """Append records of another node.
+
+        :raise ValueError: if the operations do not follow the last one, or an epoch is lower than
+            the one before it.
+        """
+        self._check_open()
+        check_row(records, self.last)
+        for one in records:
+            self._add_epoch(one.epoch, one.ops[0][INDEX])
+        data = b"".join([one.data for one in records])
+        self._put(data, records[0].ops[0][INDEX], records[-1].ops[-1])
+
+    def _check_open(self) -> None:
+        if self._closed:
+            raise StorageUnavailable("the log is closed")
+
+    def _put(self, data: bytes, first: int, last: Op) -> None:
+        """Write one or more records, or let them wait for the running flush.
+
+        :param first: the index of the first operation.
+        :param last: the last operation.
+        """
+        self._last, self.last_stamp = last[INDEX], last[STAMP]
+        if self._flushing and self._waits_for_flush:
+            self._waiting.append((data, first, self._last))
+            self._waiting_bytes += len(data)
+            if self._waiting_bytes > WAITING_LIMIT:
+                self._update_refusal()
+            return
+        self._write(data, first, self._last)
+        if self._flush_each_batch:
+            self._flush()
+
+    def _write(self, data: bytes, first: int, last: int) -> None:
+        """Write records; the operating system has them on return."""
+        segment = self._segments[-1]
+        handle = segment.handle
+        assert handle is not None
+        offset, size = segment.size, len(data)
+        try:
+            written = handle.write(data)
+            if written != size:
+                write_all(handle, data[written:])
+        except OSError as error:
+            self._fail(error)
+        segment.size = offset + size
+        self.size += size
+        self.appended += size
+        self._written = segment.last = last
+        if offset >= segment.next_indexed:
+            segment.index_record(first, offset)
+            self._write_back.grown(handle, self.appended)
+        if self.appended >= self._reserve_at and not self._is_full:
+            self._reserve()
+        if segment.size >= self._segment_bytes:
+            # The next segment begins when this one was flushed.
+            self._flush()
+        if self.size >= self._limit:
+            self._update_refusal()
+        if self.written is not None:
+            self.written(first, last, data)
+
+    def _fail(self, error: BaseException | None) -> NoReturn:
+        reason = _reason(error)
+        self._closed = True
+        self._fatal(reason)
+        raise LogFailed(reason)
+
+    # -- refusing new writes -----------------------------------------------------------------
+
+    def _reserve(self) -> None:
+        """Extend the reserve, and so find out whether the disk is full."""
+        handle, was_full = self._segments[-1].handle, self._is_full
+        assert handle is not None
+        try:
+            enough_for = handle.reserve(was_full)
+        except OSError as error:
+            self._fail(error)
+        self._is_full = enough_for is None
+        self._reserve_at = self.appended + (enough_for or 0)
+        self._update_refusal()
+        if self._is_full and not was_full:
+            self._log.error(
+                "new writes are refused, because the disk is full: {error}. Reads and watches go"
+                " on. Free space; nothing has to be restarted",
+                error=_FULL,
+            )
+        elif was_full and not self._is_full:
+            self._log.info("the disk has room again: new writes are accepted")
+
+    def _update_refusal(self) -> None:
+        """Compute why no new operations may be decided."""
+        self.refusal = self.failed
+        if self.refusal is not None:
+            return
+        if self._is_full:
+            self.refusal = _FULL
+        elif self._waiting_bytes > WAITING_LIMIT:
+            self.refusal = f"over {WAITING_LIMIT} bytes wait for the disk, which is too slow"
+        elif self.size >= 2 * self._limit:
+            self.refusal = (
+                f"the log has twice its limit of {self._limit} bytes (NUN_MAX_OP_LOG_SIZE),"
+                " because snapshots do not cover it yet"
+            )
+        elif self.size >= self._limit * 3 // 2 and not self._warned:
+            self._warned = True
+            self._log.warn(
+                "the log has {size:,} bytes, over its limit of {limit:,}, because snapshots do not"
+                " cover its beginning; at twice the limit writes are refused: check why"
+                " snapshots fail, or raise NUN_MAX_OP_LOG_SIZE",
+                size=self.size,
+                limit=self._limit,
+            )
+        self._warned = self._warned and self.size >= self._limit
+
+    def refuse(self, reason: str) -> None:
+        """Refuse new writes until a restart."""
+        self.failed = reason
+        self._update_refusal()
+        self.progressed()
+
+    def tick(self) -> None:
+        """A second has passed: flush with ``interval``; on a full disk, check whether there is room
+        again.
+        """
+        if self._is_full and not self._closed:
+            self._reserve()
+            self.progressed()
+        if self._every_second and self._flushed < self._written:
+            self._flush()
+
+    # -- flushing ----------------------------------------------------------------------------
+
+    def sync(self) -> Deferred[None]:
+        """Flush the log to the disk."""
+        if self._closed:
+            return fail(StorageUnavailable("the log is closed"))
+        done: Deferred[None] = Deferred()
+        self._syncs.append(done)
+        self._flush()
+        return done
+
+    def _flush(self) -> None:
+        """Flush what is written. While a flush runs nothing happens: its end begins the next."""
+        if self._flushing:
+            return
+        self._flushing, self._flushing_up_to = True, self._written
+        syncs, self._syncs = self._syncs, []
+        # Without threads the flush ends within this call, and its caller looks at ``durable`` next.
+        before, self._in_call = self._in_call, True
+        flushed: Deferred[None] = self._in_thread(self._segments[-1].sync)
+        flushed.addCallbacks(self._flush_done, self._flush_failed, (syncs,))
+        # LogFailed needs no handling, because ``fatal`` has ended the process.
+        flushed.addErrback(lambda reason: reason.trap(LogFailed) and None)
+        self._in_call = before
+
+    def _flush_done(self, _: object, syncs: list[Deferred[None]]) -> None:
+        self._flushed = self._flushing_up_to
+        for segment in self._closing:
+            segment.close()
+        self._closing.clear()
+        if self._closed:
+            # Closing the log has flushed the rest.
+            self._flushing = False
+            for done in (*syncs, *self._syncs):
+                done.callback(None)
+            return
+        # On a full disk the next segment would get no reserve.
+        if self._segments[-1].size >= self._segment_bytes and not self._is_full:
+            self._finish_segment()
+        self._write_waiting()
+        self._flushing = False
+        if self._syncs or (self._flush_each_batch and self._flushed < self._written):
+            self._flush()
+        for done in syncs:
+            done.callback(None)
+        if not self._in_call:
+            self.progressed()
+
+    def _flush_failed(self, reason: Failure) -> None:
+        reason.trap(OSError)
+        if not self._closed:
+            self._fail(reason.value)
+
+    def _write_waiting(self) -> None:
+        waiting, self._waiting, self._waiting_bytes = self._waiting, [], 0
+        for data, first, last in waiting:
+            self._write(data, first, last)
+        if waiting:
+            self._update_refusal()
+
+    def _finish_segment(self) -> None:
+        full = self._segments[-1]
+        try:
+            # Flush what was written during the last flush. That is little, so it needs no thread.
+            full.sync()
+        except OSError as error:
+            self._fail(error)
+        self._flushed = self._written
+        try:
+            self._add_segment()
+        except StorageUnavailable as error:
+            # The next flush tries again.
+            if self._overfull is not full:
+                self._overfull = full
+                self._log.error(
+                    "the next segment of the log cannot be created, so {name} keeps growing; check"
+                    " the data directory: {error}",
+                    name=full.name,
+                    error=str(error),
+                )
+        else:
+            full.close()
+
+    def _add_segment(self) -> None:
+        """Begin the next segment, and move the reserve there.
+
+        :raise StorageUnavailable: if it could not be created, and nothing of it is left: a start
+            would take it for damage, because the operations that follow are in another file.
+        """
+        old, segment = self._segments[-1], Segment(self._files, self._written + 1)
+        try:
+            segment.activate()
+        except OSError as error:
+            try:
+                with suppress(FileNotFoundError):
+                    self._files.remove(segment.name)
+            except OSError as worse:
+                self._fail(worse)
+            raise StorageUnavailable(_reason(error)) from None
+        assert old.handle is not None
+        with suppress(OSError):
+            old.handle.truncate(old.size)
+        self._segments.append(segment)
+        self.size += segment.size
+        if not self._is_full:
+            self._reserve()
+
+    def _close_segment(self, segment: Segment) -> None:
+        """Close a segment, after the running flush: closing it earlier would make that fail."""
+        if self._flushing:
+            self._closing.append(segment)
+        else:
+            segment.close()
+
+    # -- removing ----------------------------------------------------------------------------
+
+    def forget(self, index: int, keep: int | None = None) -> Deferred[int]:
+        """Remove the oldest segments, in a thread; the active one stays."""
+        keep = self._limit if keep is None else keep
+        going, size = [], self.size
+        for segment in self._segments[:-1]:
+            # A start reads the last epoch from the last operation that has reached the disk. So its
+            # segment stays, unless it is so long that the log would take no more writes.
+            is_needed = segment.last >= self._flushed and segment.size < self._limit // 2
+            if size > keep and segment.last <= index and not is_needed:
+                going.append(segment)
+                size -= segment.size
+        if self._dropping or not going:
+            return succeed(0)
+        self._dropping = going[-1].last
+        return self._in_thread(self._remove, going).addCallback(self._removed)
+
+    def _remove(self, segments: list[Segment]) -> int:
+        """Remove files up to the first failure, so that there is no gap; return how many."""
+        for number, segment in enumerate(segments):
+            try:
+                with suppress(FileNotFoundError):
+                    self._files.remove(segment.name)
+            except OSError as error:
+                self._log.error(
+                    "{name} is covered by snapshots but cannot be removed: {error}",
+                    name=segment.name,
+                    error=error.strerror,
+                )
+                return number
+        return len(segments)
+
+    def _removed(self, number: int) -> int:
+        self._dropping = 0
+        gone, self._segments = self._segments[:number], self._segments[number:]
+        freed = sum(segment.size for segment in gone)
+        self.size -= freed
+        # The epoch of the last removed operation stays known.
+        del self._epochs[: max(0, self._epochs_up_to(self.first - 1) - 1)]
+        self._update_refusal()
+        self.progressed()
+        return freed
+
+    def cut(self, index: int, kept_as: str) -> int:
+        """Remove the end of the log. Waiting records are written first, so that they are kept in
+        the same file. A running flush continues.
+        """
+        self._check_open()
+        self._write_waiting()
+        number = self._last - index
+        if number == 0:
+            return 0
+        if self._dropping and index <= self._dropping:
+            raise ValueError(f"index {index} is being dropped")
+        try:
+            offset = copy_tail(self._files, self._segments, index, kept_as)
+        except OSError as error:
+            raise StorageUnavailable(_reason(error)) from None
+        try:
+            # Remove from the end, so that the log has no gap if the process ends here.
+            while self._segments[-1].first > index + 1:
+                self._files.remove(self._segments[-1].name)
+                self._close_segment(self._segments.pop())
+            self._segments[-1].cut(index, offset)
+            self._update_end()
+        except OSError as error:
+            self._fail(error)
+        return number
+
+    def keep(self, index: int, kept_as: str) -> Deferred[int]:
+        """Copy the end of the log, in a thread."""
+        if self._closed:
+            return fail(StorageUnavailable("the log is closed"))
+        self._write_waiting()
+        number, segments = self._last - index, tuple(self._segments)
+        if not number:
+            return succeed(0)
+        copied = self._in_thread(copy_tail, self._files, segments, index, kept_as)
+        return copied.addCallbacks(lambda _: number, _not_copied)
+
+    def replace(self, position: Position, commit: Callable[[], None]) -> None:
+        """Replace all files with an empty log after a position; the old files are removed on
+        return. Waiting records are never written.
+        """
+        self._check_open()
+        if self._dropping:
+            raise StorageUnavailable("the log is being shortened")
+        self._waiting, self._waiting_bytes = [], 0
+        try:
+            commit()
+            self._replace_all(position)
+        except OSError as error:
+            self._fail(error)
+        self._flushing_up_to = position.index
+
+    def close(self) -> None:
+        """Flush the log to the disk and close its files."""
+        if self._closed:
+            return
+        self._write_waiting()
+        self._closed = True
+        try:
+            self._segments[-1].sync()
+        except OSError as error:
+            self._log.error("the log could not be flushed: {error}", error=error.strerror)
+        self._close_segment(self._segments[-1])
+
+
+def _not_copied(reason: Failure) -> int:
+    reason.trap(OSError)
+    raise StorageUnavailable(_reason(reason.value))
+
+
+def _reason(error: BaseException | None) -> str:
+    return getattr(error, "strerror", None) or str(error)

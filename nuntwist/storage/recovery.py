@@ -1,0 +1,273 @@
+"""Recovery: the state of a node is rebuilt from its snapshots and the log after them.
+
+The snapshots are loaded. Then the log is replayed from the index of the snapshot of ``$admin`` (see
+:mod:`nuntwist.storage.snapshots.snapshotter` for why that is enough); operations that the snapshot of their
+database contains are skipped. A crash at any moment leaves only what recovery can handle:
+
+- A snapshot of a database that was dropped: the log has the drop, or ``$admin`` no longer lists the
+  database. The snapshot is removed.
+- A database that is younger than the snapshot of ``$admin``, with or without a snapshot of its own.
+- A snapshot with some entries later than its index: replaying leaves them as they are.
+
+A node that has never had data may find snapshots all the same, such as those of a lost machine in
+S3. Then its log begins after the last operation in them.
+
+A node applies only what is known to be committed: all that its snapshots contain, and the log up to
+the commit index in its last record. The set may go on without the operations after that.
+
+Any other state stops the start, because going on would silently lose writes: a log that ends before
+the last operation of a snapshot, a log that begins after the snapshots end, and a missing snapshot.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import chain
+from operator import itemgetter
+
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from nuntwist.base.log_entry import (
+    ADMIN_ID,
+    CREATE_DATABASE,
+    DATABASE,
+    DROP_DATABASE,
+    INDEX,
+    KEY,
+    KIND,
+    NAME_DATABASE,
+    NO_EPOCH,
+    STAMP,
+    VALUE,
+    Op,
+    Position,
+)
+from nuntwist.database.catalogue import Catalogue
+from nuntwist.errors import StartError
+from nuntwist.interfaces import IOplog, IStorage, SnapshotHeader
+
+_index, _stamp = itemgetter(INDEX), itemgetter(STAMP)
+_REPAIR = "see what `nun-db oplog repair` can do: the node loses writes that only the log had"
+
+
+class Recovery:
+    """One recovery.
+
+    :param catalogue: empty; filled here.
+    :param oplog: open.
+    :param storage: open.
+    :param is_new: whether this node has never had data, so that it may begin with snapshots alone.
+    :ivar applied: the last operation that the state contains.
+    :ivar last_stamp: the highest stamp found.
+    """
+
+    _log = Logger()
+
+    def __init__(
+        self,
+        catalogue: Catalogue,
+        oplog: IOplog,
+        storage: IStorage,
+        is_new: bool = False,
+    ) -> None:
+        self.applied = 0
+        self._held_to = 0
+        self._catalogue = catalogue
+        self._oplog = oplog
+        self._storage = storage
+        self._gone: set[int] = set()
+        self._listed: dict[int, bytes] = {}
+        self._without_log = is_new and oplog.count == 0
+        self._reached = oplog.last
+        self.last_stamp = oplog.last_stamp
+
+    def run(self) -> int:
+        """Recover. After an error nothing on the disk was changed.
+
+        :return: the number of replayed operations.
+        :raise CorruptData: a snapshot is damaged.
+        :raise StartError: snapshots and log do not fit, or cannot be read.
+        """
+        # The reactor does not run yet, so the storage has to answer at once.
+        outcome: list[Failure | None] = []
+        self._storage.load(self._restore, self._load).addBoth(outcome.append)
+        if not outcome:
+            raise StartError("the storage did not answer.")
+        if isinstance(outcome[0], Failure):
+            outcome[0].raiseException()
+        reached = self._reached
+        if reached > self._oplog.last:
+            is_linked = any(one.links for one in self._catalogue.by_id.values())
+            if is_linked or reached.index > self._catalogue.admin.saved_index:
+                # The snapshots are of different moments, and the operations between them are
+                # missing. So the log of no other node may continue this state, and no link.
+                reached = Position(NO_EPOCH, reached.index)
+            self._oplog.begin_after(reached)
+        replayed = self._replay(max(0, self._catalogue.admin.saved_index))
+        self._check_snapshots()
+        # If these fail, the next start does them again.
+        self._storage.tidy()
+        for number in sorted(self._gone):
+            self._storage.drop(number)
+        return replayed
+
+    def run_after(self, position: Position) -> int:
+        """Recover without the storage: the catalogue has the state of a full sync.
+
+        :param position: of the last operation in that state.
+        :return: the number of replayed operations.
+        :raise StartError: the log does not continue the state.
+        """
+        if self._oplog.base != position.index:
+            self._oplog.begin_after(position)
+        replayed = self._replay(position.index)
+        self._storage.tidy()
+        return replayed
+
+    # -- snapshots ---------------------------------------------------------------------------
+
+    def _restore(self, header: SnapshotHeader) -> None:
+        admin = self._catalogue.admin
+        self._held_to = max(self._held_to, header.index)
+        self._check_end(Position(header.epoch, header.index), header.name)
+        if admin.saved_index >= header.database_id and header.database_id not in self._listed:
+            # Dropped before the snapshot of $admin was begun; only the file is left.
+            self._gone.add(header.database_id)
+            return
+        if header.database_id == ADMIN_ID:
+            database = admin
+            self._listed = dict(header.databases or ())
+        else:
+            database = self._catalogue.restore(header.database_id, header.name, header.strategy)
+        database.saved_index = database.last_index = header.index
+        database.saved_stamp, database.partitions = header.stamp, header.partitions
+
+    def _load(self, entries: Sequence[Op]) -> None:
+        if not entries or entries[0][DATABASE] in self._gone:
+            return
+        database = self._catalogue.by_id[entries[0][DATABASE]]
+        last = max(map(_index, entries))
+        self._held_to = max(self._held_to, last)
+        self._check_end(Position(NO_EPOCH, last), database.name)
+        if self._oplog.count == 0:
+            self.last_stamp = max(self.last_stamp, max(map(_stamp, entries)))
+        database.load(entries)
+
+    def _check_end(self, held: Position, name: bytes) -> None:
+        """Check that the log does not end before the last operation of a snapshot. It would use the
+        same indexes again, and recovery would take new operations for old ones.
+
+        :raise StartError: it does.
+        """
+        last = self._oplog.last.index
+        if held.index <= last:
+            return
+        if self._without_log:
+            reached = self._reached
+            self._reached = Position(max(reached.epoch, held.epoch), max(reached.index, held.index))
+            return
+        raise StartError(
+            f"The log ends at operation {last}, but the snapshot of the database"
+            f" {name.decode()} has operation {held.index}: the end of the log is missing."
+            " Nothing was changed. Restore the whole data directory from a backup, or copy it and"
+            f" {_REPAIR}."
+        )
+
+    def _check_begin(self, covered: int) -> None:
+        """Check that the log does not begin after the end of the snapshots.
+
+        :raise StartError: it does.
+        """
+        first = self._oplog.first
+        if first > covered + 1 and not (self._held_to and first == self._oplog.base + 1):
+            way = (
+                ". Without a backup, move the oplog-*.seg files to another place and run `nun-db"
+                " oplog repair`: the node then starts with what the snapshots hold, and loses"
+                " later writes"
+            )
+            raise StartError(
+                f"The log begins with operation {first}, but the snapshots cover no more than"
+                f" operation {covered}: a snapshot or the beginning of the log is missing."
+                " Nothing was changed; restore the whole data directory from a backup"
+                f"{way if self._held_to else ''}."
+            )
+
+    # -- the log -----------------------------------------------------------------------------
+
+    def _replay(self, covered: int) -> int:
+        catalogue, replayed = self._catalogue, 0
+        by_id = catalogue.by_id
+        self._check_begin(covered)
+        known = max(self._held_to, self._oplog.base, self._oplog.committed)
+        self.applied = last = min(self._oplog.last.index, max(known, self._last_drop(known)))
+        apply = catalogue.apply
+        for ops in self._oplog.read(covered):
+            if ops[0][INDEX] > last:
+                break
+            for op in ops:
+                if op[INDEX] > last:
+                    break
+                kind, database = op[KIND], by_id.get(op[DATABASE])
+                if kind == DROP_DATABASE:
+                    apply(op)
+                    self._gone.add(op[DATABASE])
+                    replayed += 1
+                elif kind == NAME_DATABASE:
+                    apply(op)
+                    if op[VALUE]:
+                        self._gone.add(int(op[VALUE]))
+                    replayed += 1
+                elif kind == CREATE_DATABASE:
+                    if database is None:
+                        apply(op)
+                        replayed += 1
+                elif database is not None and op[INDEX] > database.saved_index:
+                    held = database.find(op[KEY])
+                    if held is None or held[INDEX] < op[INDEX]:
+                        apply(op)
+                        replayed += 1
+        catalogue.loaded()
+        return replayed
+
+    def _last_drop(self, after: int) -> int:
+        """The last operation after an index that has dropped a database and is committed, though
+        the log does not say so: the snapshot of the database was removed. 0 if there is none.
+        """
+        missing = self._listed.keys() - self._catalogue.by_id.keys()
+        if not missing:
+            return 0
+        found = 0
+        for op in chain.from_iterable(self._oplog.read(after)):
+            gone = op[DATABASE] if op[KIND] == DROP_DATABASE else None
+            if op[KIND] == NAME_DATABASE and op[VALUE]:
+                gone = int(op[VALUE])
+            if gone in missing:
+                found = op[INDEX]
+        return found
+
+    def _check_snapshots(self) -> None:
+        """Check that each database that the snapshot of ``$admin`` lists has a snapshot: it existed
+        then, and its older operations may be nowhere else.
+
+        :raise StartError: one is missing.
+        """
+        covered = self._catalogue.admin.saved_index
+        for number, name in self._listed.items():
+            if number > covered or number in self._catalogue.by_id or number in self._gone:
+                continue
+            if self._without_log or covered <= self._oplog.base:
+                # It may have been dropped later; only the log could tell.
+                self._log.warn(
+                    "there is no snapshot of the database {name}, number {number}: it was dropped,"
+                    " or is lost",
+                    name=name.decode(),
+                    number=number,
+                )
+                continue
+            way = ", or move all database-* files to another place: then all is read from the log"
+            raise StartError(
+                f"The snapshot of the database {name.decode()}, number {number}, is missing."
+                " Nothing was changed; restore the whole data directory from a backup"
+                f"{way if self._oplog.first == 1 else ''}."
+            )

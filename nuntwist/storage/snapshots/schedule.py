@@ -1,0 +1,86 @@
+"""Starts the rounds of snapshots: after a time, and when the log has grown.
+
+After a failed round the next one follows soon. While the log is full and refuses writes, a round is
+always due.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from twisted.internet.defer import Deferred, succeed
+from twisted.internet.task import LoopingCall
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from nuntwist.errors import CommandError
+from nuntwist.storage.snapshots.snapshotter import Snapshotter
+
+CHECK_SECONDS = 0.2
+"""How often to check whether a round is due."""
+RETRY_SECONDS = 10.0
+"""The delay after a failed round."""
+
+
+class Schedule:
+    """The rounds of a node.
+
+    :param clock: an IReactorTime.
+    :param every: seconds between two rounds.
+    """
+
+    _log = Logger()
+
+    def __init__(self, snapshots: Snapshotter, clock: Any, every: float) -> None:
+        self._snapshots = snapshots
+        self._clock = clock
+        self._every = every
+        self._round: Deferred[None] | None = None
+        self._not_before = 0.0
+        self._has_failed = False
+        self._loop = LoopingCall(self._check)
+        self._loop.clock = clock
+
+    def start(self, at_once: bool = False) -> None:
+        """Start the timer.
+
+        :param at_once: whether the first round is due now.
+        """
+        self._next = self._clock.seconds() + (0.0 if at_once else self._every)
+        self._loop.start(CHECK_SECONDS, now=at_once)
+
+    def stop(self) -> Deferred[None]:
+        """Start no more rounds.
+
+        :return: fires with None when no round runs.
+        """
+        if self._loop.running:
+            self._loop.stop()
+        done: Deferred[None] = Deferred()
+        if self._round is None:
+            return succeed(None)
+        self._round.addCallback(lambda _: done.callback(None))
+        return done
+
+    def _check(self) -> None:
+        now = self._clock.seconds()
+        if self._round is not None or now < self._not_before:
+            return
+        if now >= self._next or self._snapshots.is_due() or self._snapshots.log_is_full():
+            self._round = self._snapshots.take_changed()
+            self._round.addCallbacks(self._done, self._failed)
+
+    def _done(self, _: object) -> None:
+        self._round = None
+        if self._has_failed:
+            self._log.info("snapshots can be written again")
+        self._has_failed = False
+        self._next = self._clock.seconds() + self._every
+
+    def _failed(self, reason: Failure) -> None:
+        reason.trap(CommandError)
+        self._round = None
+        self._has_failed = True
+        delay = min(self._every, RETRY_SECONDS)
+        self._next = self._not_before = self._clock.seconds() + delay
+        self._log.warn("the next attempt to take snapshots is in {delay:g} s", delay=delay)

@@ -1,0 +1,413 @@
+"""Takes snapshots of all databases that have changed, while clients go on.
+
+The entries of a database are read from live shards, a slice a turn, so they are from slightly
+different moments. Replaying the log from the index at which the snapshot began corrects that,
+because operations hold outcomes. Only partitions with changes are written: those with an entry
+later than the last snapshot, and those in ``Database.removed_from``.
+
+The order matters: the snapshot of ``$admin`` is taken last, and only if all others succeeded. So if
+it exists, with the index M, every database that existed at M has a snapshot, and recovery needs no
+operation before M. It also names those databases, so that a missing snapshot is noticed, and the
+snapshot of a database that was dropped before M is not loaded.
+
+A snapshot becomes final only when a majority of the set has everything in it, because it can never
+be taken back. That wait ends after ``Limits.snapshot_commit``: the snapshot is abandoned, and the
+one before it and the log still hold everything.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterator, Sequence
+from itertools import chain, islice
+from typing import Any, TypeVar
+from zlib import crc32
+
+from twisted.internet.defer import (
+    Deferred,
+    DeferredList,
+    DeferredLock,
+    fail,
+    inlineCallbacks,
+    succeed,
+)
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from nuntwist.base.limits import Limits
+from nuntwist.base.log_entry import INDEX, KEY, VALUE, Op, stamp_milliseconds
+from nuntwist.base.metrics import Counters
+from nuntwist.commit.journal import Journal
+from nuntwist.commit.scheduler import Scheduler
+from nuntwist.database.catalogue import Catalogue
+from nuntwist.database.database import SHARDS, Database
+from nuntwist.errors import (
+    UNCOMMITTED,
+    CommandError,
+    StorageUnavailable,
+    storage_unavailable,
+)
+from nuntwist.interfaces import ISnapshotWriter, IStorage, SnapshotHeader
+
+_T = TypeVar("_T")
+SLICE = 1_000
+"""Entries that are read and encoded in one turn."""
+SLICE_BYTES = 2 << 20
+"""Bytes of values after which all blocks are written, so that long values hold no client up."""
+BLOCK = 500
+"""Entries of a partition that are written together, unless their values are long."""
+COMMITTING = 2
+"""Snapshots that are taken at the same time: one is flushed while another is written."""
+_FULL_LOG = 8
+"""The log refuses writes at this multiple of ``Limits.replay``, which is a quarter of
+NUN_MAX_OP_LOG_SIZE."""
+
+
+class NotCommitted(StorageUnavailable):
+    """The set may still lose operations that the snapshot holds."""
+
+
+class Snapshotter:
+    """The snapshots of a node. One round runs at a time.
+
+    :param commit: ends the current batch.
+    """
+
+    _log = Logger()
+
+    def __init__(
+        self,
+        catalogue: Catalogue,
+        storage: IStorage,
+        journal: Journal,
+        scheduler: Scheduler,
+        commit: Callable[[], None],
+        limits: Limits,
+        counters: Counters,
+    ) -> None:
+        self._call_later = scheduler.call_later
+        self._commit_timeout = limits.snapshot_commit
+        self._exclusive_waiting = 0
+        self._waiting: dict[Callable[[], None], None] = {}
+        self._catalogue = catalogue
+        self._storage = storage
+        self._journal, self._scheduler, self._commit = journal, scheduler, commit
+        self._limits, self._counters = limits, counters
+        self._lock = DeferredLock()
+        self._taken_at = 0
+
+    # -- starting a round --------------------------------------------------------------------
+
+    def take(self, databases: Sequence[Database], whole: bool = False) -> Deferred[None]:
+        """Take snapshots of databases; with ``$admin`` among them, also of all others that have
+        changed.
+
+        :param whole: write every partition of the named databases, changed or not.
+        :return: fires with None when all are on the disk; fails with CommandError if one could not
+            be written (its previous snapshot stays).
+        """
+        return self._lock.run(self._round, databases, whole).addErrback(self._failed)
+
+    def take_for_client(self, databases: Sequence[Database], whole: bool) -> Deferred[None]:
+        """As :meth:`take`, but fail as soon as the log stalls. A round waits a minute for its
+        operations to be committed, which is longer than a client does; it goes on by itself.
+        """
+        journal = self._journal
+        if journal.is_stalled:
+            return fail(CommandError(UNCOMMITTED))
+        answer: Deferred[None] = Deferred()
+        stalled = journal.when(lambda: journal.is_stalled)
+
+        def finish(outcome: Failure | None) -> None:
+            if not answer.called:
+                (succeed(None) if outcome is None else fail(outcome)).chainDeferred(answer)
+                # The journal forgets a wait that was cancelled.
+                stalled.cancel()
+
+        stalled.addCallbacks(lambda _: finish(Failure(CommandError(UNCOMMITTED))), lambda _: None)
+        self.take(databases, whole).addBoth(finish)
+        return answer
+
+    def take_changed(self) -> Deferred[None]:
+        """Take a snapshot of every database that has changed since its last one, and of
+        ``$admin``.
+        """
+        admin = self._catalogue.admin
+        if not self._changed() and admin.saved_index >= self._journal.visible:
+            return self.take([])
+        return self.take([admin])
+
+    def take_if_due(self) -> Deferred[None]:
+        """Take snapshots if the log has grown so much that a replay would take long."""
+        return self.take_changed() if self.is_due() else succeed(None)
+
+    def drop(self, number: int) -> None:
+        """Remove the snapshot of a dropped database, when its drop cannot be lost any more. If the
+        file was removed earlier, a start could find the database in the log without its snapshot.
+        """
+        journal = self._journal
+        committed: Deferred[Any] = journal.when_committed(journal.index)
+        committed.addCallback(lambda _: journal.oplog.sync())
+        # After a failure the next start removes it.
+        committed.addCallbacks(lambda _: self._storage.drop(number), lambda _: None)
+
+    def stop_waiting(self) -> None:
+        """Wait for no more commits, because the node stops or has left its set."""
+        self._commit_timeout = 0.0
+        self._expire()
+
+    def _expire(self) -> None:
+        for expire in tuple(self._waiting):
+            expire()
+
+    def run_exclusively(self, work: Callable[[], Deferred[_T]]) -> Deferred[_T]:
+        """Do something while no round runs. A snapshot that waits for a majority is abandoned,
+        because the operations in it may be about to be removed.
+
+        :return: the result of ``work``.
+        """
+
+        def alone() -> Deferred[_T]:
+            self._exclusive_waiting -= 1
+            return work()
+
+        self._exclusive_waiting += 1
+        self._expire()
+        done: Deferred[_T] = self._lock.run(alone)
+        return done
+
+    @inlineCallbacks
+    def discard_all(self) -> Generator[Deferred[Any], Any, None]:
+        """Remove all snapshots, because a full sync has replaced their state, and make a round due.
+        This is for :meth:`run_exclusively`; it fires with None.
+        """
+        for number in sorted(self._storage.held):
+            yield self._storage.drop(number)
+        self._taken_at = -self._limits.replay
+
+    def after_recovery(self) -> None:
+        """Count the part of the log that the snapshots do not cover as new. Otherwise a node that
+        always stops before its first round would fill its log.
+        """
+        oplog = self._journal.oplog
+        beyond = max(0, oplog.last.index - max(0, self.covered()))
+        self._taken_at = -(oplog.size * beyond // max(1, oplog.count))
+
+    def covered(self) -> int:
+        """The index up to which the log is no longer needed. Recovery replays the log from the
+        snapshot of ``$admin``, and for a database that has changed since, from its own snapshot;
+        without one, from its creation, whose index is its id.
+        """
+        behind = [max(d.saved_index, d.number - 1) for d in self._changed()]
+        return min([self._catalogue.admin.saved_index, *behind])
+
+    def is_due(self) -> bool:
+        """Whether the log has grown so much since the last round that a replay would take long."""
+        appended: int = self._journal.oplog.appended
+        return appended - self._taken_at >= self._limits.replay
+
+    def log_is_full(self) -> bool:
+        """Whether writes are refused until snapshots cover the beginning of the log."""
+        size: int = self._journal.oplog.size
+        return size >= _FULL_LOG * self._limits.replay
+
+    def _changed(self) -> list[Database]:
+        return [d for d in self._catalogue.by_id.values() if d.last_index > d.saved_index]
+
+    def _failed(self, reason: Failure) -> None:
+        error = reason.value
+        self._counters.snapshots_failed += 1
+        if not isinstance(error, StorageUnavailable):
+            reason.raiseException()
+        if isinstance(error, NotCommitted):
+            self._log.warn(
+                "the snapshot was abandoned; the previous one and the log still hold all data:"
+                " {error}",
+                error=str(error),
+            )
+        else:
+            self._log.error(
+                "a snapshot could not be written, the previous one stays: {error}", error=str(error)
+            )
+        raise CommandError(storage_unavailable(error))
+
+    # -- one round ---------------------------------------------------------------------------
+
+    async def _round(self, databases: Sequence[Database], whole: bool) -> None:
+        began, counters = self._scheduler.seconds(), self._counters
+        await self._take_all(databases, whole)
+        await self._storage.finish_round()
+        counters.snapshots_taken += 1
+        counters.snapshot_seconds = self._scheduler.seconds() - began
+        counters.snapshot_at = stamp_milliseconds(self._journal.stamps.wall()) / 1000.0
+
+    async def _next_turn(self) -> None:
+        """Wait until the running command or log callback has returned, then log the batch."""
+        await self._scheduler.work(iter(()))
+        self._commit()
+
+    async def _take_all(self, databases: Sequence[Database], whole: bool) -> None:
+        await self._next_turn()
+        journal, admin = self._journal, self._catalogue.admin
+        start = journal.replayed_after
+        names = tuple((d.number, d.name) for d in self._catalogue.by_id.values() if d is not admin)
+        named = frozenset(databases) if whole else frozenset()
+        if max(0, admin.saved_index) < journal.oplog.base:
+            # After a full sync a part of the databases must not replace the complete copy in S3.
+            databases = [*databases, admin]
+        if admin in databases:
+            self._taken_at = journal.oplog.appended
+            databases = [*databases, *self._changed()]
+        failures: list[Failure] = []
+        others = (one for one in dict.fromkeys(databases) if one is not admin and not failures)
+
+        async def take_others() -> None:
+            for database in others:
+                await self._take_one(database, database in named)
+
+        workers = [Deferred.fromCoroutine(take_others()) for _ in range(COMMITTING)]
+        await DeferredList([one.addErrback(failures.append) for one in workers])
+        if failures:
+            failures[0].raiseException()
+        if admin in databases:
+            await self._take_one(admin, admin in named, start, names)
+            await self._next_turn()
+            await journal.log.covered(self.covered())
+
+    async def _take_one(
+        self,
+        database: Database,
+        whole: bool,
+        index: int | None = None,
+        names: tuple[tuple[int, bytes], ...] | None = None,
+    ) -> None:
+        await self._next_turn()
+        if self._is_dropped(database):
+            return
+        journal, held = self._journal, self._storage.held.get(database.number)
+        header = SnapshotHeader(
+            database_id=database.number,
+            name=database.name,
+            strategy=database.strategy,
+            index=journal.replayed_after if index is None else index,
+            epoch=journal.epoch,
+            partitions=partitions_for(database, held, self._limits),
+            stamp=journal.stamps.catch_up(),
+            databases=names,
+        )
+        repartitioned = header.partitions != database.partitions
+        whole = whole or repartitioned or held is None or held.index != database.saved_index
+        # Later removals count for the next snapshot.
+        removed_from, database.removed_from = database.removed_from, set()
+        try:
+            await self._write(database, header, None if whole else set(removed_from))
+        except Exception:
+            database.removed_from |= removed_from
+            if not self._is_dropped(database):
+                raise
+        if self._is_dropped(database):
+            self.drop(database.number)
+            return
+        database.saved_index, database.saved_stamp = header.index, header.stamp
+        database.partitions = header.partitions
+        if repartitioned and database.removed_from:
+            # These are numbers of the old partitions, so all new ones count as changed.
+            database.removed_from = set(range(header.partitions))
+
+    def _is_dropped(self, database: Database) -> bool:
+        return self._catalogue.by_id.get(database.number) is not database
+
+    async def _write(
+        self, database: Database, header: SnapshotHeader, changed: set[int] | None
+    ) -> None:
+        work, journal = self._scheduler.work, self._journal
+        if changed is not None:
+            await work(_find_changed(database, changed))
+        writer = self._storage.begin(header, changed)
+        try:
+            if changed is None or changed:
+                await work(write_partitions(writer, database, header.partitions, changed))
+            self._commit()
+            end = journal.index
+            await journal.oplog.sync()
+            await self._committed(end)
+        except Exception:
+            writer.abort()
+            raise
+        await writer.commit()
+
+    def _committed(self, index: int) -> Deferred[None]:
+        """Wait until the set cannot lose an operation any more, but no longer than the timeout."""
+        settled = self._journal.when_committed(index)
+        if settled.called:
+            return settled
+
+        def expire() -> None:
+            if not settled.called:
+                settled.errback(NotCommitted("some of its writes are not committed by a majority"))
+
+        def stop(result: _T) -> _T:
+            self._waiting.pop(expire, None)
+            if waiting.active():
+                waiting.cancel()
+            return result
+
+        waiting = self._call_later(0.0 if self._exclusive_waiting else self._commit_timeout, expire)
+        self._waiting[expire] = None
+        return settled.addBoth(stop)
+
+
+def partitions_for(database: Database, held: SnapshotHeader | None, limits: Limits) -> int:
+    """The number of partitions of a database. A small one is not split. One that was split stays
+    so: otherwise each time its size crosses the threshold all of it would be written.
+
+    :param held: its last snapshot.
+    """
+    if held is not None and 1 < held.partitions <= limits.partitions:
+        return held.partitions
+    return limits.partitions if database.key_count() >= limits.one_partition else 1
+
+
+def _find_changed(database: Database, changed: set[int]) -> Iterator[None]:
+    """Add the partitions with entries that have changed since the last snapshot."""
+    count, since, looked_at = database.partitions, database.saved_index, 0
+    for shard in database.shards:
+        if len(changed) == count:
+            return
+        changed.update(crc32(op[KEY]) % count for op in shard.values() if op[INDEX] > since)
+        looked_at += len(shard)
+        if looked_at >= SLICE:
+            looked_at = 0
+            yield None
+
+
+def write_partitions(
+    writer: ISnapshotWriter, database: Database, count: int, changed: set[int] | None
+) -> Iterator[None]:
+    """Write the entries of a database in blocks, one slice in each step.
+
+    :param count: the number of partitions.
+    :param changed: the partitions to write; None for all.
+    :raise StorageUnavailable: if a block could not be written.
+    """
+    blocks: list[list[Op]] = [[] for _ in range(count)]
+
+    def write(least: int) -> None:
+        for number, block in enumerate(blocks):
+            if len(block) >= least:
+                if changed is None or number in changed:
+                    writer.write(number, block)
+                block.clear()
+
+    size = 0
+    entries = chain.from_iterable(map(database.entries, range(SHARDS)))
+    while some := list(islice(entries, SLICE)):
+        for op in some:
+            blocks[crc32(op[KEY]) % count].append(op)
+            size += len(op[VALUE] or b"")
+            if size > SLICE_BYTES:
+                size = 0
+                write(1)
+                yield None
+        write(BLOCK)
+        yield None
+    write(1)

@@ -1,0 +1,321 @@
+"""Keeps snapshots in files: for each database its partitions and a manifest
+(:mod:`nuntwist.storage.snapshots.stores.manifest`).
+
+New partition files and the new manifest are written beside the old ones and flushed in a thread.
+Then the new manifest replaces the old one, in one step. After a crash the old snapshot or the new
+one is complete, and the next start removes the files that no manifest names.
+
+With ``NUN_STORAGE_STRATEGY=s3`` they are also copied to a bucket after each round
+(:mod:`nuntwist.storage.snapshots.stores.s3`).
+"""
+
+from __future__ import annotations
+
+import os
+import random
+from collections.abc import Callable, Collection, Generator, Sequence
+from contextlib import closing, suppress
+from typing import TYPE_CHECKING, Any
+
+from twisted.internet.defer import Deferred, DeferredLock, fail, inlineCallbacks, succeed
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+from zope.interface import implementer
+
+from nuntwist import __version__
+from nuntwist.base.log_entry import ADMIN_ID, Op
+from nuntwist.errors import CorruptData, StartError, StorageUnavailable
+from nuntwist.interfaces import ISnapshotWriter, IStorage, SnapshotHeader
+from nuntwist.storage.backups.format import DatabaseHead, Head, Reader, Writer
+from nuntwist.storage.files import Files, Handle, InThread, WriteBack, pieces_of, write_all
+from nuntwist.storage.snapshots.stores.manifest import (
+    MANIFEST,
+    WRITTEN,
+    Part,
+    Parts,
+    Snapshot,
+    decode,
+    encode,
+    manifest_name,
+)
+
+if TYPE_CHECKING:
+    # Import this for type checking only; it loads boto3, which takes half a second.
+    from nuntwist.storage.snapshots.stores.s3 import BucketCopy
+
+
+@implementer(IStorage)
+class DiskStorage:
+    """The snapshots of a node in its data directory.
+
+    :param files: the directory.
+    :param in_thread: runs a function in a thread and gives a Deferred of its result.
+    :param copy: the copy in S3; None if there is none.
+    :param chance: makes names of files.
+    :ivar snapshots: by the id of the database.
+    :ivar dropped: manifests of dropped snapshots that may still exist.
+    :ivar changing: held while a manifest is replaced or removed.
+    """
+
+    _log = Logger()
+
+    def __init__(
+        self,
+        files: Files,
+        in_thread: InThread,
+        copy: BucketCopy | None = None,
+        chance: random.Random | None = None,
+    ) -> None:
+        self.files = files
+        self.in_thread = in_thread
+        self._copy = copy
+        self.snapshots: dict[int, Snapshot] = {}
+        self.held: dict[int, SnapshotHeader] = {}
+        self.dropped: set[str] = set()
+        self.changing = DeferredLock()
+        self._chance = random.SystemRandom() if chance is None else chance
+
+    # -- opening and reading -------------------------------------------------------------------
+
+    def open(self) -> None:
+        """Read the manifests."""
+        try:
+            if self._copy is not None:
+                self._copy.open(manifest_name(ADMIN_ID) not in self.files.names())
+            numbers = [int(m[1]) for m in map(MANIFEST.fullmatch, self.files.names()) if m]
+            self.snapshots = {number: self._manifest(number) for number in sorted(numbers)}
+        except OSError as error:
+            raise _cannot_read(error) from None
+        self.held = {number: one.header for number, one in self.snapshots.items()}
+
+    def _manifest(self, number: int) -> Snapshot:
+        name = manifest_name(number)
+        with self.files.open_read(name) as file:
+            found = decode(file.read(), name)
+        if [one.header.database_id for one in found] != [number]:
+            raise CorruptData(name, 0, "it is of another database")
+        return found[0]
+
+    def load(
+        self,
+        database: Callable[[SnapshotHeader], None],
+        entries: Callable[[Sequence[Op]], None],
+    ) -> Deferred[None]:
+        """Load all snapshots, by rising id, so that a database comes after a dropped one of the
+        same name.
+        """
+        stamps: dict[int, int] = {}
+        try:
+            for number, snapshot in sorted(self.snapshots.items()):
+                database(snapshot.header)
+                for part in filter(None, snapshot.parts):
+                    self._load(part, Reader(part.name, number, stamps), entries)
+        except CorruptData:
+            return fail()
+        except OSError as error:
+            return fail(_cannot_read(error))
+        return succeed(None)
+
+    def _load(self, part: Part, reader: Reader, entries: Callable[[Sequence[Op]], None]) -> None:
+        try:
+            for data in pieces_of(self.files, part.name, 0):
+                for piece in reader.feed(data):
+                    if isinstance(piece, list):
+                        entries(piece)
+        except FileNotFoundError:
+            raise CorruptData(part.name, 0, "the file is missing") from None
+        reader.finish(part.checksum)
+
+    def tidy(self) -> Deferred[None]:
+        """Remove files that no manifest names."""
+        kept = self._needed()
+        left = [n for n in self.files.names() if WRITTEN.fullmatch(n) and n not in kept]
+        if not left:
+            return succeed(None)
+        self._log.info("removing {count} files of unfinished snapshots", count=len(left))
+
+        def remove() -> None:
+            # Until the names are flushed, a crash may bring back a manifest that needs these files.
+            self.files.sync_names()
+            self._remove_all(left)
+
+        return self.in_thread(remove).addErrback(self._not_removed)
+
+    def deleted_files(self) -> Deferred[list[str]]:
+        """Find files of snapshots that another process has deleted, in a thread.
+
+        :return: fires with their names; with none if the directory cannot be read.
+        """
+
+        def missing() -> list[str]:
+            with suppress(OSError):
+                return sorted(self._needed().difference(self.files.names()))
+            return []
+
+        return self.changing.run(self.in_thread, missing)
+
+    def _needed(self) -> set[str]:
+        return {name for one in self.snapshots.values() for name in one.files}
+
+    # -- writing -------------------------------------------------------------------------------
+
+    def begin(self, header: SnapshotHeader, changed: Collection[int] | None) -> ISnapshotWriter:
+        """Begin a snapshot."""
+        parts: Parts = (None,) * header.partitions
+        if changed is not None:
+            parts = self.snapshots[header.database_id].kept(header.partitions, changed)
+        # Names are not used again: files of a failed attempt may still be on the disk.
+        name = f"database-{header.database_id}-{self._chance.getrandbits(64):016x}"
+        return _DiskWriter(self, name, Snapshot(header, parts))
+
+    def finish_round(self) -> Deferred[None]:
+        """Copy the snapshots to S3, if there is a copy and it is older."""
+        if self._copy is None:
+            return succeed(None)
+        return self.in_thread(self._copy.store, tuple(self.snapshots.values()))
+
+    def drop(self, database_id: int) -> Deferred[None]:
+        """Remove the snapshot of a database, in a thread; the manifest is removed first."""
+        return self.changing.run(self._drop, database_id)
+
+    def _drop(self, number: int) -> Deferred[None]:
+        self.held.pop(number, None)
+        gone = self.snapshots.pop(number, None)
+        if gone is None:
+            return succeed(None)
+        self.dropped.add(manifest_name(number))
+        return self.remove(gone.files)
+
+    def replace_manifest(self, new: str, number: int) -> None:
+        """Make a file the manifest of a database; this blocks. Dropped ones must be gone first:
+        after a full sync a start could not tell that they are of another state.
+
+        :raise OSError: if it failed.
+        """
+        self._remove_all(sorted(self.dropped))
+        self.dropped.clear()
+        self.files.rename(new, manifest_name(number))
+
+    def remove(self, names: Sequence[str]) -> Deferred[None]:
+        """Remove files of an old snapshot, in a thread; a failure is logged."""
+        return self.in_thread(self._remove_all, names).addErrback(self._not_removed)
+
+    def _remove_all(self, names: Sequence[str]) -> None:
+        for name in names:
+            with suppress(FileNotFoundError):
+                self.files.remove(name)
+
+    def _not_removed(self, reason: Failure) -> None:
+        reason.trap(OSError)
+        self._log.error(
+            "a file of an old snapshot could not be removed; the next start tries again: {error}",
+            error=str(reason.value),
+        )
+
+    def close(self) -> None:
+        """Close the copy; no file is kept open."""
+        if self._copy is not None:
+            self._copy.close()
+
+
+def _cannot_read(error: OSError) -> StartError:
+    name = os.path.basename(error.filename or "")
+    what = f"snapshot file {name}" if name else "snapshots"
+    return StartError(f"The {what} cannot be read: {error.strerror}.")
+
+
+@implementer(ISnapshotWriter)
+class _DiskWriter:
+    """A snapshot while it is written.
+
+    :param name: the beginning of the names of its files.
+    :param new: names the partitions that are reused; those to be written are None.
+    """
+
+    def __init__(self, storage: DiskStorage, name: str, new: Snapshot) -> None:
+        self._storage = storage
+        self._name = name
+        self._new = new
+        self._before = storage.snapshots.get(new.header.database_id)
+        self._written: dict[int, tuple[Handle, Writer, WriteBack]] = {}
+        self._failed: StorageUnavailable | None = None
+
+    def write(self, partition: int, entries: Sequence[Op]) -> None:
+        """Append a block to the file of a partition; the first block creates the file."""
+        try:
+            if partition not in self._written:
+                self._create(partition)
+            file, writer, write_back = self._written[partition]
+            write_all(file, writer.entries(entries))
+            write_back.grown(file, file.size)
+        except OSError as error:
+            self._failed = _unavailable(error)
+            raise self._failed from None
+
+    def _file_name(self, partition: int) -> str:
+        return f"{self._name}-{partition:02d}.part"
+
+    def _create(self, partition: int) -> None:
+        file, writer = self._storage.files.create(self._file_name(partition)), Writer()
+        self._written[partition] = file, writer, WriteBack(self._storage.in_thread)
+        header = self._new.header
+        database = DatabaseHead(header.name, header.strategy)
+        head = Head("", header.index, f"nuntwist {__version__}", (database,))
+        write_all(file, writer.begin(head) + writer.database(database))
+
+    @inlineCallbacks
+    def commit(self) -> Generator[Deferred[Any], Any, None]:
+        """Flush the files, then replace the manifest."""
+        storage = self._storage
+        try:
+            if self._failed is not None:
+                raise self._failed
+            yield storage.in_thread(self._flush)
+            yield storage.changing.run(self._replace)
+        except (OSError, StorageUnavailable) as error:
+            self.abort()
+            raise _unavailable(error) from None
+
+    def _flush(self) -> None:
+        files, parts = self._storage.files, list(self._new.parts)
+        for partition, (file, writer, _) in self._written.items():
+            _finish(file, writer.end())
+            parts[partition] = Part(self._file_name(partition), writer.checksum)
+        self._new = Snapshot(self._new.header, tuple(parts))
+        _finish(files.create(self._name + ".new"), encode([self._new]))
+        files.sync_names()
+
+    @inlineCallbacks
+    def _replace(self) -> Generator[Deferred[Any], Any, None]:
+        storage, number = self._storage, self._new.header.database_id
+        if storage.snapshots.get(number) is not self._before:
+            # Dropping the database deleted the partitions that this snapshot reuses.
+            raise StorageUnavailable("the database was dropped meanwhile")
+        # From here on the manifest may be replaced even if an error is reported, so the partitions
+        # stay. If no manifest names them, the next start removes them.
+        self._written = {}
+        yield storage.in_thread(storage.replace_manifest, self._name + ".new", number)
+        storage.snapshots[number], storage.held[number] = self._new, self._new.header
+        if self._before is not None:
+            yield storage.remove(sorted({*self._before.files} - {*self._new.files}))
+
+    def abort(self) -> None:
+        """Remove the files. If that fails, the next start removes them."""
+        written, self._written = self._written, {}
+        for file, _, _ in written.values():
+            # Closing may report an earlier write that failed.
+            with suppress(OSError):
+                file.close()
+        for name in (self._name + ".new", *map(self._file_name, written)):
+            with suppress(OSError):
+                self._storage.files.remove(name)
+
+
+def _finish(file: Handle, data: bytes) -> None:
+    with closing(file):
+        write_all(file, data)
+        file.sync()
+
+
+def _unavailable(error: OSError | StorageUnavailable) -> StorageUnavailable:
+    return StorageUnavailable(getattr(error, "strerror", None) or str(error))

@@ -1,0 +1,79 @@
+"""Makes the storage that the configuration names.
+
+``disk`` and ``s3`` are built in. Any other name is looked up among Twisted's plugins
+(:class:`nuntwist.interfaces.IStorageKind`, docs/extend.md).
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from nuntwist.config import NodeConfig
+from nuntwist.errors import StartError
+from nuntwist.interfaces import IStorage, IStorageKind, find_plugin
+from nuntwist.storage.files import Files, InThread
+from nuntwist.storage.snapshots.stores.disk import DiskStorage
+
+if TYPE_CHECKING:
+    from nuntwist.storage.snapshots.stores.s3 import BucketCopy
+
+S3 = "s3"
+BUILT_IN = ("disk", S3)
+
+
+@dataclass(frozen=True, slots=True)
+class StorageSetup:
+    """The parts of a node that a storage may use.
+
+    :ivar config: the configuration of the node.
+    :ivar files: the data directory.
+    :ivar in_thread: runs a function in a thread and gives a Deferred of its result.
+    :ivar is_new: whether the node has never had data.
+    """
+
+    config: NodeConfig
+    files: Files
+    in_thread: InThread
+    is_new: bool
+
+
+def make_storage(setup: StorageSetup) -> IStorage:
+    """Make the storage of a node; it is not opened yet.
+
+    :raise StartError: if there is no storage of that name, or a package it needs is not installed.
+    """
+    config = setup.config
+    read, write = config.read_strategy, config.write_strategy
+    if read in BUILT_IN and write in BUILT_IN:
+        copy = _copy(setup) if S3 in (read, write) else None
+        return DiskStorage(setup.files, setup.in_thread, copy)
+    if read != write:
+        raise StartError(
+            f"Snapshots cannot be read from {read!r} and written to {write!r}: set only"
+            " NUN_STORAGE_STRATEGY, and move the data with `nun-db backup` and `nun-db restore`."
+        )
+    asked = f"storage {read!r}, which NUN_STORAGE_STRATEGY asks for"
+    kind: IStorageKind = find_plugin(IStorageKind, dict.fromkeys(BUILT_IN), read, asked)
+    storage: IStorage = kind.make(setup)
+    return storage
+
+
+def _copy(setup: StorageSetup) -> BucketCopy:
+    # Import this only when it is needed; it loads boto3, which takes half a second.
+    from nuntwist.storage.snapshots.stores.s3 import BucketCopy, Prefix, connect
+
+    config = setup.config
+    inflight, retries = config.s3_max_inflight_requests, config.s3_retry
+    client = connect(config.s3_api_url, config.s3_key_id, config.s3_secret_key, inflight, retries)
+    own = Prefix(client, config.s3_bucket, config.s3_prefix, retries)
+    other = own
+    if config.s3_read_prefix and config.s3_read_prefix != config.s3_prefix:
+        other = Prefix(client, config.s3_bucket, config.s3_read_prefix, retries)
+    return BucketCopy(
+        setup.files,
+        setup.is_new,
+        source=other if config.read_strategy == S3 else None,
+        target=own if config.write_strategy == S3 else None,
+        inflight=inflight,
+    )

@@ -1,0 +1,152 @@
+"""The manifest: the partition files of snapshots, with checksums (docs/reference/formats.md).
+
+A partition file has a name that is never used again, so files of two snapshots cannot be mixed.
+Replacing the manifest makes new partitions the snapshot, in one step. On the disk each database has
+its own manifest; in S3 one manifest holds all databases.
+
+The first line has the format and a checksum. Each line after it is one database in JSON, so that an
+operator can read it.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Collection, Iterable
+from dataclasses import asdict, dataclass
+from typing import Any, Final
+from zlib import crc32
+
+from nuntwist.base.log_entry import Epoch
+from nuntwist.errors import CorruptData
+from nuntwist.interfaces import SnapshotHeader
+
+FORMAT: Final = 1
+_END: Final = 1 << 64
+"""Numbers are below this: they have 64 bits."""
+_FIRST_LINE = re.compile(rb"nuntwist manifest ([0-9]{1,9}) ([0-9a-f]{8})")
+_ID: Final = "(0|[1-9][0-9]{0,19})"
+MANIFEST = re.compile(rf"database-{_ID}\.manifest")
+WRITTEN = re.compile(rf"database-{_ID}-[0-9a-f]{{16}}(-[0-9]{{2,5}}\.part|\.new)")
+"""The files that a snapshot writes: partitions, and the manifest before it replaces the old one."""
+
+
+def manifest_name(database_id: int) -> str:
+    """The name of the manifest of a database."""
+    return f"database-{database_id}.manifest"
+
+
+@dataclass(frozen=True, slots=True)
+class Part:
+    """A partition.
+
+    :ivar name: the name of its file.
+    :ivar checksum: the checksum of the archive in it (:mod:`nuntwist.storage.backups.format`).
+    """
+
+    name: str
+    checksum: int
+
+
+Parts = tuple[Part | None, ...]
+"""The partitions of a snapshot, in order; None for one without entries."""
+
+
+@dataclass(frozen=True, slots=True)
+class Snapshot:
+    """The snapshot of a database, as a manifest describes it."""
+
+    header: SnapshotHeader
+    parts: Parts
+
+    @property
+    def files(self) -> list[str]:
+        """The names of its files, the manifest first."""
+        return [
+            manifest_name(self.header.database_id),
+            *(part.name for part in self.parts if part is not None),
+        ]
+
+    def kept(self, partitions: int, changed: Collection[int]) -> Parts:
+        """The partitions that the next snapshot reuses; None for those that it writes.
+
+        :param partitions: the number of partitions of the next snapshot.
+        :param changed: the partitions to write.
+        :raise ValueError: if the numbers of partitions differ.
+        """
+        if len(self.parts) != partitions:
+            raise ValueError("partitions can be taken over only where there are as many")
+        return tuple(None if at in changed else part for at, part in enumerate(self.parts))
+
+
+def encode(snapshots: Iterable[Snapshot]) -> bytes:
+    """A manifest as bytes."""
+    body = b"".join(map(_line, snapshots))
+    return b"nuntwist manifest %d %08x\n" % (FORMAT, crc32(body)) + body
+
+
+def _line(snapshot: Snapshot) -> bytes:
+    header = snapshot.header
+    fields: dict[str, Any] = {
+        "id": header.database_id,
+        "name": header.name.decode(),
+        "strategy": header.strategy.decode(),
+        "index": header.index,
+        "epoch": header.epoch,
+        "stamp": header.stamp,
+        "parts": [part and asdict(part) for part in snapshot.parts],
+    }
+    if header.databases is not None:
+        fields["databases"] = [[number, name.decode()] for number, name in header.databases]
+    return json.dumps(fields, ensure_ascii=False).encode() + b"\n"
+
+
+def decode(data: bytes, name: str) -> list[Snapshot]:
+    """Decode a manifest.
+
+    :param name: for errors.
+    :raise CorruptData: if it is damaged, or something else.
+    """
+    first, _, body = data.partition(b"\n")
+    match = _FIRST_LINE.fullmatch(first)
+    if match is None:
+        raise CorruptData(name, 0, "it is no manifest")
+    if int(match[1]) != FORMAT:
+        raise CorruptData(name, 0, "a newer release wrote it")
+    if int(match[2], 16) != crc32(body):
+        raise CorruptData(name, 0, "it does not match its checksum")
+    try:
+        return [_snapshot(json.loads(line)) for line in body.splitlines()]
+    except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
+        raise CorruptData(name, 0, "a field is missing, or is not what it must be") from None
+
+
+def _snapshot(fields: dict[str, Any]) -> Snapshot:
+    parts = tuple(
+        part and Part(part["name"], _number(part["checksum"])) for part in fields["parts"]
+    )
+    listed: list[Any] | None = fields.get("databases")
+    header = SnapshotHeader(
+        database_id=_number(fields["id"]),
+        name=fields["name"].encode(),
+        strategy=fields["strategy"].encode(),
+        index=_number(fields["index"]),
+        epoch=Epoch(*map(_number, fields["epoch"])),
+        partitions=len(parts),
+        stamp=_number(fields["stamp"]),
+        databases=None
+        if listed is None
+        else tuple((_number(n), name.encode()) for n, name in listed),
+    )
+    found = Snapshot(header, parts)
+    # The files are removed with the snapshot, so they must be its own.
+    names = map(WRITTEN.fullmatch, found.files[1:])
+    if not parts or not all(match and int(match[1]) == header.database_id for match in names):
+        raise ValueError
+    return found
+
+
+def _number(value: object) -> int:
+    if type(value) is not int or not 0 <= value < _END:
+        raise ValueError
+    return value

@@ -1,0 +1,402 @@
+"""Copies the snapshots of a node to S3, and gives them to a node that has lost its data directory.
+
+::
+
+    PREFIX/manifest                        names the partitions of all databases
+    PREFIX/database-ID-RANDOM-NUMBER.part  a partition, as in the data directory
+
+After each round of snapshots the new partitions are uploaded. Then the manifest is replaced, with a
+conditional request, and at last the old partitions are removed. So the bucket always has a complete
+set of snapshots, after a crash or a failed request as well.
+
+A node replaces only a manifest that its data directory has written or read: the file ``s3.known``
+has the hashes of these. If another node writes to the same prefix, or the data directory is an old
+copy, the node says so and leaves the bucket alone. The hash of a new manifest is noted before the
+request, because the request may succeed although its answer is lost.
+
+All methods block. This module needs boto3, which takes half a second to import.
+"""
+
+from __future__ import annotations
+
+from base64 import b64encode
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from hashlib import md5, sha256
+from io import BytesIO
+from typing import Any, BinaryIO, Final, TypeVar
+
+from twisted.logger import Logger
+
+from nuntwist.base.log_entry import ADMIN_ID
+from nuntwist.errors import CorruptData, StartError, StorageUnavailable
+from nuntwist.storage.backups.format import Reader
+from nuntwist.storage.files import Files, replace_durably
+from nuntwist.storage.snapshots.stores.manifest import (
+    WRITTEN,
+    Part,
+    Snapshot,
+    decode,
+    encode,
+    manifest_name,
+)
+
+try:
+    import boto3
+    from botocore.config import Config
+    from botocore.exceptions import BotoCoreError, ClientError
+except ImportError:
+    raise StartError(
+        "S3 needs boto3, which is not installed: install it with: pip install boto3."
+    ) from None
+
+MANIFEST: Final = "manifest"
+KNOWN: Final = "s3.known"
+CONNECT_SECONDS: Final = 5
+READ_SECONDS: Final = 20
+"""A request fails when the server is silent for this long."""
+DELETED_AT_ONCE: Final = 1_000
+"""Keys in one request to delete objects."""
+
+_T = TypeVar("_T")
+
+_REASONS: Final = {
+    "NoSuchBucket": "the bucket does not exist",
+    "NoSuchKey": "there is no such object",
+    "AccessDenied": "access is denied to these credentials",
+    "404": "there is no such object",
+    "403": "access is denied to these credentials",
+    "AllAccessDisabled": "access is denied to these credentials",
+    "InvalidAccessKeyId": "the access key id is not known there",
+    "SignatureDoesNotMatch": "the secret key does not fit the access key id",
+    "ExpiredToken": "the credentials have expired",
+    "RequestTimeTooSkewed": "the clock of this machine is wrong",
+    "EntityTooLarge": "the object is too large, more partitions make them smaller",
+    "NotImplemented": "the service does not know such a request (conditional writes are needed)",
+    "SlowDown": "the service asks for fewer requests",
+    "PermanentRedirect": "the bucket is in another region",
+    "PreconditionFailed": "it was changed meanwhile",
+    "ConditionalRequestConflict": "it was changed meanwhile",
+    "NoCredentialsError": "no credentials were found",
+    "PartialCredentialsError": "the credentials are not complete",
+    "ConnectTimeoutError": "the server could not be reached in time",
+    "ReadTimeoutError": "the server did not answer in time",
+    "EndpointConnectionError": "there is no connection to the server",
+    "ConnectionClosedError": "the server closed the connection",
+    "ResponseStreamingError": "the connection broke off within the answer",
+    "IncompleteReadError": "the connection broke off within the answer",
+    "SSLError": "the certificate of the server is not accepted",
+    "ProxyConnectionError": "the proxy cannot be reached",
+}
+"""Error messages for the error codes of S3 and the exceptions of botocore."""
+
+
+def connect(
+    url: str = "", key_id: str = "", secret_key: str = "", inflight: int = 10, retries: int = 3
+) -> Any:
+    """Make a client for several threads; nothing is sent yet.
+
+    :param url: the URL of a service other than Amazon's; the bucket is then part of the path.
+    :param key_id: access key id; if empty, boto3 finds credentials in its usual places.
+    :param inflight: how many requests may run at the same time.
+    :param retries: how often a failed request is repeated.
+    :raise StartError: if boto3 refuses a setting.
+    """
+    session = boto3.session.Session()
+    config = Config(
+        connect_timeout=CONNECT_SECONDS,
+        read_timeout=READ_SECONDS,
+        retries={"total_max_attempts": retries + 1, "mode": "standard"},
+        max_pool_connections=inflight,
+        tcp_keepalive=True,
+        # Older services do not know the checksums that newer releases of boto3 add.
+        request_checksum_calculation="when_required",
+        response_checksum_validation="when_required",
+        s3={"addressing_style": "path"} if url else None,
+    )
+    try:
+        return session.client(
+            "s3",
+            endpoint_url=url or None,
+            aws_access_key_id=key_id or None,
+            aws_secret_access_key=secret_key or None,
+            region_name=session.region_name or "us-east-1",
+            config=config,
+        )
+    except (BotoCoreError, ValueError) as error:
+        raise StartError(f"S3 cannot be used: {reason_of(error)}.") from None
+
+
+def reason_of(error: Exception) -> str:
+    """The reason of a failure in one line."""
+    answer = getattr(error, "response", None)
+    if isinstance(answer, dict):
+        told = answer.get("Error", {})
+        code = str(told.get("Code", ""))
+        message = str(told.get("Message", "")).splitlines()
+        said = f"{code}: {message[0]}" if message else code
+        return _REASONS.get(code, said.rstrip(" .:") or "the server gave no reason")
+    name = type(error).__name__
+    return _REASONS.get(name) or f"{name}: {error}".splitlines()[0].rstrip(" .:")
+
+
+class Prefix:
+    """The objects of one node.
+
+    :param client: from :func:`connect`.
+    :param prefix: the prefix of their keys; without slashes at its ends, may be empty.
+    :param retries: how often a GET is repeated when its answer breaks off.
+    :raise StorageUnavailable: from every method: the request has failed, with all its retries.
+    """
+
+    def __init__(self, client: Any, bucket: str, prefix: str, retries: int = 3) -> None:
+        self._client = client
+        self._bucket = bucket
+        self._root = f"{prefix}/" if prefix else ""
+        self._retries = retries
+
+    def uri(self, name: str = "") -> str:
+        """The URI of an object, or of all."""
+        return f"s3://{self._bucket}/{self._root}{name}".rstrip("/")
+
+    @contextmanager
+    def _errors(self, name: str, what: str) -> Iterator[None]:
+        try:
+            yield
+        except (BotoCoreError, ClientError) as error:
+            why = reason_of(error)
+            raise StorageUnavailable(f"{self.uri(name)} cannot be {what}: {why}") from None
+
+    def get(self, name: str) -> tuple[bytes, str] | None:
+        """Get an object and its entity tag; None if there is none."""
+        failures = 0
+        with self._errors(name, "read"):
+            while True:
+                try:
+                    answer = self._client.get_object(Bucket=self._bucket, Key=self._root + name)
+                except ClientError as error:
+                    if error.response.get("Error", {}).get("Code") in ("NoSuchKey", "404"):
+                        return None
+                    raise
+                try:
+                    return answer["Body"].read(), str(answer["ETag"])
+                except BotoCoreError:
+                    # botocore does not repeat a request once its answer has begun.
+                    failures += 1
+                    if failures > self._retries:
+                        raise
+
+    def names(self) -> set[str]:
+        """List the partitions."""
+        pages = self._client.get_paginator("list_objects_v2")
+        with self._errors("", "read"):
+            keys = [
+                one["Key"].removeprefix(self._root)
+                for page in pages.paginate(Bucket=self._bucket, Prefix=self._root + "database-")
+                for one in page.get("Contents", ())
+            ]
+        return {name for name in keys if WRITTEN.fullmatch(name)}
+
+    def put(self, name: str, file: BinaryIO, **condition: str) -> str:
+        """Upload an object.
+
+        :param condition: when to replace an object, as of PutObject.
+        :return: its entity tag.
+        """
+        # Without a checksum some services keep what they got of a request that broke off.
+        # SeaweedFS 4.18 does so with a CRC-32 too, so it is MD5.
+        checksum = md5(usedforsecurity=False)
+        while piece := file.read(1 << 20):
+            checksum.update(piece)
+        file.seek(0)
+        with self._errors(name, "written"):
+            answer = self._client.put_object(
+                Bucket=self._bucket,
+                Key=self._root + name,
+                Body=file,
+                ContentMD5=b64encode(checksum.digest()).decode(),
+                **condition,
+            )
+        return str(answer["ETag"])
+
+    def remove(self, names: Sequence[str]) -> None:
+        """Remove objects; missing ones are no error."""
+        with self._errors("", "changed"):
+            for start in range(0, len(names), DELETED_AT_ONCE):
+                keys = [{"Key": self._root + one} for one in names[start : start + DELETED_AT_ONCE]]
+                answer = self._client.delete_objects(
+                    Bucket=self._bucket, Delete={"Objects": keys, "Quiet": True}
+                )
+                for error in answer.get("Errors", ()):
+                    raise ClientError({"Error": error}, "DeleteObjects")
+
+    def close(self) -> None:
+        """Close the connections."""
+        self._client.close()
+
+
+class BucketCopy:
+    """The copy of the snapshots of a node; see the module.
+
+    :param files: the data directory.
+    :param is_new: whether this node has never had data.
+    :param source: where a new node gets its first snapshots; None for a node that begins empty.
+    :param target: where the copy is written; None for none.
+    :param inflight: how many requests may run at the same time.
+    """
+
+    _log = Logger()
+
+    def __init__(
+        self,
+        files: Files,
+        is_new: bool,
+        source: Prefix | None,
+        target: Prefix | None,
+        inflight: int = 10,
+    ) -> None:
+        self._files = files
+        self._is_new = is_new
+        self._source = source
+        self._target = target
+        self._inflight = inflight
+        self._known: set[str] = set()
+        self._stored = ""
+        self._tag: str | None = None
+        # The partitions in the bucket; None if the bucket has to be read again.
+        self._there: set[str] | None = None
+
+    def open(self, empty: bool) -> None:
+        """Check the copy.
+
+        :param empty: whether the data directory has no snapshots: then it gets those of the copy,
+            if this node is new or wrote them.
+        :raise StartError: if the copy cannot be used.
+        :raise CorruptData: if it is damaged.
+        """
+        with suppress(FileNotFoundError), self._files.open_read(KNOWN) as file:
+            self._known = set(file.read().decode("ascii", "replace").split())
+        try:
+            if empty and self._source is not None:
+                self._download(self._source)
+            if self._target is not None:
+                self._read(self._target)
+        except StorageUnavailable as error:
+            raise StartError(f"{error}.") from None
+        except OSError as error:
+            raise StartError(
+                f"Snapshots from S3 cannot be written to the data directory: {error.strerror}."
+            ) from None
+
+    def _download(self, source: Prefix) -> None:
+        found = source.get(MANIFEST)
+        if found is None or not (self._is_new or _hash(found[0]) in self._known):
+            return
+        snapshots = decode(found[0], source.uri(MANIFEST))
+
+        def download(part: Part) -> None:
+            uri, one = source.uri(part.name), source.get(part.name)
+            if one is None:
+                raise CorruptData(uri, 0, "the manifest names it, but there is no such object")
+            reader = Reader(uri)
+            for _ in reader.blocks(one[0]):
+                pass
+            reader.finish(part.checksum)
+            replace_durably(self._files, part.name, one[0])
+
+        def write_manifest(one: Snapshot) -> None:
+            replace_durably(self._files, manifest_name(one.header.database_id), encode([one]))
+
+        self._in_threads(download, [part for one in snapshots for part in one.parts if part])
+        if source is self._target:
+            self._save_known({_hash(found[0])})
+        # Write the manifest of $admin last, because it marks the data directory as complete.
+        admin = [one for one in snapshots if one.header.database_id == ADMIN_ID]
+        self._in_threads(write_manifest, [one for one in snapshots if one not in admin])
+        self._in_threads(write_manifest, admin)
+        self._log.info(
+            "got the snapshots of {count} databases from {place}",
+            count=len(snapshots),
+            place=source.uri(),
+        )
+
+    def _read(self, target: Prefix) -> set[str]:
+        """Read what is in the bucket.
+
+        :return: the partitions.
+        :raise StorageUnavailable: if the manifest was written by somebody else.
+        """
+        there, found = target.names(), target.get(MANIFEST)
+        self._stored, self._tag = "", None
+        if found is not None:
+            self._stored, self._tag = _hash(found[0]), found[1]
+            if self._stored not in self._known:
+                raise StorageUnavailable(
+                    f"the snapshots in {target.uri()} are not those of this data directory: another"
+                    " node writes there, or the directory is an old copy; choose another"
+                    " NUN_S3_PREFIX, or start with an empty data directory to continue from them"
+                )
+        self._there = there
+        return there
+
+    def store(self, snapshots: Collection[Snapshot]) -> None:
+        """Replace the copy, if it is older.
+
+        :param snapshots: the snapshots of all databases.
+        :raise StorageUnavailable: if it failed; the old copy is complete.
+        """
+        if self._target is None or not snapshots:
+            return
+        try:
+            self._store(self._target, snapshots)
+        except OSError as error:
+            # A database may have been dropped meanwhile.
+            raise StorageUnavailable(
+                f"the snapshots cannot be copied to {self._target.uri()}: {error.strerror}"
+            ) from None
+
+    def _store(self, target: Prefix, snapshots: Collection[Snapshot]) -> None:
+        there = self._read(target) if self._there is None else self._there
+        parts = {part.name for one in snapshots for part in one.parts if part}
+        data = encode(sorted(snapshots, key=lambda one: one.header.database_id))
+        if _hash(data) == self._stored and parts <= there:
+            return
+
+        def put(name: str) -> None:
+            with self._files.open_read(name) as file:
+                target.put(name, file)
+            there.add(name)
+
+        self._in_threads(put, sorted(parts - there))
+        self._save_known({*self._known, _hash(data)})
+        # If the answer is lost, the bucket is read again.
+        self._there = None
+        condition = {"IfNoneMatch": "*"} if self._tag is None else {"IfMatch": self._tag}
+        self._tag = target.put(MANIFEST, BytesIO(data), **condition)
+        self._there, self._stored = there, _hash(data)
+        self._save_known({self._stored})
+        try:
+            target.remove(sorted(there - parts))
+            self._there = parts
+        except StorageUnavailable as error:
+            self._log.warn("old snapshots will be removed later: {error}", error=str(error))
+
+    def _save_known(self, known: set[str]) -> None:
+        self._known = known
+        replace_durably(self._files, KNOWN, "".join(f"{one}\n" for one in sorted(known)).encode())
+
+    def _in_threads(self, function: Callable[[_T], None], arguments: Iterable[_T]) -> None:
+        """Call a function in threads. After a failure no other call begins."""
+        with ThreadPoolExecutor(self._inflight) as threads:
+            for _ in threads.map(function, arguments):
+                pass
+
+    def close(self) -> None:
+        """Close the connections."""
+        for one in filter(None, {self._source, self._target}):
+            one.close()
+
+
+def _hash(manifest: bytes) -> str:
+    return sha256(manifest).hexdigest()

@@ -1,0 +1,1 @@
+"""Sends changes to the sessions that watch them, and resumes watches after a reconnect."""

@@ -1,0 +1,384 @@
+"""Brings sessions of the JSON dialect up to date that are *behind*.
+
+A session is behind after it has begun to watch, while it reads slowly, and when its message would
+be too costly to make in a pass (:mod:`nuntwist.watches.send_changes`). Then only the names of its changed
+keys are collected. Their current values follow in chunks of ``CHUNK`` bytes, each when the client
+has read the one before, so it never gets an older value after a newer one. The changes of its
+windows follow the values. Only the last chunk has a position, so a transaction is seen whole.
+
+Each step is a task in the session's own queue (:mod:`nuntwist.commit.scheduler`), so the session
+pays for that work and delays nobody else.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import chain, islice
+from typing import Final
+
+from twisted.internet.defer import Deferred
+from twisted.logger import Logger
+
+from nuntwist.base.log_entry import EXPIRED, KEY, REMOVE, VERSION
+from nuntwist.base.metrics import Counters
+from nuntwist.commit.scheduler import Scheduler
+from nuntwist.database.database import Database
+from nuntwist.database.json_values import encode_entry
+from nuntwist.database.queries.window import UNKNOWN
+from nuntwist.sessions.output import Delivery
+from nuntwist.sessions.session import Audience, Session
+from nuntwist.sessions.subscriptions import Subscriptions
+from nuntwist.sessions.topics import KeyTopic
+from nuntwist.watches.notifications import BEHIND, Notifications
+from nuntwist.watches.resume import STEP_KEYS, Keys
+
+CHUNK: Final = 32 << 10
+"""Bytes of changes that a session which is behind is sent at once, unless one value is longer."""
+LAST_KEYS: Final = 2_500
+LAST_BYTES: Final = 4 << 20
+"""Keys, and bytes of their values, that are sent in one go if chunks do not keep up with writes."""
+WINDOW_BYTES: Final = 1 << 20
+"""Bytes of collected changes of windows above which no more are collected until they are sent."""
+MOST_KEYS: Final = 25_000
+"""Keys that are collected for a session. With more it is closed; it can go on from its position."""
+LONGEST_STEP: Final = 4
+"""Turns for which one step may refresh windows, if shorter steps did not keep up with writes."""
+STARVED_SECONDS: Final = 10.0
+"""The time after which a session is closed whose windows change faster than they are refreshed."""
+_EACH: Final = 100
+"""Bytes of a collected key, beside its name."""
+
+_log = Logger()
+
+
+@dataclass(slots=True)
+class _Behind:
+    """What a session is still to be sent.
+
+    :ivar audience: with whose rights the keys were chosen.
+    :ivar since: the sequence number up to which the session knew its windows when it fell behind.
+        While it is behind, ``Session.known`` covers only its keys and patterns.
+    :ivar collected: for each window whose changes were collected since, up to which number.
+    :ivar keys: each with whether its last change was an expiry.
+    :ivar windows: the changes of windows as JSON, which follow the keys.
+    :ivar source: further keys, of a watch that is not answered yet.
+    :ivar source_ready: fires when the source may be read.
+    :ivar done: answers that watch.
+    :ivar size: bytes that count as memory of its subscriptions.
+    :ivar backlog: how many keys and windows waited before the last chunk; None before the first.
+    :ivar is_slow: whether the client has read too slowly since the session fell behind.
+    :ivar has_sent: whether a message without a position was sent, which a position must follow.
+    :ivar setbacks: the steps in which a collected window had changed again, and the time ran out.
+    :ivar starved_at: the time of the first of these steps.
+    """
+
+    database: Database
+    audience: Audience
+    since: int
+    collected: dict[bytes, int] = field(default_factory=dict)
+    keys: dict[bytes, bool] = field(default_factory=dict)
+    windows: deque[bytes] = field(default_factory=deque)
+    source: Keys | None = None
+    source_ready: Deferred[None] | None = None
+    done: Deferred[bool] | None = None
+    size: int = 0
+    backlog: int | None = None
+    is_slow: bool = False
+    has_sent: bool = False
+    setbacks: int = 0
+    starved_at: float = 0.0
+
+    def is_for(self, client: Session) -> bool:
+        """Whether a session still has that database and those rights."""
+        is_same = client.database is self.database and client.audience is self.audience
+        return is_same and not client.revoked
+
+    def entry(self, key: bytes) -> bytes:
+        version = EXPIRED if self.keys[key] else -1
+        return encode_entry(self.database.find(key) or (None, version, 0, 0, REMOVE, 0, key))
+
+
+@dataclass(eq=False)
+class CatchUp:
+    """The sessions of a node that are behind.
+
+    :ivar sessions: what each of them is still to be sent.
+    """
+
+    _notifications: Notifications
+    _scheduler: Scheduler
+    _delivery: Delivery
+    _subscriptions: Subscriptions
+    _counters: Counters
+    sessions: dict[Session, _Behind] = field(default_factory=dict)
+
+    def send(
+        self,
+        client: Session,
+        keys: Keys | None,
+        ready: Deferred[None] | None,
+        are_few: bool,
+        window: bytes | None = None,
+    ) -> Deferred[bool]:
+        """Send a session the first state of a new watch, as it reads.
+
+        :param keys: of its database; removed ones among them are sent as removed.
+        :param ready: fires when they may be asked for; None for now. Changes are collected at once.
+        :param are_few: whether there are probably few keys; then the first chunk is sent at once.
+        :param window: the name of a window to send whole.
+        :return: fires with True when the session knows everything up to the current position; with
+            False if it has lost its database or its rights.
+        """
+        one, is_new = self._state_of(client)
+        done: Deferred[bool] = Deferred()
+        one.source, one.source_ready, one.done = keys, ready, done
+        if window is not None:
+            one.collected[window] = UNKNOWN
+        if is_new and not (are_few and not ready and client.direct and self._step(client, one)):
+            self._later(client, one)
+        return done
+
+    def fall_behind(self, client: Session, topic: KeyTopic | None = None) -> None:
+        """Let a session be brought up to date in its own queue.
+
+        :param topic: one whose changes are collected now, because the topic is about to drop them.
+        """
+        if client.database is None or client.revoked:
+            return
+        one, is_new = self._state_of(client)
+        if is_new:
+            self._later(client, one)
+        one.is_slow |= client.paused or client.unsent > BEHIND
+        if topic is not None:
+            self._collect_keys(client, one, [topic])
+
+    def collect(self, client: Session) -> None:
+        """Let a session be behind, and collect all keys that have changed for it up to now."""
+        self.fall_behind(client)
+        if (one := self.sessions.get(client)) is not None and one.is_for(client):
+            self._collect_all_keys(client, one)
+
+    def has_collected(self, client: Session) -> bool:
+        """Whether keys or windows were collected for a session, and are not sent yet."""
+        one = self.sessions.get(client)
+        return one is not None and bool(one.keys or one.windows)
+
+    def must_wait(self, client: Session, written: Iterable[bytes], may_work: bool) -> bool:
+        """Whether the answer to a write has to wait until its session has caught up. That may take
+        a slow reader very long, so a slow reader is sent the written keys now, and does not wait.
+
+        :param written: the keys of the write.
+        :param may_work: whether the running task is the session's, so that a step may run now.
+        """
+        one = self.sessions.get(client)
+        if one is None or not one.is_for(client):
+            return False
+        if not one.is_slow:
+            return not (may_work and client.direct and self._step(client, one))
+        if own := [key for key in written if key in one.keys]:
+            one.has_sent = True
+            text = self._notifications.changes(one.audience, map(one.entry, own), (), False)
+            self._notifications.write((client,), text)
+        return False
+
+    def release_all_answers(self) -> None:
+        """Add all parked answers to the batch, because their changes may never become visible."""
+        for client in self.sessions:
+            self._release_answers(client)
+
+    def _release_answers(self, client: Session) -> None:
+        """Send the answers that have waited for the changes of a session, and let it go on."""
+        if client.parked and not client.closed:
+            self._delivery.add_parked(client)
+            if client.forwards is None:
+                client.waiting = False
+            self._scheduler.enqueue(client)
+
+    def _state_of(self, client: Session) -> tuple[_Behind, bool]:
+        one = self.sessions.get(client)
+        if one is not None and one.is_for(client):
+            return one, False
+        assert client.database is not None
+        assert client.audience is not None
+        one = self.sessions[client] = _Behind(client.database, client.audience, client.known)
+        return one, True
+
+    # -- collecting ----------------------------------------------------------------------------
+
+    def _collect_all_keys(self, client: Session, one: _Behind) -> None:
+        tracker = self._subscriptions.tracker
+        if client.known < tracker.sequence:
+            self._collect_keys(client, one, self._subscriptions.changed_for(client))
+            client.known = tracker.sequence
+
+    def _collect_keys(self, client: Session, one: _Behind, topics: list[KeyTopic]) -> None:
+        for topic in topics:
+            ops = reversed(list(topic.since(client.known)))
+            self._add(client, one, {op[KEY]: op[VERSION] == EXPIRED for op in ops})
+        if len(one.keys) > MOST_KEYS:
+            why = "changed keys wait for it; the client reads too slowly for the keys it watches"
+            self._close(client, f"over {MOST_KEYS} {why}")
+
+    def _add(self, client: Session, one: _Behind, keys: dict[bytes, bool]) -> None:
+        size = sum(_EACH + len(key) for key in keys if key not in one.keys)
+        one.keys.update(keys)
+        one.size += size
+        self._subscriptions.charge(client, size)
+
+    def _collect_windows(self, client: Session, one: _Behind) -> bool:
+        """Refresh the windows of a session and collect their changes, one by one, while there is
+        time and room. Return whether all of them are current."""
+        scheduler, sequence = self._scheduler, self._subscriptions.tracker.sequence
+        now, size = scheduler.seconds(), sum(map(len, one.windows))
+        deadline = now + scheduler.turn_seconds * min(1 + one.setbacks, LONGEST_STEP)
+        has_room, is_setback = size <= WINDOW_BYTES, False
+        for name, topic in client.windows.items():
+            known = one.collected.get(name, one.since)
+            is_stale = topic.match()
+            if not is_stale and topic.last <= known:
+                continue
+            if not has_room:
+                self._note_setback(client, one, is_setback, now)
+                return False
+            if is_stale:
+                self._notifications.refresh(topic)
+            was_collected = one.collected.get(name, UNKNOWN) != UNKNOWN
+            is_setback = is_setback or was_collected
+            one.collected[name] = sequence
+            text, keys = topic.window.difference(known)
+            self._add(client, one, dict.fromkeys(keys, False))
+            if text:
+                one.windows.append(text)
+                size += len(text)
+                one.size += len(text)
+                self._subscriptions.charge(client, len(text))
+            is_full = len(one.keys) > LAST_KEYS or size > WINDOW_BYTES
+            has_room = not is_full and scheduler.seconds() <= deadline
+        return True
+
+    def _note_setback(self, client: Session, one: _Behind, is_setback: bool, now: float) -> None:
+        if not is_setback:
+            return
+        if not one.setbacks:
+            one.starved_at = now
+        one.setbacks += 1
+        # Time alone would also close a session that got few steps because the node was busy.
+        if one.setbacks > 2 * LONGEST_STEP and now > one.starved_at + STARVED_SECONDS:
+            why = "have changed faster than they were refreshed; watch fewer or smaller ones"
+            self._close(client, f"for {STARVED_SECONDS:g} s its live queries {why}")
+
+    def _close(self, client: Session, why: str) -> None:
+        if not client.revoked:
+            self._counters.watchers_closed += 1
+            _log.warn("closed {peer}: {why}", peer=client.peer, why=why)
+            client.revoked = True
+            client.connection.abort("output limit")
+
+    # -- sending -------------------------------------------------------------------------------
+
+    def _later(self, client: Session, one: _Behind) -> None:
+        self._scheduler.submit(client.account, partial(self._run, client, one))
+
+    def _run(self, client: Session, one: _Behind) -> None:
+        """Take the next step, or wait until the session can take more."""
+        wait: Deferred[None] | None = None
+        try:
+            if self.sessions.get(client) is not one or not one.is_for(client):
+                self._end(client, one, False)
+                return
+            if one.source_ready is not None:
+                wait, one.source_ready = one.source_ready, None
+            elif client.paused or client.held or client.ready:
+                wait = self._delivery.drained(client)
+                if client.paused:
+                    # The delay is the client's, so it does not count as starvation.
+                    one.setbacks, one.is_slow = 0, True
+            elif self._step(client, one):
+                return
+        except Exception:
+            _log.failure("unexpected error in a watch")
+            client.connection.abort("internal error")
+            self._end(client, one, False)
+            return
+        if wait is None:
+            self._later(client, one)
+        else:
+            wait.addCallback(lambda _: self._later(client, one))
+
+    def _step(self, client: Session, one: _Behind) -> bool:
+        """Send a chunk. If the backlog has not shrunk since the previous chunk, send all of it,
+        because the session would otherwise never reach a position.
+
+        :return: whether the session is no longer behind.
+        """
+        self._notifications.review()
+        if one.is_for(client):
+            self._collect_all_keys(client, one)
+        is_current = one.is_for(client) and not one.source and self._collect_windows(client, one)
+        if not one.is_for(client):
+            self._end(client, one, False)
+            return True
+        sends_all = False
+        if one.source is None:
+            before, one.backlog = one.backlog, len(one.keys) + len(one.windows)
+            sizes = (len(one.database.value(key) or b"") + len(key) for key in one.keys)
+            is_stuck = before is not None and before <= one.backlog
+            sends_all = is_stuck and len(one.keys) <= LAST_KEYS and sum(sizes) <= LAST_BYTES
+        elif len(one.keys) < STEP_KEYS:
+            # Two steps, so that the end of a source with one step is found at once.
+            steps = list(islice(one.source, 2))
+            one.keys = dict.fromkeys(chain(*steps), False) | one.keys
+            if len(steps) < 2:
+                one.source, is_current = None, self._collect_windows(client, one)
+        while not (is_last := self._send_chunk(client, one, is_current)):
+            if not (sends_all and (one.keys or one.windows)):
+                break
+        if is_last:
+            self._end(client, one, True)
+        return is_last
+
+    def _send_chunk(self, client: Session, one: _Behind, is_current: bool) -> bool:
+        """Send the next chunk; return whether it was the last one.
+
+        :param is_current: whether all that the session lacks has been collected.
+        """
+        entries: list[bytes] = []
+        windows: list[bytes] = []
+        size = freed = 0
+        for key in one.keys:
+            entry = one.entry(key)
+            size += len(entry) + 1
+            if entries and size > CHUNK:
+                break
+            entries.append(entry)
+        for key in list(islice(one.keys, len(entries))):
+            del one.keys[key]
+            freed += _EACH + len(key)
+        while one.windows and not one.keys and (size <= CHUNK or not windows):
+            windows.append(one.windows.popleft())
+            size += len(windows[-1])
+        self._release(client, one, min(one.size, freed + sum(map(len, windows))))
+        is_last = is_current and not one.keys and not one.windows
+        # The position of a watch is in its answer, which also says whether it is a reset.
+        has_position = is_last and one.done is None and (one.has_sent or bool(entries or windows))
+        if entries or windows or has_position:
+            one.has_sent = True
+            text = self._notifications.changes(one.audience, entries, windows, has_position)
+            self._notifications.write((client,), text)
+        return is_last
+
+    def _release(self, client: Session, one: _Behind, size: int) -> None:
+        one.size -= size
+        self._subscriptions.charge(client, -size)
+
+    def _end(self, client: Session, one: _Behind, is_complete: bool) -> None:
+        if self.sessions.get(client) is one:
+            del self.sessions[client]
+            self._release_answers(client)
+        self._release(client, one, one.size)
+        done, one.done = one.done, None
+        if done is not None:
+            done.callback(is_complete)

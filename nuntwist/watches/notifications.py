@@ -1,0 +1,111 @@
+"""Makes and sends the notifications of the JSON dialect, and ends watches whose rights are gone."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass
+from typing import Final
+
+from msgspec import json
+
+from nuntwist.base.log_entry import KEY, VALUE, Op
+from nuntwist.base.metrics import Counters
+from nuntwist.commit.journal import Journal
+from nuntwist.commit.scheduler import Scheduler
+from nuntwist.database.database import Database
+from nuntwist.database.json_values import encode_key
+from nuntwist.protocol.calls.requests import Published
+from nuntwist.protocol.calls.results import RightsChanged
+from nuntwist.sessions.output import Delivery
+from nuntwist.sessions.session import Audience, Session
+from nuntwist.sessions.subscriptions import Subscriptions, watchers_of
+from nuntwist.sessions.topics import WindowTopic
+from nuntwist.watches.resume import position_of
+
+BEHIND: Final = 64 << 10
+"""Bytes that may wait for a session before it counts as a slow reader."""
+LEAST_CHARGE: Final = 2e-6
+"""Seconds below which a watcher's part of a refresh is not charged; charging would cost as much."""
+
+
+@dataclass(eq=False)
+class Notifications:
+    """What live watchers and those that are behind have in common."""
+
+    _journal: Journal
+    _scheduler: Scheduler
+    _delivery: Delivery
+    _subscriptions: Subscriptions
+    _counters: Counters
+
+    def changes(
+        self,
+        audience: Audience,
+        entries: Iterable[bytes],
+        windows: Collection[bytes],
+        has_position: bool = True,
+    ) -> bytes:
+        """Make a notification ``changes`` from encoded entries and windows.
+
+        :param has_position: whether its receivers then know everything up to the present.
+        """
+        journal = self._journal
+        position = position_of(journal, audience, journal.index) if has_position else b""
+        members = b'"changes":[%b]' % b",".join(entries)
+        if windows:
+            members += b',"windows":[%b]' % b",".join(windows)
+        return audience.notify(b"changes", position, members)
+
+    def write(self, clients: Collection[Session], text: bytes) -> None:
+        """Add a message to the output of sessions. It leaves when the current state is visible."""
+        self._delivery.add_event(clients, text, self._journal.index)
+        self._scheduler.open_turn()
+
+    def refresh(self, topic: WindowTopic) -> None:
+        """Refresh a stale window, and charge its watchers for that in equal parts."""
+        scheduler, clients = self._scheduler, topic.clients
+        began = scheduler.seconds()
+        self._subscriptions.refresh(topic)
+        spent = scheduler.seconds() - began
+        if spent < LEAST_CHARGE * len(clients):
+            scheduler.charge(None, spent)
+            return
+        for client in clients:
+            scheduler.charge(client.account, spent / len(clients))
+
+    def publish(self, database: Database, op: Op) -> None:
+        """Send a published message to the watchers of its key, but not to its sender. It is dropped
+        for those that read slowly."""
+        self.review()
+        message = json.decode(op[VALUE] or b"", type=Published)
+        key, name, text = op[KEY], message.session.encode(), b'"key":%b,"value":%b,"from":%b'
+        sender = json.encode(message.user or message.session)
+        members = text % (encode_key(key), message.value, sender)
+        audiences: dict[Audience, dict[Session, None]] = {}
+        for watchers in watchers_of(database, key):
+            is_named = watchers is database.watchers.get(key)
+            for audience, clients in watchers.items():
+                if isinstance(audience, Audience) and audience.sees(key, is_named):
+                    audiences.setdefault(audience, {}).update(clients)
+        for audience, clients in audiences.items():
+            others = [c for c in clients if not name or c.name != name]
+            ready = [c for c in others if not c.paused and c.unsent <= BEHIND]
+            self._counters.messages_dropped += len(others) - len(ready)
+            self.write(ready, audience.notify(b"message", b"", members))
+
+    # -- rights that depend on keys ----------------------------------------------------------
+
+    def review(self) -> None:
+        """End the watches that depend on a key which has come or gone. This comes before anything
+        is sent, and never within a transaction."""
+        doubted = self._subscriptions.doubted
+        while doubted:
+            guard, _ = doubted.popitem()
+            if not guard.holds():
+                self.end_watches(guard.client)
+
+    def end_watches(self, client: Session) -> None:
+        """End all watches of a session, and tell it that its rights have changed. It then watches
+        again, and learns which pattern is refused."""
+        notice = RightsChanged(self._subscriptions.end_all(client))
+        self.write((client,), client.encoding.notice(notice))

@@ -1,0 +1,275 @@
+"""Positions, and the keys that a client lacks: all of its patterns, or those changed since.
+
+A position reads ``EPOCH-INDEX-CHECK``. The check is a hash of the random origin of the epoch, the
+index, the database and the rights of the session. So a position is not recognised under other
+rights, nor in another log, such as that of a data directory which was put back from a copy. Clients
+are not told the origin, so they cannot make up an earlier position.
+
+Changed keys are found in the log, so a write pays nothing for them. The log is read once for all
+clients, in blocks. A block keeps the sorted names of its keys; a pattern is a binary search in it.
+"""
+
+from __future__ import annotations
+
+import re
+from bisect import bisect_left
+from collections.abc import Collection, Generator, Iterator, Sequence
+from dataclasses import dataclass, field
+from hashlib import blake2s
+from typing import Final, Protocol, TypeAlias
+
+from twisted.logger import Logger
+
+from nuntwist.base.log_entry import (
+    ADMIN_ID,
+    DATABASE,
+    INDEX,
+    KEY,
+    KIND,
+    NO_EPOCH,
+    REMOVE,
+    SET,
+    VALUE,
+    Epoch,
+)
+from nuntwist.base.metrics import Counters
+from nuntwist.commit.journal import Journal
+from nuntwist.database.database import CONNECTIONS_KEY, Database
+from nuntwist.database.ranges import Ranges, union
+from nuntwist.errors import CorruptData
+from nuntwist.sessions.session import Audience
+
+MOST_READ: Final = 100_000
+"""Log entries that a client may have missed; after more it gets the whole state."""
+BLOCK: Final = 512
+"""Log entries of a block."""
+STEP_BYTES: Final = 1 << 20
+"""Bytes of values after which a step stops reading the log."""
+STEP_KEYS: Final = 500
+"""Keys that are compared with a pattern in one step."""
+KEPT_BYTES: Final = 32 << 20
+"""Memory of all blocks; above it the oldest are dropped, and read again when needed."""
+_EACH: Final = 200
+"""Bytes of a key in a block, beside its name."""
+_POSITION: Final = re.compile(r"([0-9]{1,19})-([0-9]{1,19})-[0-9a-f]{1,8}")
+
+Keys: TypeAlias = Iterator[Sequence[bytes]]
+"""Names of keys, in steps of about a millisecond of work."""
+
+
+def position_of(journal: Journal, audience: Audience, index: int) -> bytes:
+    """The position of an applied entry, as a session is told it."""
+    epoch = journal.oplog.epoch_at(index) or journal.epoch
+    check = blake2s(b"%d %d %b" % (epoch.origin, index, audience.scope), digest_size=4)
+    return b"%d-%d-%b" % (epoch.number, index, check.hexdigest().encode())
+
+
+def index_of(position: str) -> int:
+    """The index in a position that this node has made."""
+    return int(position.split("-")[1])
+
+
+class Wanted(Protocol):
+    """The keys that somebody looks for in the log: some exact ones, and those of some prefixes."""
+
+    @property
+    def exact(self) -> Collection[bytes]:
+        """The exact keys."""
+
+    @property
+    def prefixes(self) -> Collection[bytes]:
+        """The prefixes."""
+
+    def choose(self, keys: Sequence[bytes]) -> list[bytes]:
+        """Return the keys to give for some that were found."""
+
+
+class Patterns:
+    """Some keys and patterns, and the rights with which they are read.
+
+    :ivar exact: the keys among them.
+    :ivar prefixes: of the patterns.
+    """
+
+    def __init__(self, patterns: Sequence[bytes], audience: Audience) -> None:
+        self.exact = dict.fromkeys(one for one in patterns if not one.endswith(b"*"))
+        self.prefixes = tuple(one[:-1] for one in patterns if one.endswith(b"*"))
+        self._special = tuple(one for one in self.prefixes if one.startswith(b"$"))
+        self._secure = tuple(one for one in self._special if one.startswith(b"$$"))
+        self._audience = audience
+
+    def choose(self, keys: Sequence[bytes]) -> list[bytes]:
+        """The keys that match and may be read."""
+        exact, prefixes, sees = self.exact, self.prefixes, self._audience.sees
+        return [
+            key
+            for key in keys
+            if (key in exact or (key.startswith(prefixes) and self._reaches(key)))
+            and sees(key, key in exact)
+        ]
+
+    def _reaches(self, key: bytes) -> bool:
+        """A pattern matches a key that begins with ``$`` or ``$$`` only if it begins so, too."""
+        if key[:1] != b"$":
+            return True
+        return key.startswith(self._secure if key[:2] == b"$$" else self._special)
+
+    def ranges(self) -> Ranges:
+        """Return ranges that hold the keys of the prefixes, as far as they may be read."""
+        shown = self._audience.policy.shown_ranges
+        return union(one for prefix in self.prefixes for one in shown(prefix + b"*")[0])
+
+    def all_keys(self, database: Database) -> Keys:
+        """The matching keys of a database. Those that come or go meanwhile may be missing."""
+        named = self.choose([key for key in self.exact if database.value(key) is not None])
+        if self.prefixes:
+            yield from (() for _ in database.order.build())
+            size = max(1, STEP_KEYS // (1 + len(self.prefixes) // 50))
+            for keys in database.order.slices(self.ranges(), size):
+                yield named + self.choose([key for key in keys if key not in self.exact])
+                named = []
+        if named:
+            yield named
+
+
+@dataclass(slots=True)
+class _Block:
+    """The keys that the log entries from ``after + 1`` to ``last`` have changed.
+
+    :ivar epoch: of the last entry; it differs in a log that has replaced this one.
+    :ivar indexes: the last change, by database and key.
+    :ivar names: the keys of ``indexes``, sorted.
+    :ivar size: the bytes of its memory, about.
+    """
+
+    after: int
+    last: int
+    epoch: Epoch | None = None
+    indexes: dict[tuple[int, bytes], int] = field(default_factory=dict)
+    names: list[tuple[int, bytes]] = field(default_factory=list)
+    size: int = 0
+
+    def changed(self, number: int, patterns: Wanted, since: int) -> list[bytes]:
+        names, indexes = self.names, self.indexes
+        found = [key for key in patterns.exact if indexes.get((number, key), 0) > since]
+        for prefix in patterns.prefixes:
+            # No text in UTF-8 has the byte 0xff.
+            begin = bisect_left(names, (number, prefix))
+            for name in names[begin : bisect_left(names, (number, prefix + b"\xff"), begin)]:
+                if indexes[name] > since:
+                    found.append(name[1])
+        return found
+
+
+class History:
+    """The recent changes of a node's databases."""
+
+    _log = Logger()
+
+    def __init__(self, journal: Journal, counters: Counters) -> None:
+        self._counters = counters
+        self._journal = journal
+        self._blocks: dict[int, _Block] = {}
+        self._size = 0
+
+    def is_ahead(self, position: str) -> bool:
+        """Whether a position is later than all that is visible here, by its epoch or its index."""
+        found, journal = _POSITION.fullmatch(position), self._journal
+        epoch = journal.oplog.epoch_at(journal.visible) or NO_EPOCH
+        return found is not None and (int(found[1]), int(found[2])) > (
+            epoch.number,
+            journal.visible,
+        )
+
+    def find(self, audience: Audience, position: str) -> int | None:
+        """The index of a position; None if the client has to get the whole state."""
+        found, journal = _POSITION.fullmatch(position), self._journal
+        index = 0 if found is None else int(found[2])
+        if found is None or not journal.index - MOST_READ <= index <= journal.index:
+            return None
+        is_known = journal.oplog.epoch_at(index) is not None
+        is_same = position_of(journal, audience, index) == position.encode()
+        return index if is_known and is_same else None
+
+    def changes_since(
+        self, database: Database, patterns: Wanted, since: int, until: int
+    ) -> Generator[Sequence[bytes], None, bool]:
+        """Give the matching keys that have changed after an index.
+
+        :param until: the last index that counts; the log must have written it.
+        :return: False if the log does not tell all of them any more.
+        """
+        if database.number == ADMIN_ID:
+            # Its keys also follow from entries that create and drop databases.
+            return False
+        # The number of connections changes without an entry.
+        found, work = {CONNECTIONS_KEY: None}, 0
+        while since < until:
+            block = self._block(since // BLOCK)
+            if block.after > since:
+                return False
+            if block.last > since:
+                keys = block.changed(database.number, patterns, since)
+                found.update(dict.fromkeys(keys))
+                work += len(keys) + len(patterns.exact) + 4 * len(patterns.prefixes)
+                since = block.last
+            else:
+                before = block.last
+                if not self._read(block):
+                    return False
+                is_whole = block.last >= until
+                work += 4 * (block.last - before) if is_whole else STEP_KEYS
+            if work >= STEP_KEYS:
+                work = 0
+                yield ()
+            if len(found) >= STEP_KEYS:
+                yield patterns.choose(list(found))
+                found.clear()
+        yield patterns.choose(list(found))
+        return True
+
+    def _block(self, number: int) -> _Block:
+        oplog, block = self._journal.oplog, self._blocks.get(number)
+        # A block cannot be completed when the entries that follow it were cleaned away.
+        is_stuck = block is not None and block.last < min(oplog.first - 1, (number + 1) * BLOCK)
+        if block is None or is_stuck or block.epoch != oplog.epoch_at(block.last):
+            if block is not None:
+                self._size -= self._blocks.pop(number).size
+            # To free all blocks at once would hold clients up for tens of milliseconds.
+            while self._size > KEPT_BYTES:
+                self._size -= self._blocks.pop(next(iter(self._blocks))).size
+            after = max(number * BLOCK, oplog.first - 1)
+            block = self._blocks[number] = _Block(after, after)
+        return block
+
+    def _read(self, block: _Block) -> bool:
+        """Add the next entries of the log to a block; gives whether there were any."""
+        oplog, before, size, old_size = self._journal.oplog, block.last, 0, block.size
+        end = min((before // BLOCK + 1) * BLOCK, self._journal.index)
+        try:
+            for ops in oplog.read(before):
+                if ops[0][INDEX] != block.last + 1:
+                    break
+                for op in ops[: end - block.last]:
+                    block.last += 1
+                    size += len(op[VALUE] or b"")
+                    block.size += _EACH + len(op[KEY])
+                    if op[KIND] in (SET, REMOVE):
+                        name = op[DATABASE], op[KEY]
+                        if name not in block.indexes:
+                            block.names.append(name)
+                        block.indexes[name] = block.last
+                if block.last >= end or size > STEP_BYTES:
+                    break
+        except (OSError, CorruptData) as error:
+            self._counters.resumes_failed += 1
+            if self._counters.resumes_failed == 1:
+                self._log.error(
+                    "the log cannot be read ({error}): returning pages get their whole state; take"
+                    " a snapshot, and check the disk",
+                    error=error,
+                )
+        self._size += block.size - old_size
+        block.names.sort()
+        block.epoch = oplog.epoch_at(block.last)
+        return block.last > before

@@ -1,0 +1,106 @@
+"""The text of rules: what it means, and how a wrong one is refused."""
+
+from __future__ import annotations
+
+import pytest
+
+from nuntwist.access.rules.parser import parse
+from nuntwist.access.tokens.user_ids import user_id
+from nuntwist.errors import CommandError
+from tests.support.rules import BOARDS, QA
+
+A = '[keys."a/{x}"]\n'
+P = '[auth.providers.p]\nissuer = "https://p/"\n'
+
+
+@pytest.mark.parametrize(
+    ("text", "said"),
+    [
+        ("[keys", "the rules are not TOML: "),
+        ("#" * 70_000, "the rules may have 65536 bytes"),
+        ("[key]", "key: there is no such setting; did you mean keys?"),
+        ("keys = 1", "keys: this must be a table"),
+        ("[auth]\nanonymous = true", '[auth] anonymous: this must be a rate such as "5/minute"'),
+        ('[auth]\nanonymous = "1KiB/hour"', "[auth] anonymous: this must be a rate"),
+        ('[auth]\nupload = "1MB/minute"', '[auth] upload: this must be a rate such as "1MiB/'),
+        (P, "[auth.providers.p] audience: this setting is missing"),
+        (P.replace("https", "http"), "[auth.providers.p] issuer: this must be a URL with https"),
+        (P.replace(".p]", ".anon]"), "[auth.providers.anon]: the name of a provider"),
+        (P + 'audience = "a"\nroles.m = { claim = "c" }', "[auth.providers.p.roles.m] has: this"),
+        ('[keys."a/b{x}"]', """[keys."a/b{x}"]: the segment 'b{x}' is neither"""),
+        ('[keys."a//b"]', """[keys."a//b"]: the segment '' is neither"""),
+        ('[keys."$a"]', '[keys."$a"]: keys that begin with $'),
+        ('[keys."{x}/{x}"]', '[keys."{x}/{x}"]: a variable may stand only once'),
+        ('[keys."a/{me}"]', '[keys."a/{me}"]: {me} stands only in conditions'),
+        (A + '[keys."{y}/b"]', '[keys."{y}/b"]: a key could match both this and "a/{x}"'),
+        (
+            A + 'raed = "anyone"',
+            '[keys."a/{x}"] raed: there is no such setting; did you mean read?',
+        ),
+        (A + "read = true", '[keys."a/{x}"] read: this must be a text'),
+        (A + 'read = "anyone or {x}"', '[keys."a/{x}"] read: "anyone or {x}" is none of'),
+        (A + 'read = "{y}"', '[keys."a/{x}"] read: the template has no variable {y}'),
+        (A + 'read = "exists b/{y}"', '[keys."a/{x}"] read: the template has no variable {y}'),
+        (A + 'read = "exists b*"', """[keys."a/{x}"] read: the segment 'b*'"""),
+        (A + 'update = "owner"', '[keys."a/{x}"] update: the condition owner needs a setting'),
+        (A + 'owner = "o"\nwrite = "owner"', '[keys."a/{x}"] write: owner is a condition only'),
+        (A + 'owner = "o"\ncreated = "o"', '[keys."a/{x}"]: owner, created and counts must'),
+        (A + 'counts.n = "b/*"', '[keys."a/{x}"] counts: "b/*" must end in /*, and have just'),
+        (A + 'counts.n = "b/{x}"', '[keys."a/{x}"] counts: "b/{x}" must end in /*'),
+        (A + 'counts.n = "b/{x}/{me}/*"', '[keys."a/{x}"] counts: "b/{x}/{me}/*" must'),
+        (A + 'order_by = ["a."]', '[keys."a/{x}"] order_by: this must be a list of members'),
+        (A + "max_bytes = 0", '[keys."a/{x}"] max_bytes: this must be a number of bytes'),
+        (
+            A + 'schema.type = "strin"',
+            '[keys."a/{x}"] schema: this is no valid JSON Schema: at /type',
+        ),
+        (A + 'schema.pattern = "(?=a)b"', '[keys."a/{x}"] schema: this is no valid JSON Schema'),
+        (A + 'schema."$ref" = "file:///etc/hosts"', '[keys."a/{x}"] schema: this is no valid JSON'),
+        (A + "schema.const = 2026-01-01", '[keys."a/{x}"] schema: JSON has no dates'),
+    ],
+)
+def test_an_error_names_the_table_and_the_setting(text: str, said: str) -> None:
+    with pytest.raises(CommandError) as caught:
+        parse(text)
+    assert str(caught.value).startswith(said)
+
+
+@pytest.mark.parametrize(
+    ("key", "template"),
+    [
+        ("questions/1", "questions/{id}"),
+        ("questions/" + "x" * 256, "questions/{id}"),
+        ("votes/1/anon:2", "votes/{question}/{user}"),
+        *[(key, None) for key in ("questions/", "questions/1/2", "questions/*", "questions/{a}")],
+        ("questions/" + "x" * 257, None),
+    ],
+)
+def test_the_template_of_a_key(key: str, template: str | None) -> None:
+    rule = parse(QA).of_key(key.encode())
+    assert (rule and rule.template.text) == template
+
+
+def test_no_template_matches_a_key_of_the_server() -> None:
+    rules = parse('[keys."{any}"]')
+    assert (rules.of_key(b"$$token"), rules.reached_by(b"$")[0]) == (None, [])
+    assert parse("").of_key(b"") is None
+
+
+@pytest.mark.parametrize(
+    ("prefix", "reached", "closed"),
+    [("", 3, 0), ("c", 1, 0), ("cards/a/b/", 1, 3), ("cards/a/b", 1, 2), ("cards/a/b/c/", 0, 4)],
+)
+def test_what_a_prefix_reaches(prefix: str, reached: int, closed: int) -> None:
+    assert tuple(map(len, parse(BOARDS).reached_by(prefix.encode()))) == (reached, closed)
+
+
+def test_the_key_that_counts_another() -> None:
+    rules = parse('[keys."p/{a}/{b}"]\ncounts.n = "v/{b}/x/{a}/{b}/*"')
+    assert rules.counting_keys(b"v/2/x/1/2/any/thing") == [b"p/1/2"]
+    for other in (b"v/2/x/1/2", b"v/2/x/1/3/u", b"v/2/y/1/2/u", b"v//x/1//u"):
+        assert rules.counting_keys(other) == []
+
+
+def test_the_id_of_a_user_is_one_segment() -> None:
+    assert user_id(b"p:", "auth0|a/b c%{*}é") == "p:auth0|a%2Fb%20c%25%7B%2A%7Dé".encode()
+    assert [user_id(b"p:", one) for one in ("", "/" * 100, "\ud800")] == [None] * 3

@@ -1,0 +1,261 @@
+"""A node decides as a plain reference does, for random rules, users and operations. And no visitor
+is sent a key, or the value of a key, that it could not get at that moment."""
+
+from __future__ import annotations
+
+import json
+import random
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Any
+
+import pytest
+
+from nuntwist.access.rules.visitor_policy import VisitorPolicy
+from nuntwist.sessions.guards import Guard
+from nuntwist.testing import PageConnection
+from tests.support.rules import Site, token_of
+from tests.support.rules_reference import Reference, Table, User
+
+pytestmark = pytest.mark.many_cases
+
+TEMPLATES = ("a/{x}", "ab/{x}", "b/{x}/{y}", "b/{x}", "m/{x}/{y}", "m/{x}/{y}/z")
+"""The rules have some of these, so the keys of the others match no template."""
+STEPS = 150
+
+
+def random_table(chance: random.Random, template: str) -> Table:
+    terms = ["anyone"] * 5 + ["signed-in", "role m", "{x}", "exists a/{x}", "not exists a/{me}"]
+    terms += ["exists m/{x}/{me}", "exists m/{me}/*", "not exists b/{x}/*", "exists ab/{me}"]
+    terms += ["{y}", "not exists ab/{y}"] * ("{y}" in template)
+    table: Table = {"rate": "1000/second", "order_by": ["n"]}
+    if chance.random() < 0.5:
+        table["owner"] = "by"
+    if chance.random() < 0.5:
+        table["schema"] = {"properties": {"n": {"maximum": 8}}}
+    if template[0] == "a" and chance.random() < 0.5:
+        table["counts"] = {"total": chance.choice(("m/{x}/*", "b/{x}/*"))}
+    for action in ("read", "list", "create", "update", "delete", "publish"):
+        own = terms + ["owner"] * 4 * ("owner" in table and action in ("update", "delete"))
+        sizes = chance.choice(((), (1,), (2,), (1, 1), (1, 2), (1, 1, 2)))
+        if sizes:
+            table[action] = [" and ".join(chance.sample(own, size)) for size in sizes]
+    return table
+
+
+def toml(value: Any) -> str:
+    if not isinstance(value, dict):
+        return json.dumps(value)
+    return "{" + ", ".join(f'"{name}" = {toml(one)}' for name, one in value.items()) + "}"
+
+
+def texts(value: Any) -> Iterator[str]:
+    """Yield all strings of a message."""
+    if isinstance(value, str):
+        yield value
+    elif isinstance(value, dict | list):
+        for one in value.values() if isinstance(value, dict) else value:
+            yield from texts(one)
+
+
+@dataclass
+class Tab:
+    """The connection of a visitor.
+
+    :ivar watched: its keys and patterns; ``queried`` has those of its live queries.
+    :ivar copy: what it was sent.
+    :ivar position: the last one that it was told.
+    """
+
+    user: User
+    page: PageConnection
+    watched: set[str] = field(default_factory=set)
+    queried: set[str] = field(default_factory=set)
+    copy: dict[str, Any] = field(default_factory=dict)
+    position: str = ""
+
+
+class Trial:
+    """One database with random rules, beside its reference. Each value names its key.
+
+    :ivar seen: how often each outcome has occurred.
+    """
+
+    def __init__(self, seed: int) -> None:
+        chance = self.chance = random.Random(seed)
+        rules = {one: random_table(chance, one) for one in chance.sample(TEMPLATES, 4)}
+        auth = 'auth.anonymous = "9/hour"\n' * (chance.random() < 0.7)
+        self.site, self.model = Site(f"{auth}keys = {toml(rules)}"), Reference(rules)
+        self.tabs = [self._login(token) for token in (token_of("ann"), token_of("bob", "m"), "")]
+        names = [tab.user.name or "other" for tab in self.tabs]
+        self.keys = sorted(
+            {one.format(x=x, y=y) for one in TEMPLATES for x in names for y in names}
+        )
+        self.seen = Counter[str]()
+
+    def _login(self, token: str) -> Tab:
+        page = self.site.node.page()
+        answer = page.call("login", database="d", token=token)
+        return Tab(User(answer["user"], tuple(answer["roles"])), page)
+
+    def run(self) -> None:
+        kinds = [self._write] * 6 + [self._get, self._watch, self._watch, self._publish]
+        for _ in range(STEPS):
+            act = self._expire if self.chance.random() < 0.02 else self.chance.choice(kinds)
+            before = set(self.model.values)
+            act(self.chance.choice(self.tabs))
+            for tab in self.tabs:
+                self._check_told(tab, before != set(self.model.values))
+            entries = self.site.back_end.call("get", pattern="*")["entries"]
+            found = {one["key"]: one["value"] for one in entries if one["key"][0] != "$"}
+            assert found == self.model.values, "other values"
+
+    def _key(self) -> str:
+        is_old = self.model.values and self.chance.random() < 0.5
+        return self.chance.choice(sorted(self.model.values) if is_old else self.keys)
+
+    def _pattern(self) -> str:
+        key = self._key()
+        ends = [at + 1 for at, letter in enumerate(key) if letter == "/"]
+        end = self.chance.choice([*ends, *ends, ends[-1] - 1, 1, self.chance.randrange(len(key))])
+        return key if self.chance.random() < 0.25 else key[:end] + "*"
+
+    def _call(self, tab: Tab, is_allowed: bool, method: str, **params: Any) -> Any:
+        answer = tab.page.call(method, **params)
+        self._check_keys(tab, answer)
+        outcome = answer["data"]["kind"] if "code" in answer else "ok"
+        assert outcome == ("ok" if is_allowed else "forbidden"), ("other outcome", params, answer)
+        self.seen[f"{method} {outcome}"] += 1
+        return answer
+
+    def _check_keys(self, tab: Tab, message: Any) -> None:
+        for key in set(texts(message)).intersection(self.keys):
+            assert self.model.may(tab.user, "read", key), ("a leak", tab.user, key, message)
+
+    def _check_told(self, tab: Tab, has_other_keys: bool) -> None:
+        tab.page.messages()
+        told, tab.page.told = tab.page.told, []
+        # The end of its watches only repeats the patterns that the visitor has named.
+        self._check_keys(tab, [one for one in told if one["method"] != "ended"])
+        goes_on = all(self.model.may_watch(tab.user, one) for one in tab.watched | tab.queried)
+        has_ended = any(one["method"] == "ended" for one in told)
+        # A watch also ends if a key that it depends on comes or goes, and another condition holds.
+        assert has_ended != goes_on or (has_ended and has_other_keys), ("other end", tab, told)
+        if has_ended:
+            self.seen["ended"] += 1
+            tab.watched, tab.queried, tab.copy = set(), set(), {}
+            return
+        for message in told:
+            self.seen[message["method"]] += 1
+            tab.position = message["params"].get("position", tab.position)
+            for change in message["params"].get("changes", ()):
+                tab.copy[change["key"]] = change.get("value")
+        for pattern in tab.watched:
+            assert self.model.shown(pattern).items() <= tab.copy.items(), ("other picture", pattern)
+
+    def _random_write(self, key: str) -> Table:
+        chance = self.chance
+        op = chance.choice(("set", "set", "set", "merge", "remove", "remove", "check"))
+        write: Table = {"op": op, "key": key}
+        if op in ("set", "merge"):
+            write["value"] = {"of": key, "n": chance.randrange(10)}
+            if chance.random() < 0.2:
+                write["value"]["by"] = "signed:bob"
+            if op == "set" and chance.random() < 0.15:
+                write["ttl_ms"] = 500
+        if op == "check" or (op == "set" and chance.random() < 0.25):
+            write["if_exists"] = chance.random() < 0.5
+        return write
+
+    def _write(self, tab: Tab) -> None:
+        user = None if self.chance.random() < 0.4 else tab.user
+        keys = dict.fromkeys(self._key() for _ in range(self.chance.choice((1, 1, 1, 2, 3))))
+        writes = [self._random_write(key) for key in keys]
+        expected = self.model.refusals(user, writes)
+        answer = (tab.page if user else self.site.back_end).call("transaction", operations=writes)
+        outcome = answer["data"]["kind"] if "code" in answer else "ok"
+        if user and expected and not all(self.model.may(user, "read", key) for key in keys):
+            # The error may be one that does not depend on the keys which are hidden.
+            expected |= {"forbidden", "invalid"}
+            if len(keys) == 1:
+                expected -= {"conflict", "not_found"}
+                assert answer.get("data", {}).get("action", "write") in ("write", "read"), answer
+            else:
+                expected |= self.model.refusals(None, writes)
+        assert outcome in (expected or {"ok"}), ("other outcome", user, writes, answer)
+        if user:
+            self._check_keys(tab, answer)
+            self.seen[f"write {outcome}"] += 1
+        if not expected:
+            self.model.apply(user, writes)
+
+    def _expire(self, tab: Tab) -> None:
+        self.site.node.clock.advance(0.7)
+        self.model.apply(None, [{"op": "remove", "key": key} for key in self.model.mortal])
+
+    def _get(self, tab: Tab) -> None:
+        pattern = self._pattern()
+        is_allowed, shown = self.model.may_watch(tab.user, pattern), self.model.shown(pattern)
+        if not pattern.endswith("*"):
+            answer = self._call(tab, is_allowed, "get", key=pattern)
+            assert not is_allowed or answer.get("value") == shown.get(pattern)
+            return
+        listed = self._call(tab, is_allowed, "get", pattern=pattern)
+        counted = self._call(tab, is_allowed, "get", pattern=pattern, count=True)
+        if is_allowed:
+            assert {one["key"]: one["value"] for one in listed["entries"]} == shown
+            assert counted["count"] == len(shown)
+
+    def _watch(self, tab: Tab) -> None:
+        pattern, chance = self._pattern(), self.chance
+        is_allowed = self.model.may_watch(tab.user, pattern)
+        if pattern.endswith("/*") and chance.random() < 0.3:
+            query = {"pattern": pattern, "order_by": "n", "limit": 2}
+            self._call(tab, is_allowed, "watch", query=query)
+            tab.queried |= {pattern} if is_allowed else set()
+        elif tab.position and chance.random() < 0.3:
+            # A catch-up sends only what has changed, so its picture is not compared.
+            self._call(tab, is_allowed, "watch", patterns=[pattern], since=tab.position)
+            tab.queried |= {pattern} if is_allowed else set()
+        elif pattern not in tab.queried:
+            self._call(tab, is_allowed, "watch", patterns=[pattern])
+            tab.watched |= {pattern} if is_allowed else set()
+
+    def _publish(self, tab: Tab) -> None:
+        key = self._key()
+        self._call(tab, self.model.may(tab.user, "publish", key), "publish", key=key, value={})
+
+
+def test_the_node_decides_as_the_reference() -> None:
+    seen = Counter[str]()
+    for seed in range(40):
+        trial = Trial(seed)
+        try:
+            trial.run()
+        except AssertionError as error:
+            error.add_note(f"seed {seed}: {trial.model}")
+            raise
+        seen += trial.seen
+    outcomes = [
+        f"{a} {b}" for a in ("get", "watch", "publish", "write") for b in ("ok", "forbidden")
+    ]
+    for one in (*outcomes, "write conflict", "write invalid", "ended", "changes", "message"):
+        assert seen[one] >= 5, (one, seen)
+
+
+@pytest.mark.parametrize(
+    ("place", "name", "fault", "failure"),
+    [
+        (Guard, "note", lambda *_: None, "a leak|other end"),
+        (VisitorPolicy, "shows", lambda *_, **__: True, "a leak"),
+        (VisitorPolicy, "_write_refusal", lambda *_: None, "other outcome|'write', 'read'"),
+        (VisitorPolicy, "exists", lambda *_: False, "other outcome|a leak"),
+    ],
+)
+def test_a_fault_in_the_code_is_found(
+    monkeypatch: pytest.MonkeyPatch, place: type, name: str, fault: object, failure: str
+) -> None:
+    monkeypatch.setattr(place, name, fault)
+    with pytest.raises(AssertionError, match=failure):
+        test_the_node_decides_as_the_reference()

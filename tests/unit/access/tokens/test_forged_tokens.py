@@ -1,0 +1,43 @@
+"""A signed token with a wrong signature is throttled like any other wrong token."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from twisted.logger import capturedLogs, formatEvent
+
+from nuntwist.base.limits import Limits
+from tests.support.deployments import Deployment
+from tests.support.deployments import deployment as deployment
+from tests.support.rules import QA, token_of
+from tests.support.signed_tokens import signed
+
+
+@pytest.mark.parametrize(
+    "login",
+    [{"token": "ey.a.b"}, {"token": signed("x" * 32)}, {"user": "jwt", "token": " x"}],
+    ids=["malformed", "another key", "empty"],
+)
+def test_forged_logins_are_delayed_and_right_ones_are_not(
+    deployment: Deployment, login: dict[str, str]
+) -> None:
+    deployment.set_rules(QA)
+    page = deployment.node.page()
+    with capturedLogs() as events:
+        for _ in range(100):
+            page.send(
+                json.dumps({"id": 1, "method": "login", "params": {"database": "d", **login}})
+            )
+        deployment.wait()
+    most = Limits().failed_logins + 1
+    assert len(page.messages()) == most
+    assert sum("wrong credentials" in formatEvent(event) for event in events) == most
+    assert deployment.node.page().call("login", database="d", token=token_of("ann"))["user"]
+
+
+def test_forged_requests_over_http_are_delayed(deployment: Deployment) -> None:
+    deployment.set_rules(QA)
+    answers = [deployment.http("GET", "keys/questions/1", "ey.a.b") for _ in range(20)]
+    assert (b" 401 " in answers[0], answers[-1]) == (True, b"")
+    assert b" 200 " in deployment.http("GET", "keys?pattern=questions/*", token_of("ann"))

@@ -1,0 +1,92 @@
+"""Checks of tokens are shared fairly between addresses."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from twisted.internet.defer import Deferred
+
+from nuntwist.access.tokens.secrets import PER_ADDRESS, TOTAL, HashQueue
+from nuntwist.errors import CommandError
+
+
+class Threads:
+    """Threads that end a check when told.
+
+    :ivar begun: the names of checks, in the order in which they began.
+    """
+
+    def __init__(self, count: int = 2) -> None:
+        self.queue = HashQueue(count)
+        self.begun: list[str] = []
+        self.at_work: list[Deferred[Any]] = []
+        self.results: dict[str, Any] = {}
+
+    def add(self, name: str, address: str, failures: float = 0.0) -> None:
+        def work() -> Deferred[Any]:
+            self.begun.append(name)
+            self.at_work.append(Deferred())
+            return self.at_work[-1]
+
+        done = self.queue.add(address, failures, work)
+        done.addBoth(lambda result: self.results.__setitem__(name, result))
+
+    def end(self, count: int = 1) -> None:
+        for _ in range(count):
+            self.at_work.pop(0).callback(True)
+
+    def refused(self) -> list[str]:
+        found = [name for name, result in self.results.items() if result is not True]
+        for name in found:
+            assert self.results[name].check(CommandError)
+        return found
+
+
+def test_as_many_run_at_once_as_there_are_threads() -> None:
+    threads = Threads(2)
+    for name in "abcd":
+        threads.add(name, name)
+    assert len(threads.begun) == 2
+    threads.end()
+    assert len(threads.begun) == 3
+    threads.at_work.pop(0).errback(MemoryError())
+    threads.end(2)
+    assert sorted(threads.begun) == ["a", "b", "c", "d"]
+    assert [result is True for result in threads.results.values()].count(False) == 1
+
+
+def test_a_first_login_waits_for_a_few_checks_whatever_others_send() -> None:
+    """150 addresses with nine wrong tokens each, one after the other and all at once."""
+    threads = Threads()
+    for number in range(9):
+        for address in range(100):
+            threads.add(f"{address}/{number}", f"{address}", 0.0)
+    threads.end(50)
+    for number in range(3):
+        before = len(threads.begun)
+        threads.add("right", f"new {number}")
+        threads.end(4)
+        assert "right" in threads.begun[before:]
+
+
+def test_an_address_may_have_some_waiting() -> None:
+    threads = Threads(1)
+    for number in range(PER_ADDRESS + 3):
+        threads.add(f"{number}", "a")
+    assert threads.refused() == [str(PER_ADDRESS + 1), str(PER_ADDRESS + 2)]
+    threads.add("other", "b")
+    threads.end(PER_ADDRESS + 2)
+    assert threads.results["other"] is True
+    threads.add("again", "a")
+    threads.end()
+    assert threads.results["again"] is True
+
+
+def test_where_too_many_wait_the_one_with_most_failures_is_refused() -> None:
+    threads = Threads(1)
+    for number in range(TOTAL + 1):
+        threads.add(f"{number}", f"{number}", float(number == 7))
+    threads.add("first login", "new")
+    assert threads.refused() == ["7"]
+    threads.add("guess", "guesses", 5.0)
+    assert threads.refused() == ["7", "guess"]

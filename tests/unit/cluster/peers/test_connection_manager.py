@@ -1,0 +1,467 @@
+"""Handshake to other nodes: when it is tried again, when it is not, and what the log tells."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+from twisted.internet.defer import Deferred
+from twisted.internet.error import ConnectionDone, ConnectionRefusedError, TimeoutError
+from twisted.logger import LogEvent, globalLogPublisher
+from twisted.python.failure import Failure
+
+from nuntwist.cluster.peers.connection import CLOSING_SECONDS, PeerProtocol
+from nuntwist.cluster.peers.connection_manager import (
+    CHECK_SECONDS,
+    FIRST_DELAY,
+    LASTING_SECONDS,
+    LONGEST_DELAY,
+    LONGEST_REFUSED,
+    MOST_REASONS,
+    PeerConnections,
+)
+from nuntwist.cluster.peers.handshake import ITSELF, Handshake, Peer
+from nuntwist.testing import HeapClock, MemoryTransport
+
+KEY = b"k" * 32
+BEAT, SILENCE = 0.1, 0.5
+LATER = CHECK_SECONDS + 0.01
+"""When something is due, it is done at the next check."""
+
+
+class There:
+    """What is at one address; an endpoint.
+
+    :ivar attempts: when it was connected to.
+    :ivar open: what stands.
+    """
+
+    def __init__(self, world: World, node: int) -> None:
+        self.world, self.node, self.key = world, node, KEY
+        self.attempts: list[float] = []
+        self.reason: Exception | None = None
+        self.answers, self.closes_at_once, self.says = True, False, b""
+        self.is_slow = False
+        self.open: list[tuple[Any, MemoryTransport]] = []
+        self.pending: list[Deferred[Any]] = []
+        self.factories: list[Any] = []
+        self.told: list[bytes] = []
+
+    def connect(self, factory: Any) -> Deferred[Any]:
+        self.attempts.append(self.world.clock.seconds())
+        made: Deferred[Any] = Deferred()
+        if self.reason is not None:
+            made.errback(Failure(self.reason))
+            return made
+        self.pending.append(made)
+        self.factories.append(factory)
+        if self.answers:
+            self.answer()
+        return made
+
+    def answer(self) -> None:
+        """Answer the last attempt."""
+        made, factory = self.pending.pop(), self.factories.pop()
+        protocol, transport = factory.buildProtocol(None), MemoryTransport()
+        end = protocol, transport
+        self.open.append(end)
+        transport.lose = lambda: self.world.clock.callLater(0, self.lose, end)
+        protocol.makeConnection(transport)
+        made.callback(protocol)
+        if not self.is_slow:
+            self.shake(*end)
+
+    def shake(self, protocol: Any, transport: MemoryTransport) -> None:
+        """The handshake of a node that is there."""
+        if self.says:
+            protocol.dataReceived(b"ok \n" + self.says)
+            return
+        other = Handshake(Peer(self.node, f"there:{self.node}"), self.key, random.Random(5), False)
+        while data := transport.value():
+            transport.clear()
+            for line in data.splitlines():
+                self.told.append(line)
+                protocol.dataReceived(other.receive(line))
+        if self.closes_at_once:
+            transport.lose()
+
+    def lose(self, end: tuple[Any, MemoryTransport]) -> None:
+        if end in self.open:
+            self.open.remove(end)
+            end[0].connectionLost(Failure(ConnectionDone()))
+
+    def lose_all(self) -> None:
+        for end in tuple(self.open):
+            self.lose(end)
+
+
+class Links:
+    """Those of a member."""
+
+    def __init__(self, world: World) -> None:
+        self.world = world
+
+    def __contains__(self, node: object) -> bool:
+        return node in self.world.links | self.world.theirs
+
+    def at(self, address: str) -> int | None:
+        return self.world.at.get(address)
+
+
+class World:
+    """The connections of a node, and what it connects to.
+
+    :ivar links: the nodes that are linked by connections of the peering.
+    :ivar theirs: those linked by connections that they have made.
+    """
+
+    def __init__(self) -> None:
+        self.clock = HeapClock()
+        self.links: set[int] = set()
+        self.theirs: set[int] = set()
+        self.at: dict[str, int] = {}
+        self.there: dict[str, There] = {}
+        self.peering = PeerConnections(
+            *(Peer(1, "here:1"), KEY, self, Links(self), self.endpoint_for),
+            *(self.clock, random.Random(3), BEAT, SILENCE),
+        )
+
+    def endpoint_for(self, address: str) -> Any:
+        if address == "-":
+            raise ValueError("that is no address")
+        return self.there.setdefault(address, There(self, len(self.there) + 2))
+
+    def linked(self, link: PeerProtocol) -> None:
+        assert link.peer is not None
+        self.links.add(link.peer.node)
+
+    def received(self, link: PeerProtocol, message: object) -> None:
+        pass
+
+    def unlinked(self, link: PeerProtocol) -> None:
+        self.links.clear()
+
+    def run(self, seconds: float, talk: bool = True) -> None:
+        """Let time go by; who is there talks, so that nothing is silent."""
+        for _ in range(round(seconds / 0.01)):
+            self.clock.advance(0.01)
+            for there in self.there.values():
+                for protocol, _ in there.open if talk else ():
+                    protocol.heard = self.clock.seconds()
+
+    def to(self, address: str, **how: Any) -> There:
+        """Say what is at an address, and connect to it."""
+        there = self.endpoint_for(address)
+        for name, value in how.items():
+            setattr(there, name, value)
+        self.peering.set_addresses([address])
+        return there
+
+
+@pytest.fixture
+def world() -> World:
+    return World()
+
+
+@pytest.fixture
+def events() -> Iterator[list[LogEvent]]:
+    events: list[LogEvent] = []
+    observer = events.append
+    globalLogPublisher.addObserver(observer)
+    yield events
+    globalLogPublisher.removeObserver(observer)
+
+
+def told(events: list[LogEvent]) -> list[str]:
+    """What our own code has logged, but for how it went on."""
+    return [
+        f"{event['why']}{event.get('remedy', '')}"
+        for event in events
+        if event["log_level"].name != "info"
+    ]
+
+
+def said(events: list[LogEvent], words: str) -> int:
+    """How often a line with these words was logged."""
+    return sum(words in str(event.get("log_format")) for event in events)
+
+
+def gaps(there: There) -> list[float]:
+    """Between attempts."""
+    return [
+        later - earlier for earlier, later in zip(there.attempts, there.attempts[1:], strict=False)
+    ]
+
+
+def test_it_waits_longer_and_longer_and_never_too_long(
+    world: World, events: list[LogEvent]
+) -> None:
+    there = world.to("a:1", reason=ConnectionRefusedError())
+    world.run(60.0)
+    between = gaps(there)
+    assert FIRST_DELAY / 2 <= between[0] <= FIRST_DELAY + LATER
+    assert LONGEST_DELAY / 2 <= min(between[10:]) < max(between[10:]) <= LONGEST_DELAY + LATER
+    assert len({round(gap, 1) for gap in between[10:]}) > 5
+    assert len(told(events)) == 1
+    assert told(events)[0].endswith("check that the node runs and listens there")
+    there.reason = None
+    world.run(LONGEST_DELAY + LATER)
+    assert world.links == {2}
+    assert said(events, "is reached again") == 1
+
+
+def test_an_attempt_that_nobody_answered_has_waited_already(world: World) -> None:
+    """Behind a firewall that drops everything; so that its end is noticed soon."""
+    there = world.to("a:1", answers=False)
+    for _ in range(20):
+        world.run(2.0)
+        there.factories.clear()
+        there.pending.pop().errback(Failure(TimeoutError()))
+        attempts = len(there.attempts)
+        world.run(FIRST_DELAY + LATER)
+        assert len(there.attempts) == attempts + 1
+    assert min(gaps(there)) >= 2.0 + FIRST_DELAY / 2
+    world.run(2.0)
+    there.answers = True
+    there.pending.pop().errback(Failure(TimeoutError()))
+    world.run(FIRST_DELAY + LATER)
+    assert world.links == {2}
+
+
+def test_each_reason_is_told_once_and_not_too_many(world: World, events: list[LogEvent]) -> None:
+    there = world.to("a:1", reason=ConnectionRefusedError())
+    world.run(5.0)
+    there.reason = TimeoutError()
+    world.run(5.0)
+    there.reason = ConnectionRefusedError()
+    world.run(5.0)
+    assert len(told(events)) == 2
+    for number in range(50):
+        there.reason = OSError(f"reason {number}")
+        world.run(2.0)
+    assert len(told(events)) == MOST_REASONS
+    there.reason = None
+    world.run(2.0)
+    there.reason = TimeoutError()
+    there.lose_all()
+    world.run(5.0)
+    assert len(told(events)) == MOST_REASONS + 1
+
+
+def test_a_link_that_had_lasted_is_made_again_at_once(world: World) -> None:
+    there = world.to("a:1")
+    world.run(LASTING_SECONDS + 0.1)
+    there.lose_all()
+    world.run(LATER)
+    assert len(there.attempts) == 2
+
+
+def test_silence_ends_a_link_and_begins_the_next(world: World, events: list[LogEvent]) -> None:
+    there = world.to("a:1")
+    world.run(2.0)
+    there.answers = False
+    world.run(SILENCE + BEAT, talk=False)
+    world.run(LATER)
+    assert len(there.attempts) == 2
+    assert ["silent" in line for line in told(events)] == [True]
+
+
+def test_links_that_do_not_last_are_not_made_all_the_time(world: World) -> None:
+    there = world.to("a:1", closes_at_once=True)
+    world.run(60.0)
+    assert len(there.attempts) < 60
+    assert min(gaps(there)[10:]) >= LONGEST_DELAY / 2
+
+
+def test_it_rests_while_the_other_has_made_the_link(world: World, events: list[LogEvent]) -> None:
+    # The member closes ours, as theirs stays.
+    there = world.to("a:1", closes_at_once=True)
+    world.theirs.add(2)
+    world.run(0.5)
+    there.closes_at_once = False
+    assert len(there.attempts) == 1
+    world.run(60.0)
+    assert len(there.attempts) == 1
+    world.theirs.clear()
+    world.run(LATER)
+    assert len(there.attempts) == 2
+    assert world.links == {2}
+    assert told(events) == []
+
+
+def test_who_is_linked_and_says_that_it_is_there_is_not_connected_to(world: World) -> None:
+    world.at["a:1"] = 9
+    world.theirs.add(9)
+    there = world.to("a:1")
+    world.run(30.0)
+    assert there.attempts == []
+    world.at.clear()
+    world.theirs.clear()
+    world.run(LATER)
+    assert len(there.attempts) == 1
+
+
+def test_a_node_that_is_linked_by_itself_is_reached_again(
+    world: World, events: list[LogEvent]
+) -> None:
+    there = world.to("a:1")
+    world.run(2.0)
+    there.reason = ConnectionRefusedError()
+    there.lose_all()
+    world.run(5.0)
+    world.theirs.add(2)
+    world.run(5.0)
+    assert said(events, "is reached again") == 1
+    world.theirs.clear()
+    world.run(5.0)
+    assert len(told(events)) == 2
+
+
+def test_another_node_at_the_same_address_is_found(world: World) -> None:
+    there = world.to("a:1")
+    world.run(2.0)
+    there.node = 50
+    there.lose_all()
+    world.run(LATER)
+    assert world.links == {50}
+
+
+def test_its_own_address_is_left_alone(world: World, events: list[LogEvent]) -> None:
+    there = world.to("a:1", says=b"refused %b\n" % ITSELF.encode())
+    world.run(120.0)
+    assert min(gaps(there)[15:]) >= LONGEST_REFUSED / 2
+    assert told(events) == []
+    assert said(events, "own address") == 1
+    assert world.peering.is_listed("a:1")
+
+
+@pytest.mark.parametrize(
+    ("says", "remedy"),
+    [
+        (b"refused the two nodes do not have the same secret\n", "NUN_CLUSTER_SECRET"),
+        (b"refused version 2 is spoken here, not 1\n", "versions"),
+        (b"error unknown command: peer \n", "a node in a replica set"),
+        (b"HTTP/1.1 400 Bad Request\r\n", "a node in a replica set"),
+    ],
+)
+def test_a_refusal_is_told_with_what_helps(
+    world: World, events: list[LogEvent], says: bytes, remedy: str
+) -> None:
+    there = world.to("a:1", says=says)
+    world.run(120.0)
+    assert len(told(events)) == 1
+    assert remedy in told(events)[0]
+    assert LONGEST_REFUSED / 2 <= min(gaps(there)[15:]) <= LONGEST_REFUSED + LATER
+    # When it is mended, and then just down, it is tried as often as any other.
+    there.says = b""
+    world.run(LONGEST_REFUSED + LATER)
+    assert world.links == {2}
+    there.reason = ConnectionRefusedError()
+    there.lose_all()
+    world.run(60.0)
+    assert max(gaps(there)[-10:]) <= LONGEST_DELAY + LATER
+
+
+def test_an_address_that_is_none_harms_no_other(world: World, events: list[LogEvent]) -> None:
+    for _ in range(3):
+        world.peering.set_addresses(["-", "a:1"])
+        world.run(1.0)
+    assert world.links == {2}
+    assert told(events) == ["that is no address"]
+    assert len(world.there["a:1"].attempts) == 1
+
+
+def test_addresses_that_are_not_wanted_any_more_are_left(world: World) -> None:
+    first, second = world.to("a:1"), world.endpoint_for("b:1")
+    world.run(2.0)
+    world.peering.set_addresses(["b:1"])
+    world.run(10.0)
+    assert (len(first.attempts), first.open) == (1, [])
+    assert len(second.open) == 1
+
+
+@pytest.mark.parametrize(
+    "how",
+    [
+        {},
+        {"answers": False},
+        {"reason": ConnectionRefusedError()},
+        {"says": b"peer 1 "},
+        {"closes_at_once": True},
+    ],
+    ids=["linked", "connecting", "waiting", "shaking hands", "resting"],
+)
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_stopping_leaves_nothing(
+    world: World, events: list[LogEvent], how: dict[str, Any], is_removed: bool
+) -> None:
+    there = world.to("a:1", **how)
+    world.run(0.02)
+    if "closes_at_once" in how:
+        world.theirs.add(2)
+        world.run(2.0)
+    before = len(told(events))
+    if is_removed:
+        world.peering.set_addresses([])
+    done: list[None] = []
+    world.peering.stop().addCallback(done.append)
+    assert done == [] or not there.open
+    world.run(0.01)
+    assert done == [None]
+    assert there.open == []
+    assert world.clock.getDelayedCalls() == []
+    assert len(told(events)) == before
+    world.peering.set_addresses(["a:1"])
+    world.run(5.0)
+    assert world.clock.getDelayedCalls() == []
+
+
+def test_stopping_does_not_wait_for_who_does_not_close(world: World) -> None:
+    there = world.to("a:1")
+    world.run(2.0)
+    ((_, transport),) = there.open
+    lose, transport.lose = transport.lose, lambda: None
+    done: list[None] = []
+    world.peering.stop().addCallback(done.append)
+    assert (transport.disconnecting, transport.aborted) == (True, False)
+    world.run(CLOSING_SECONDS - 0.1)
+    assert not transport.aborted
+    transport.lose = lose
+    world.run(0.2)
+    assert transport.aborted
+    assert done == [None]
+    assert world.clock.getDelayedCalls() == []
+
+
+def test_an_attempt_that_comes_too_late_ends_before_it_is_a_link(
+    world: World, events: list[LogEvent]
+) -> None:
+    there = world.to("a:1")
+    world.run(2.0)
+    there.answers, there.is_slow = False, True
+    there.lose_all()
+    world.run(0.5)
+    # Meanwhile the other has made a link.
+    world.theirs.add(2)
+    there.answer()
+    world.run(0.02)
+    assert there.open == []
+    assert world.links == set()
+    world.run(20.0)
+    assert len(there.attempts) == 2
+    assert told(events) == []
+
+
+def test_who_is_linked_is_not_told_to_be_out_of_reach(world: World, events: list[LogEvent]) -> None:
+    there = world.to("a:1")
+    world.run(2.0)
+    there.answers = False
+    there.lose_all()
+    world.run(0.5)
+    world.theirs.add(2)
+    there.pending.pop().errback(Failure(TimeoutError()))
+    world.run(5.0)
+    assert told(events) == []
+    assert len(there.attempts) == 2

@@ -1,0 +1,70 @@
+"""Which of two connections between two nodes stays, and whose a connection is."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from nuntwist.cluster.peers.handshake import Peer
+from nuntwist.cluster.peers.table import COPY_SECONDS, LinkTable
+
+
+class OneLink:
+    def __init__(self, made_here: bool, node: int = 2, run: int = 1, address: str = "b:1") -> None:
+        self.connecting, self.peer = made_here, Peer(node, address, run)
+
+
+def table(me: int = 1) -> Any:
+    return LinkTable(me, lambda: 0.0)
+
+
+@pytest.mark.parametrize(
+    ("me", "other", "before", "new", "stays"),
+    [
+        # What the node with the lower id has made stays.
+        (1, 2, True, False, True),
+        (1, 2, False, True, False),
+        (2, 1, True, False, False),
+        (2, 1, False, True, True),
+        # Of two that the same one has made the later one stays.
+        (1, 2, True, True, False),
+        (2, 1, False, False, False),
+    ],
+)
+def test_of_two_connections_both_ends_close_the_same_one(
+    me: int, other: int, before: bool, new: bool, stays: bool
+) -> None:
+    links = table(me)
+    assert not links.stays(other, OneLink(before))
+    links[other] = OneLink(before)
+    assert links.stays(other, OneLink(new)) is stays
+    # The other end has the same two, made from there.
+    there = table(other)
+    there[me] = OneLink(not before)
+    assert there.stays(me, OneLink(not new)) is stays
+
+
+def test_of_two_processes_the_first_one_stays() -> None:
+    now = [0.0]
+    links: Any = LinkTable(1, lambda: now[0])
+    links[2] = OneLink(True, run=5)
+    told: list[object] = []
+    links._log = type("Log", (), {"error": lambda self, line, **fields: told.append(fields)})()
+    assert not links.stays(2, OneLink(True, run=4))
+    assert links.stays(2, OneLink(True, run=6, address="c:1"))
+    # It may have been restarted, and its connection be as good as closed.
+    assert told == []
+    now[0] = COPY_SECONDS
+    for _ in range(2):
+        assert links.stays(2, OneLink(True, run=6, address="c:1"))
+    assert told == [{"node": 2, "first": "b:1", "second": "c:1"}]
+
+
+def test_it_is_known_whose_a_connection_is() -> None:
+    links = table()
+    first, second = OneLink(True), OneLink(True)
+    links[2] = first
+    assert (links.node_of(first), links.at("b:1"), links.at("c:1")) == (2, 2, None)
+    links[2] = second
+    assert (links.node_of(first), links.node_of(second)) == (None, 2)

@@ -1,0 +1,59 @@
+"""The order of the fair queue, and the decay of used time."""
+
+from __future__ import annotations
+
+import pytest
+
+from nuntwist.commit.fair_queue import FairQueue
+from nuntwist.sessions.accounts import HALF_LIFE, Account, Accounts, Usage
+
+
+def used(accounts: Accounts, address: str, user: str, seconds: float) -> Account:
+    account = accounts.of(address, user)
+    account.add(seconds, 0.0)
+    account.address.add(seconds, 0.0)
+    return account
+
+
+def drain(queue: FairQueue, paused: Account | None = None) -> list[object]:
+    results = []
+    while taken := queue.take(lambda account: account is paused):
+        results.append(taken[1]())
+    return results
+
+
+def test_used_time_counts_half_after_a_half_life() -> None:
+    early, late = Usage(), Usage()
+    early.add(1.5, 0.0)
+    early.add(0.5, 0.0)
+    late.add(1.0, HALF_LIFE)
+    assert early.level == pytest.approx(late.level)
+
+
+def test_the_address_decides_first_and_then_the_user() -> None:
+    accounts, queue = Accounts(), FairQueue()
+    spent = {"a/much": 3.0, "a/little": 0.1, "b/some": 1.0, "b/less": 0.5, "c/most": 3.5}
+    for name, seconds in spent.items():
+        queue.add(used(accounts, name[0], name, seconds), lambda name=name: name, 0.0)
+    assert drain(queue) == ["b/less", "b/some", "a/little", "a/much", "c/most"]
+    assert queue.size == 0
+
+
+def test_time_that_is_charged_while_a_task_waits_counts() -> None:
+    accounts, queue = Accounts(), FairQueue()
+    queue.add(used(accounts, "a", "x", 1.0), lambda: "a", 0.0)
+    queue.add(used(accounts, "b", "x", 2.0), lambda: "b", 0.0)
+    used(accounts, "a", "x", 5.0)
+    assert drain(queue) == ["b", "a"]
+
+
+def test_a_paused_account_keeps_its_tasks_in_order_and_lets_others_pass() -> None:
+    accounts, queue = Accounts(), FairQueue()
+    paused, other = used(accounts, "a", "x", 1.0), used(accounts, "a", "y", 2.0)
+    queue.add(paused, lambda: 1, 0.0)
+    queue.add(other, lambda: "other", 0.0)
+    assert drain(queue, paused) == ["other"]
+    queue.add(paused, lambda: 2, 0.0)
+    assert drain(queue) == []
+    queue.unpause()
+    assert drain(queue) == [1, 2]

@@ -1,0 +1,202 @@
+"""How the time of a node is shared between its clients."""
+
+from __future__ import annotations
+
+from statistics import median
+from typing import Any
+
+import pytest
+from twisted.internet.error import ConnectionDone
+from twisted.logger import capturedLogs, formatEvent
+from twisted.python.failure import Failure
+
+from nuntwist.base.limits import Limits
+from nuntwist.commit.scheduler import CALM_SECONDS
+from nuntwist.database.queries.query import Selection
+from nuntwist.pipeline.dispatch import Dispatcher
+from nuntwist.testing import UPGRADE, Connection, MemoryNode
+from tests.support.busy_node import MS, BusyClock, Caller, page_at, run, send, visitor_at
+from tests.support.rules import Site
+
+RULES = '[keys."{key}"]\nlist = "anyone"'
+COSTS = {b"cheap": 0.05 * MS, b"dear": 20 * MS, b"some": 0.5 * MS}
+HEALTH = b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n"
+
+
+class Busy:
+    """A node on which reading a key takes the time that ``COSTS`` names, also if it is refused."""
+
+    def __init__(self, patch: pytest.MonkeyPatch) -> None:
+        self.clock = BusyClock()
+        self.site = Site(RULES, MemoryNode(clock=self.clock))
+        self.node = self.site.node
+        self.clock.advance(10.0)
+        self.clock.charge(patch, Dispatcher, "outcome", self._cost)
+
+    @staticmethod
+    def _cost(dispatcher: Any, client: Any, call: Any) -> float:
+        return COSTS.get(call.arguments[0], 0.0) if call.operation == "get" else 0.0
+
+    def reader(self, address: str, name: str, key: str, think: float = 0.0) -> Caller:
+        return Caller(visitor_at(self.node, address, name), think, "get", key=key)
+
+
+@pytest.fixture
+def busy(monkeypatch: pytest.MonkeyPatch) -> Busy:
+    return Busy(monkeypatch)
+
+
+def share(callers: list[Caller], key: bytes, seconds: float) -> float:
+    return sum(len(one.waits) for one in callers) * COSTS[key] / seconds
+
+
+@pytest.mark.parametrize("think", [0.2 * MS, 13 * MS])
+@pytest.mark.parametrize("address", ["10.0.1.1", "10.0.1.{n}", "10.0.0.1"])
+def test_a_reader_does_not_wait_for_attackers(busy: Busy, address: str, think: float) -> None:
+    attackers = [busy.reader(address.format(n=n), f"eve{n}", "dear") for n in range(16)]
+    honest = busy.reader("10.0.0.1", "ann", "cheap", think)
+    run(busy.clock, 4.0, [*attackers, honest])
+    assert median(honest.waits) < 10 * MS
+    assert all(one.waits for one in attackers)
+
+
+@pytest.mark.parametrize("key", ["dear", "some"])
+@pytest.mark.parametrize("is_logged_in", [True, False])
+def test_heavy_callers_get_at_most_half_while_the_back_end_is_active(
+    busy: Busy, is_logged_in: bool, key: str
+) -> None:
+    pages = [
+        visitor_at(busy.node, f"10.0.1.{n}", "eve") if is_logged_in else page_at(busy.node, "::1")
+        for n in range(8)
+    ]
+    callers = [Caller(page, 0.0, "get", key=key) for page in pages]
+    back_end = Caller(busy.site.back_end, 0.3, "get", key="cheap")
+    run(busy.clock, 1.0, [*callers, back_end])
+    for one in callers:
+        one.waits.clear()
+    run(busy.clock, 2.0, [*callers, back_end])
+    assert 0.3 < share(callers, key.encode(), 2.0) <= 0.5
+    assert busy.node.node.counters.heavy_pauses > 0
+
+
+def test_on_an_idle_node_nobody_is_slowed(busy: Busy) -> None:
+    alone = busy.reader("10.0.1.1", "eve", "dear")
+    run(busy.clock, 2.0, [alone])
+    assert share([alone], b"dear", 2.0) > 0.95
+    assert busy.node.node.counters.heavy_pauses == 0
+
+
+def test_many_users_of_one_address_get_no_more_than_one_user_of_another(busy: Busy) -> None:
+    many = [busy.reader("10.0.1.1", f"eve{n}", "dear") for n in range(10)]
+    one = busy.reader("10.0.2.1", "ann", "dear")
+    run(busy.clock, 6.0, [*many, one])
+    assert len(one.waits) > 0.7 * sum(len(caller.waits) for caller in many)
+
+
+def test_connecting_again_forgives_nothing(busy: Busy) -> None:
+    eve = busy.reader("10.0.1.1", "eve", "dear")
+    run(busy.clock, 1.0, [eve])
+    eve.page.close()
+    scheduler = busy.node.node.pipeline.scheduler
+    assert scheduler.is_heavy(visitor_at(busy.node, "10.0.1.1", "eve").protocol.client.account)
+    assert not scheduler.is_heavy(visitor_at(busy.node, "10.0.1.1", "ann").protocol.client.account)
+
+
+@pytest.mark.parametrize("path", [b"keys/dear", b"keys/dear?token=t"])
+def test_a_request_over_http_is_charged_unless_it_has_the_token(busy: Busy, path: bytes) -> None:
+    for _ in range(3):
+        assert busy.node.request(b"GET", b"", b"/v1/db/d/" + path)[0].startswith(b"HTTP/1.1 404")
+    scheduler, number = busy.node.node.pipeline.scheduler, busy.site.admin.protocol.client.database
+    visitors = scheduler.accounts.of("192.168.1.1", (number.number, None))
+    assert scheduler.is_heavy(visitors) == (b"token" not in path)
+    assert not scheduler.is_heavy(scheduler.accounts.of("192.168.1.1"))
+
+
+def test_an_overloaded_node_says_so_and_serves_its_back_end_and_its_health_check(
+    busy: Busy,
+) -> None:
+    node, clock = busy.node, busy.clock
+    crowd = [visitor_at(node, "192.168.1.1", f"user{n}") for n in range(100)]
+    newcomers = [page_at(node, "192.168.1.1") for _ in range(100)]
+    probe, back_end = Connection(node, node.site), Caller(busy.site.back_end, 9, "get", key="cheap")
+    with capturedLogs() as events:
+        for page in crowd + newcomers:
+            send(page, "get", key="dear")
+        probe.protocol.dataReceived(HEALTH)
+        run(clock, 0.15, [back_end])
+        assert probe.taken().endswith(b"ok\n")
+        assert back_end.waits
+        clock.advance(10.0)
+    assert all(page.messages() for page in crowd + newcomers)
+    assert sum("is overloaded" in formatEvent(event) for event in events) == 1
+    assert b"\nnuntwist_overloaded 1.0" in node.monitoring.text()
+    clock.advance(CALM_SECONDS)
+    assert b"\nnuntwist_overloaded 0.0" in node.monitoring.text()
+
+
+@pytest.mark.parametrize("port", ["frames", "site"])
+def test_a_busy_node_lets_pages_in_slowly_and_spends_nothing_on_those_that_gave_up(
+    busy: Busy, port: str
+) -> None:
+    node = busy.node
+    crowd = [visitor_at(node, "10.0.1.1", f"user{n}") for n in range(100)]
+    returning = [Connection(node, getattr(node, port)) for _ in range(200)]
+    for page in crowd:
+        send(page, "get", key="dear")
+    for one in returning:
+        one.protocol.dataReceived(UPGRADE % b"/v1/ws")
+    while not all(page.transport.value() for page in crowd[:50]):
+        busy.clock.step(busy.clock.now + MS)
+    assert 20 < sum(bool(one.transport.value()) for one in returning) < 60
+    returning[-1].protocol.connectionLost(Failure(ConnectionDone()))
+    busy.clock.advance(5.0)
+    assert [one.taken()[:12] for one in returning] == [b"HTTP/1.1 101"] * 199 + [b""]
+
+
+def test_calls_that_have_waited_for_one_order_run_one_by_one_and_are_charged(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    clock = BusyClock()
+    site = Site(RULES, MemoryNode(clock=clock, limits=Limits(keys_at_once=0)))
+    clock.charge(monkeypatch, Selection, "names", lambda *_: 10 * MS)
+    pages = [visitor_at(site.node, "10.0.1.1", "eve") for _ in range(20)]
+    for page in pages:
+        send(page, "get", pattern="*")
+    longest = 0.0
+    while not all(page.transport.value() for page in pages):
+        began = clock.now
+        clock.step(began + MS)
+        longest = max(longest, clock.now - began)
+    assert longest < 15 * MS
+    assert site.node.node.pipeline.scheduler.is_heavy(pages[0].protocol.client.account)
+
+
+def test_a_visitor_has_fewer_watches_than_a_client_with_a_token() -> None:
+    site = Site(RULES, MemoryNode(limits=Limits(visitor_watches=2)))
+    assert "position" in site.back_end.call("watch", patterns=["a", "b", "c"])
+    assert "limit is 2" in site.visitor("eve").call("watch", patterns=["a", "b", "c"])["message"]
+
+
+@pytest.mark.parametrize(("waiting", "value"), [(0, None), (2_000, "Ann")])
+def test_an_ephemeral_key_stays_while_its_page_may_be_waiting_to_be_let_in(
+    busy: Busy, waiting: int, value: str | None
+) -> None:
+    node, page = busy.node, busy.node.page("d", "t", session="ann")
+    page.call("set", key="here", value="Ann", ephemeral=True)
+    scheduler = node.node.pipeline.scheduler
+    for _ in range(waiting):
+        scheduler.admit("10.0.1.1", lambda: busy.clock.spend(10 * MS))
+    node.node.pipeline.connections.disconnect(page.protocol.client)
+    run(busy.clock, 8.0, [])
+    database = node.node.catalogue.by_name[b"d"]
+    assert database.value(b"here") == (value and value.encode())
+
+
+def test_a_pause_of_the_process_during_a_request_costs_its_visitor_little(
+    busy: Busy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(COSTS, b"frozen", 60.0)
+    page, scheduler = visitor_at(busy.node, "10.0.0.1", "ann"), busy.node.node.pipeline.scheduler
+    scheduler.trusted_at = busy.clock.now + 60.0
+    send(page, "get", key="frozen")
+    assert 0.0 < scheduler.pause_of(page.protocol.client.account) < 1.0

@@ -1,0 +1,53 @@
+"""The files of the console: its policy allows files of the node, and it needs nothing else."""
+
+from __future__ import annotations
+
+import gzip
+import re
+
+import pytest
+
+from nuntwist.net.http.console import CONSOLE, console_paths, console_response, module_response
+
+BODY, HEADERS = console_response(CONSOLE)
+ALL_FILES = b"".join(console_response(path)[0] for path in console_paths())
+
+
+def test_the_policy_allows_only_the_node() -> None:
+    parts = [part.split() for part in dict(HEADERS)[b"Content-Security-Policy"].decode().split(";")]
+    forbidden = ("default-src", "base-uri", "form-action", "frame-ancestors", "trusted-types")
+    assert sorted(parts) == sorted(
+        [
+            *([name, "'none'"] for name in forbidden),
+            *([f"{name}-src", "'self'"] for name in ("script", "style", "img", "connect")),
+            ["require-trusted-types-for", "'script'"],
+        ]
+    )
+
+
+def test_the_page_names_only_files_that_are_served() -> None:
+    named = {b"/" + path for path in re.findall(rb'(?:src|href)="([^"]*)"', BODY)}
+    assert named
+    assert named <= console_paths()
+    assert not re.search(rb"<style|\s(style|on[a-z]+)=", BODY)
+
+
+def test_the_console_never_turns_text_into_markup() -> None:
+    assert not re.search(rb"innerHTML|outerHTML|insertAdjacent|document\.write|eval\(", ALL_FILES)
+
+
+def test_the_module_stays_small() -> None:
+    assert len(gzip.compress(module_response(b"/nuntwist.js")[0])) <= 12_800
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        (b"Content-Type", b"text/html; charset=utf-8"),
+        (b"X-Content-Type-Options", b"nosniff"),
+        (b"Referrer-Policy", b"no-referrer"),
+        (b"Cache-Control", b"no-store"),
+    ],
+)
+def test_headers(name: bytes, value: bytes) -> None:
+    assert [text for key, text in HEADERS if key == name] == [value]

@@ -1,0 +1,143 @@
+"""What the listeners of plugins are told, and when."""
+
+from __future__ import annotations
+
+import pytest
+from twisted.internet.defer import Deferred
+from twisted.logger import capturedLogs
+
+from nuntwist.testing import MemoryNode
+from nuntwist.watches import catch_up
+from tests.support.backups import backup, restore
+from tests.support.plugins import Listener, node_with, result, set_with
+
+EMPTY = ({}, [], True)
+
+
+def test_it_is_told_the_state_and_then_each_change_and_is_not_counted() -> None:
+    node = MemoryNode(plugins=[listener := Listener()])
+    node.clock.advance(5)
+    line = node.admin("create-db d tok", "use-db d tok", "set a1 1", "set b 1")
+    node.clock.advance(0.5)
+    assert listener.taken() == [({"a1": 1}, [], True)]
+    assert line.ask("get $connections") == "value 1\nok \n"
+    assert node.node.counters.connections == 1
+    page = node.page("d")
+    page.call(
+        "transaction", operations=[{"key": "a2", "value": None}, {"op": "remove", "key": "a1"}]
+    )
+    page.call("publish", key="a2", value=1)
+    page.call("set", key="b", value=2)
+    assert listener.taken() == [({"a2": None}, ["a1"], False)]
+
+
+def test_a_state_of_many_pages_comes_in_one_call() -> None:
+    node = MemoryNode(plugins=[listener := Listener()])
+    values = {f"a{number}": "x" * 5000 for number in range(50)}
+    node.admin("create-db d tok", "use-db d tok", *(f"set {k} {v}" for k, v in values.items()))
+    node.clock.advance(0.5)
+    assert listener.taken() == [(values, [], True)]
+
+
+@pytest.mark.parametrize("most_keys", [100, 2])
+def test_a_slow_one_gets_the_latest_values(most_keys: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """With more keys than a watcher may have waiting, they are found in the log."""
+    monkeypatch.setattr(catch_up, "MOST_KEYS", most_keys)
+    busy: Deferred[None] = Deferred()
+    node = node_with(listener := Listener(then=lambda: busy))
+    line = node.admin("use-db d tok")
+    for command in ("set a1 1", "set a1 2", "set a2 1", "set a3 1", "remove a2"):
+        assert line.ask(command) == "ok \n"
+    assert listener.taken() == [EMPTY]
+    assert node.node.counters.watchers_closed == (most_keys == 2)
+    listener.then = lambda: None
+    busy.callback(None)
+    node.clock.advance(0.5)
+    assert listener.taken() == [({"a1": 2, "a3": 1}, ["a2"], False)]
+
+
+def test_one_that_raises_costs_no_write_and_is_told_again_ever_later() -> None:
+    node = node_with(listener := Listener())
+    listener.then = lambda: 1 / 0
+    with capturedLogs() as events:
+        assert node.admin("use-db d tok").ask("set a 1") == "ok \n"
+        node.clock.advance(10)
+    # The delays are 1, 2 and 4 seconds.
+    assert node.node.counters.plugin_errors == 4
+    assert [event["name"] for event in events if "log_failure" in event] == ["listener"]
+    listener.then = lambda: None
+    node.clock.advance(60)
+    assert listener.taken() == [EMPTY] + [({"a": 1}, [], False)] * 5
+
+
+def test_it_goes_on_from_a_stored_position_after_a_restart() -> None:
+    node = node_with(listener := Listener())
+    line = node.admin("use-db d tok", "set a1 1")
+    stored = listener.told[-1].position
+    line.send("set a2 2")
+    for position, told in ((stored, ({"a2": 2}, [], False)), ("?", ({"a1": 1, "a2": 2}, [], True))):
+        again = MemoryNode(node.oplog, node.storage, plugins=[after := Listener(stored=position)])
+        again.clock.advance(0.5)
+        assert after.taken() == [told]
+
+
+def test_a_restored_or_recreated_database_is_a_reset() -> None:
+    node = node_with(listener := Listener())
+    node.admin("use-db d tok", "set a1 1").close()
+    archive = backup(node)
+    node.admin("use-db d tok", "set a2 2").close()
+    listener.taken()
+    admin = node.admin()
+    assert restore(admin, archive, "force")[-1] == "ok "
+    node.clock.advance(0.5)
+    assert listener.taken() == [({"a1": 1}, [], True)]
+    admin.send("drop-db d")
+    node.clock.advance(5)
+    node.admin("create-db d tok", "use-db d tok", "set a3 3")
+    node.clock.advance(0.5)
+    assert listener.taken() == [({"a3": 3}, [], True)]
+    assert node.node.counters.plugin_errors == 0
+
+
+def test_a_stop_cancels_it() -> None:
+    cancelled: list[object] = []
+    node = node_with(listener := Listener(then=lambda: Deferred(cancelled.append)))
+    node.node.stop()
+    node.admin("use-db d tok", "set a 1")
+    node.clock.advance(5)
+    assert (len(cancelled), listener.taken()) == (1, [EMPTY])
+    assert (node.node.pipeline.connections.own, node.node.counters.plugin_errors) == ({}, 0)
+
+
+def test_it_is_never_told_an_answered_write_that_a_failover_takes_back() -> None:
+    listeners = {me: Listener() for me in (1, 2, 3)}
+    nodes = set_with(lambda me: [listeners[me]])
+    old, other = nodes.primary(), nodes.secondaries()[0]
+    result(nodes.clock, nodes.nodes[old].database("d").set("a1", 1), 1)
+    assert [one.taken() for one in listeners.values()] == [[EMPTY, ({"a1": 1}, [], False)]] * 3
+    nodes.isolate(old)
+    assert result(nodes.clock, nodes.nodes[old].database("d").set("a-lost", 1), 10)
+    result(nodes.clock, nodes.nodes[other].database("d").set("a2", 2), 1)
+    nodes.heal()
+    nodes.run(10)
+    assert nodes.nodes[old].node.counters.full_syncs == 1
+    assert listeners[old].taken() == [({"a1": 1, "a2": 2}, [], True)]
+    assert listeners[other].taken() == [({"a2": 2}, [], False)]
+
+
+def test_one_for_the_primary_moves_with_that_role_and_is_asked_for_its_position() -> None:
+    listeners = {me: Listener(primary_only=True) for me in (1, 2, 3)}
+    nodes = set_with(lambda me: [listeners[me]])
+    old, cancelled = nodes.primary(), []
+    db = nodes.nodes[old].database("d")
+    result(nodes.clock, db.set("a1", 1))
+    for one in listeners.values():
+        one.stored = listeners[old].told[-1].position
+    listeners[old].then = lambda: Deferred(cancelled.append)
+    result(nodes.clock, db.set("a2", 2), 1)
+    assert [me for me, one in listeners.items() if one.taken()] == [old]
+    nodes.isolate(old)
+    nodes.run(10)
+    told = {me: one.taken() for me, one in listeners.items() if one.told}
+    assert told == {nodes.primary(): [({"a2": 2}, [], False)]}
+    assert (len(cancelled), nodes.nodes[old].node.counters.plugin_errors) == (1, 0)

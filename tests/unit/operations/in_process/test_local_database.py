@@ -1,0 +1,106 @@
+"""Reads and writes inside the process."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from twisted.internet.defer import CancelledError, Deferred, gatherResults
+
+from nuntwist import NodeConfig, NodeService
+from nuntwist.errors import RequestFailed
+from nuntwist.operations.in_process import local_database
+from nuntwist.testing import HeapClock
+from tests.support.plugins import Validator, node_with, result, set_with
+
+
+def kind_of(clock: HeapClock, request: Deferred[Any], seconds: float = 0.1) -> str:
+    with pytest.raises(RequestFailed) as failed:
+        result(clock, request, seconds)
+    return failed.value.kind
+
+
+@pytest.mark.parametrize("on_primary", [True, False])
+def test_requests_run_in_order_on_any_member(on_primary: bool) -> None:
+    nodes = set_with(lambda me: [Validator()])
+    node = nodes.nodes[nodes.primary() if on_primary else nodes.secondaries()[0]]
+    db, clock = node.database("d"), nodes.clock
+    requests = [
+        db.set("a", {"x": 1, "y": "é"}),
+        db.merge("a", {"x": None, "z": [1]}),
+        db.get("a"),
+        db.increment("n", 2),
+        db.transaction([{"op": "increment", "key": "n"}, {"key": "t", "value": "1"}]),
+        db.remove("a"),
+        db.get("a", "none"),
+        db.get("t"),
+        db.create("other"),
+    ]
+    version, _, *others = result(clock, gatherResults(requests))
+    assert others == [{"y": "é", "z": [1]}, 2, [3], None, "none", "1", False]
+    assert kind_of(clock, db.set("t", 2, if_version=version)) == "conflict"
+    assert kind_of(clock, db.set("t", "bad")) == "invalid"
+    listed = result(clock, db.request("get", pattern="*"))["entries"]
+    assert [(one["key"], one["value"]) for one in listed] == [("n", 3), ("t", "1")]
+    assert node.node.pipeline.connections.own == {}
+
+
+def test_wrong_requests_fail_with_their_kind() -> None:
+    node = node_with()
+    db, clock, index = node.database("d"), node.clock, node.node.journal.index
+    assert kind_of(clock, node.database("e").get("a")) == "not_found"
+    assert kind_of(clock, node.database("e").create("two words")) == "invalid"
+    assert kind_of(clock, db.set("a b", 1)) == "invalid"
+    assert kind_of(clock, db.set("a", 1, ttl=5)) == "invalid"
+    assert kind_of(clock, db.set("$$token", "x")) == "forbidden"
+    assert kind_of(clock, db.set("a", "x" * (1 << 20))) == "too_large"
+    assert kind_of(clock, db.request("watch", patterns=["*"])) == "invalid"
+    with pytest.raises(TypeError):
+        result(clock, db.set("a", {1}))
+    assert node.node.journal.index == index
+
+
+def test_callbacks_run_outside_the_pipeline() -> None:
+    node = node_with()
+    watcher = node.page("d")
+    watcher.call("watch", patterns=["a"])
+    seen = node.database("d").set("a", 1).addCallback(lambda _: watcher.changes())
+    # The pipeline sends answers before changes, so a callback inside it would see none.
+    assert [change["value"] for change in result(node.clock, seen)] == [1]
+
+
+def test_a_write_that_waits_does_not_reach_a_database_that_is_dropped() -> None:
+    node = node_with()
+    admin, write = node.admin(), node.database("d").set("a", 1)
+    admin.protocol.dataReceived(b"drop-db d\n")
+    index = node.node.journal.index
+    assert kind_of(node.clock, write) == "not_found"
+    assert node.node.journal.index == index
+
+
+def test_the_number_of_unanswered_requests_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(local_database, "MOST_WAITING", 2)
+    node = node_with()
+    db = node.database("d")
+    _, second, third = (db.increment("n") for _ in range(3))
+    second.cancel()
+    assert kind_of(node.clock, third) == "rate_limited"
+    with pytest.raises(CancelledError):
+        result(node.clock, second)
+    assert node.node.pipeline.connections.own == {}
+    assert result(node.clock, db.increment("n")) == 3
+
+
+def test_no_request_waits_for_ever() -> None:
+    never_started = NodeService(NodeConfig(), clock := HeapClock())
+    assert kind_of(clock, never_started.database("d").get("a")) == "unavailable"
+    nodes = set_with(lambda me: [])
+    node = nodes.nodes[me := nodes.secondaries()[0]]
+    nodes.isolate(me)
+    nodes.run(5)
+    assert kind_of(nodes.clock, node.database("d").set("a", 1), 20) == "unavailable"
+    waiting = node.database("d").set("a", 1)
+    node.node.stop()
+    assert waiting.called
+    assert kind_of(nodes.clock, waiting) == "outcome_unknown"
+    assert kind_of(nodes.clock, node.database("d").get("a")) == "unavailable"

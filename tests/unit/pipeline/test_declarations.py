@@ -1,0 +1,282 @@
+"""Every operation does what it declares, in each role, in each state and with each concern.
+
+The requests come from the registry (:mod:`tests.support.examples`), so a new operation needs no
+test here. They are made in both dialects, all at once, each on a connection of its own. Whether a
+request should succeed is learnt from a node that runs alone.
+
+A node in the state *behind* reaches its primary, but is not told what is committed. Its keys, users
+and databases then contain the word ``stale``, which the primary has replaced everywhere.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import cache
+from typing import Final
+
+import pytest
+
+from nuntwist.base.log_entry import Op
+from nuntwist.database.database import SERVER_PREFIXES
+from nuntwist.errors import INTERNAL, NO_PRIMARY, NOT_CAUGHT_UP
+from nuntwist.protocol.calls.call import Needs, Operation
+from nuntwist.testing import PASSWORD, USER, MemoryNode
+from tests.support.all_roles import KINDS, PRIMARY, ROLES, AllRoles, Asker
+from tests.support.cases import CAMPAIGN
+from tests.support.examples import DATABASE, KEY, TOKEN, Example, examples_of
+from tests.support.examples import USER as ANN
+from tests.support.plugins import Commands
+
+REGISTRY: Final = MemoryNode(plugins=[Commands()]).node.registry
+EXAMPLES: Final = examples_of(REGISTRY)
+ADMIN: Final = (f"auth {USER} {PASSWORD}", f"use-db {DATABASE} {PASSWORD}")
+LINEARIZABLE: Final = "read-concern linearizable"
+MAJORITY: Final = "write-concern majority"
+LIMIT: Final = 12.0
+"""Seconds within which every request ends: a linearizable read has two waits of 5 s."""
+OLD: Final = ("create-db stale t", "create-user stale t", "set k/stale 1", f'set {KEY} "stale"')
+NEW: Final = ("drop-db stale", "drop-user stale", "remove k/stale", f'set {KEY} "fresh"')
+UNCONFIRMED: Final = (NO_PRIMARY.message.decode(), "has not caught up")
+
+pytestmark = pytest.mark.many_cases
+
+
+def in_each_role(usual: str = "majority", without: str = "") -> pytest.MarkDecorator:
+    """Run a test for each role in one kind of set, and for two roles on an engine. A campaign tries
+    each role in each kind."""
+    cases = [(kind, role) for kind in (KINDS if CAMPAIGN else [usual]) for role in ROLES]
+    cases += [] if CAMPAIGN else [("engine", "primary"), ("engine", "worker-of-secondary")]
+    return pytest.mark.parametrize(("kind", "role"), [one for one in cases if one[1] != without])
+
+
+def declared(example: Example) -> Operation:
+    return REGISTRY.operations[example.operation]
+
+
+def where(holds: Callable[[Operation], object]) -> list[Example]:
+    return [one for one in EXAMPLES if holds(declared(one))]
+
+
+WRITES: Final = where(lambda one: one.writes)
+READS: Final = where(lambda one: one.reads and not one.writes)
+OTHERS: Final = where(lambda one: not (one.reads or one.writes))
+
+
+def contents(name: str) -> list[str]:
+    """Return the commands that create a database in which most examples succeed."""
+    made = [f"create-db {name} {TOKEN}", f"use-db {name} {PASSWORD}"]
+    return [*made, f"set {KEY} []", f"create-user {ANN} {TOKEN}"]
+
+
+@cache
+def alone(example: Example) -> tuple[bool | None, bool]:
+    """Return whether a node that runs alone refuses a request, and whether it logs something."""
+    node = MemoryNode(plugins=[Commands()])
+    node.admin(*contents("d"))
+    asker = Asker(node, example, "d")
+    asker.prepare(ADMIN)
+    before = node.node.journal.index
+    asker.ask()
+    node.clock.advance(LIMIT)
+    assert asker.read()
+    return asker.is_refused, node.node.journal.index > before
+
+
+def concerns_of(kind: str) -> list[tuple[str, ...]]:
+    """Return the commands that choose each concern. An engine has no concern ``primary``."""
+    return [(), (LINEARIZABLE,), (MAJORITY,), *[("write-concern primary",)] * (kind != "engine")]
+
+
+def formed(kind: str, role: str, *commands: str) -> AllRoles:
+    nodes = AllRoles(kind, role)
+    nodes.admin(PRIMARY, *contents("d"), *commands)
+    nodes.until(nodes.is_equal)
+    return nodes
+
+
+def ask(nodes: AllRoles, askers: Iterable[Asker], seconds: float = 0.0) -> None:
+    """Make the requests, once their logins are answered."""
+    nodes.run(seconds)
+    for asker in askers:
+        asker.ask()
+
+
+def finish(nodes: AllRoles, askers: list[Asker]) -> None:
+    """Wait for all answers. No request hangs, and none meets a fault in the code."""
+    end = nodes.clock.seconds() + LIMIT
+    while waiting := [one for one in askers if one.is_refused is None and not one.read()]:
+        assert nodes.clock.seconds() < end, waiting
+        nodes.run(0.05)
+    assert [one for one in askers if INTERNAL.message.decode() in one.text] == []
+
+
+def unlike_alone(askers: Iterable[Asker]) -> list[Asker]:
+    return [one for one in askers if one.is_refused != alone(one.example)[0]]
+
+
+def saying(askers: Iterable[Asker], *texts: str) -> list[Asker]:
+    return [one for one in askers if any(text in one.text for text in texts)]
+
+
+def data_of(nodes: AllRoles) -> set[tuple[int, Op]]:
+    """Return the entries of all nodes, without the records that nodes keep for themselves."""
+    return {
+        (node.place, entry)
+        for node in nodes.running()
+        for database in node.node.catalogue.by_name.values()
+        if database is not node.node.catalogue.admin
+        for shard in database.shards
+        for key, entry in shard.items()
+        if not key.startswith((*SERVER_PREFIXES, b"$connections"))
+    }
+
+
+def test_each_operation_has_an_example_and_those_of_keys_succeed() -> None:
+    assert {one.operation for one in EXAMPLES} == set(REGISTRY.operations)
+    succeeding = {one.operation for one in EXAMPLES if not alone(one)[0]}
+    of_keys = {one.operation for one in where(lambda one: one.needs is Needs.DATABASE)}
+    assert of_keys - succeeding == {"link_frame"}
+
+
+def test_only_writes_change_data() -> None:
+    assert [one for one in EXAMPLES if alone(one)[1] and not declared(one).writes] == []
+    assert [one for one in EXAMPLES if alone(one)[1] and declared(one).only_reports] == []
+
+
+@in_each_role()
+def test_needs_and_rights(kind: str, role: str) -> None:
+    nodes = formed(kind, role, f"set-permissions {ANN} rwixl other/*")
+    needy = where(lambda one: one.needs is not Needs.NOTHING)
+    askers = [nodes.asker(one, "d", LINEARIZABLE) for one in needy]
+    for_admins = where(lambda one: one.needs & Needs.ADMIN)
+    askers += [nodes.asker(one, "d", f"use-db d {TOKEN}") for one in for_admins]
+    with_right = where(lambda one: one.right is not None)
+    askers += [nodes.asker(one, "d", f"use-db d {ANN} {TOKEN}", LINEARIZABLE) for one in with_right]
+    before = data_of(nodes)
+    ask(nodes, askers, 0.1)
+    finish(nodes, askers)
+    assert [one for one in askers if not one.is_refused] == []
+    assert data_of(nodes) == before
+
+
+@in_each_role()
+def test_a_current_node_reads_as_a_node_alone(kind: str, role: str) -> None:
+    nodes = formed(kind, role)
+    askers = [nodes.asker(one, "d", *ADMIN, *its) for one in READS for its in concerns_of(kind)]
+    before = data_of(nodes)
+    ask(nodes, askers, 0.1)
+    finish(nodes, askers)
+    assert unlike_alone(askers) == []
+    assert data_of(nodes) == before
+
+
+@in_each_role(without="primary")
+def test_a_node_that_is_behind_gives_nothing_stale_to_linearizable_reads(
+    kind: str, role: str
+) -> None:
+    nodes = formed(kind, role, *OLD)
+    local = [nodes.asker(one, "d", *ADMIN) for one in READS]
+    reads = [nodes.asker(one, "d", *ADMIN, LINEARIZABLE) for one in READS]
+    others = [nodes.asker(one, "d", *ADMIN, LINEARIZABLE) for one in OTHERS]
+    nodes.run(0.1)
+    nodes.hold_commits()
+    nodes.admin(PRIMARY, f"use-db d {PASSWORD}", *NEW)
+    ask(nodes, [*local, *reads])
+    finish(nodes, local)
+    assert {"get", "keys", "query", "watch_json"} <= {
+        one.example.operation for one in saying(local, "stale")
+    }
+    nodes.run(0.5)
+    # A worker passes some calls on, and its main process may be the primary, which is not behind.
+    is_relayed = {name for name, one in nodes.asked.registry.operations.items() if not one.reads}
+    fresh = is_relayed if role == "worker-of-primary" else ()
+    assert [one for one in reads if one.read() and one.example.operation not in fresh] == []
+    nodes.release_commits()
+    finish(nodes, reads)
+    assert unlike_alone(reads) == saying(reads, "stale") == []
+    # What declares that it reads nothing must not show the state either.
+    nodes.admin(PRIMARY, f"use-db d {PASSWORD}", *OLD)
+    nodes.until(nodes.is_equal)
+    nodes.hold_commits()
+    nodes.admin(PRIMARY, f"use-db d {PASSWORD}", *NEW)
+    ask(nodes, others)
+    finish(nodes, others)
+    assert saying(others, "stale") == []
+
+
+def writers(nodes: AllRoles, *concerns: str) -> list[Asker]:
+    """Prepare each write, in a database of its own."""
+    names = [f"d{number}" for number in range(len(WRITES))]
+    nodes.admin(PRIMARY, *(command for name in names for command in contents(name)))
+    nodes.until(nodes.is_equal)
+    pairs = zip(WRITES, names, strict=True)
+    askers = [nodes.asker(one, name, *ADMIN, *concerns) for one, name in pairs]
+    nodes.run(0.1)
+    return askers
+
+
+def check_writes(nodes: AllRoles, role: str, askers: list[Asker]) -> None:
+    """Writes end as on a node alone, except that only the primary takes the local ones."""
+    finish(nodes, askers)
+    elsewhere = [one for one in askers if declared(one.example).is_local and "primary" not in role]
+    assert saying(elsewhere, "restore on the primary") == elsewhere
+    assert unlike_alone(one for one in askers if one not in elsewhere) == []
+
+
+@in_each_role()
+@pytest.mark.parametrize("has_concerns", [False, True])
+def test_a_current_node_writes_as_a_node_alone(kind: str, role: str, has_concerns: bool) -> None:
+    nodes = AllRoles(kind, role)
+    concerns = (LINEARIZABLE, *concerns_of(kind)[-1]) if has_concerns else ()
+    askers = writers(nodes, *concerns)
+    ask(nodes, askers)
+    check_writes(nodes, role, askers)
+
+
+@in_each_role("primary")
+def test_a_write_with_the_concern_majority_waits_for_its_commit(kind: str, role: str) -> None:
+    nodes = AllRoles(kind, role)
+    askers = writers(nodes, MAJORITY)
+    nodes.hold_commits(everywhere=True)
+    ask(nodes, askers)
+    nodes.run(0.5)
+    assert [
+        one for one in askers if alone(one.example)[1] and one.read() and not one.is_refused
+    ] == []
+    nodes.release_commits()
+    check_writes(nodes, role, askers)
+
+
+@in_each_role()
+@pytest.mark.parametrize("state", ["cut off", "starting"])
+def test_a_node_without_a_primary(kind: str, role: str, state: str) -> None:
+    nodes = formed(kind, role)
+    if state == "starting":
+        nodes.restart_alone()
+    else:
+        nodes.cut_off()
+    before = data_of(nodes)
+    local: list[Asker] = []
+    refused: list[Asker] = []
+    for concern in concerns_of(kind):
+        reads = [nodes.asker(one, "d", *ADMIN, *concern) for one in READS]
+        (refused if LINEARIZABLE in concern else local).extend(reads)
+        refused += [nodes.asker(one, "d", *ADMIN, *concern) for one in WRITES]
+    others = [nodes.asker(one, "d", *ADMIN, LINEARIZABLE) for one in OTHERS]
+    ask(nodes, [*local, *refused, *others], 0.1)
+    finish(nodes, [*local, *refused, *others])
+    assert [one for one in refused if not one.is_refused] == []
+    assert saying(refused, "outcome unknown") == []
+    assert data_of(nodes) == before
+    if state == "starting":
+        # Admins are served. Logins check the state themselves, and the others need a current one.
+        unready = [one for one in local if declared(one.example).needs is Needs.DATABASE]
+        local = [one for one in local if declared(one.example).needs & Needs.ADMIN]
+    else:
+        unready = [one for one in local if one.example.operation == "watch_json"]
+        local = [one for one in local if one not in unready]
+    assert saying(unready, NOT_CAUGHT_UP.message.decode()) == unready
+    assert unlike_alone(local) == []
+    # An operator can look at the node and act on it, whatever the read concern.
+    harmless = [one for one in others if declared(one.example).needs is not Needs.DATABASE]
+    assert saying(unlike_alone(harmless), *UNCONFIRMED) == []

@@ -1,0 +1,150 @@
+"""What one call leads to: which refusal comes first, and what is told of it."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+from unittest import mock
+
+import pytest
+from twisted.internet.defer import Deferred
+
+from nuntwist.access.policy import Action, Principal
+from nuntwist.errors import NO_DATABASE, NO_PRIMARY, NOT_ADMIN, CommandError, Error
+from nuntwist.pipeline.dispatch import Dispatcher
+from nuntwist.pipeline.registry import Registry
+from nuntwist.protocol.calls.call import Call, Needs, operation
+from nuntwist.protocol.classic.commands import command
+from nuntwist.protocol.classic.encoding import LINES
+from nuntwist.protocol.classic.framing import TOO_LONG
+from nuntwist.protocol.jsonrpc.methods import Method, PluginParams
+from nuntwist.sessions.session import GONE, Session
+from nuntwist.testing import MemoryNode
+
+DECLARED = MemoryNode().node.registry.operations
+
+
+class One:
+    """A dispatcher without a node behind it, and a client that may do everything.
+
+    :ivar ran: the names of the operations that were run.
+    """
+
+    def __init__(self) -> None:
+        self.journal: Any = mock.Mock(refusal=None, index=7)
+        self.journal.log.forwarder.refusal = lambda operation, refusal: refusal
+        registry = Registry()
+        for name in ("write", "get"):
+            registry.operations[name] = replace(DECLARED[name], run=self._handler(name))
+        self.dispatcher = Dispatcher(registry, self.journal, mock.Mock(), mock.Mock(), 100)
+        self.ran: list[str] = []
+        self.answer: Any = None
+        self.client = Session(GONE, LINES, "somewhere", principal=Principal(admin=True))
+        self.client.database = mock.Mock(permissions={}, number=1)
+
+    def _handler(self, name: str) -> Any:
+        def handle(client: Session, *arguments: object) -> Any:
+            self.ran.append(name)
+            if isinstance(self.answer, CommandError):
+                raise self.answer
+            return self.answer
+
+        return handle
+
+    def ask(self, text: bytes) -> Any:
+        """Return the outcome of a command."""
+        return self.dispatcher.outcome(self.client, self.dispatcher.parse(self.client, text))
+
+
+@pytest.fixture
+def one() -> One:
+    return One()
+
+
+def test_what_is_no_command_is_not_looked_at_further(one: One) -> None:
+    assert one.ask(b"nonsense").message == b"unknown command: nonsense"
+    assert b"100" in one.ask(TOO_LONG).message
+    assert one.ran == []
+
+
+def test_a_login_comes_before_whether_writes_are_taken(one: One) -> None:
+    one.journal.refusal = NO_PRIMARY
+    assert one.ask(b"set k v") is NO_PRIMARY
+    one.client.principal, one.client.database = Principal(), None
+    assert one.ask(b"set k v") is NO_DATABASE
+    assert one.ran == []
+
+
+@pytest.mark.parametrize("word", ["get", "set", "increment", "remove"])
+def test_a_database_is_asked_for_before_the_right_to_a_secure_key(word: str) -> None:
+    answer = MemoryNode().tcp().ask(f"{word} $$token")
+    assert answer == "error no-db-selected\nerror error no-db-selected\n \n"
+
+
+def test_reads_go_on_where_writes_are_refused_also_inside_rp(one: One) -> None:
+    one.journal.refusal = NO_PRIMARY
+    assert one.ask(b"get k") is one.ask(b"rp 1 get k") is None
+    assert one.ask(b"rp 1 set k v") is NO_PRIMARY
+    one.client.principal = Principal()
+    assert one.ask(b"rp 1 get k") is NOT_ADMIN
+    assert one.ran == ["get", "get"]
+
+
+def test_what_a_write_tells_of_has_to_be_durable_even_if_it_is_refused(one: One) -> None:
+    one.ask(b"get k")
+    assert one.client.needed == 0
+    one.answer = CommandError(b"it is there already")
+    assert one.ask(b"set k v").message == b"it is there already"
+    assert one.client.needed == 7
+
+
+def test_the_audit_is_told_of_what_was_refused_too(one: One) -> None:
+    told: list[tuple[str, Error | None]] = []
+    one.dispatcher.audit = mock.Mock(
+        outcome=lambda client, call, outcome: told.append((call.name, outcome))
+    )
+    one.ask(b"set k v")
+    one.journal.refusal = NO_PRIMARY
+    one.ask(b"set k v")
+    assert told == [("set", None), ("set", NO_PRIMARY)]
+
+
+def test_the_outcome_of_an_operation_that_waits_is_its_deferred(one: One) -> None:
+    one.answer = Deferred()
+    assert one.ask(b"get k") is one.answer
+
+
+@pytest.mark.parametrize("waits", [False, True])
+@pytest.mark.parametrize("right", [Action.READ, Action.WRITE, Action.REMOVE])
+def test_a_declared_right_is_enforced_in_each_dialect(right: Action, waits: bool) -> None:
+    ran: list[bytes] = []
+
+    class Subject:
+        @operation(Needs.DATABASE, right, waits=waits)
+        def touch(self, client: Session, key: bytes) -> None:
+            ran.append(key)
+
+    def call(params: PluginParams) -> Call:
+        return Call("touch", (params.key.encode(),), "json-touch")
+
+    node, others = MemoryNode(), "rwixa".replace(right.value.decode(), "")
+    registry = node.node.registry
+    registry.add(Subject())
+    registry.commands[b"touch"] = command("touch KEY", "Touches a key.")
+    registry.methods["touch"] = Method(PluginParams, call, "key", "", "Touches.", over_http=True)
+    rights = f"{right.value.decode()} =open|{others} *"
+    node.admin("create-db d tok", "use-db d tok", f"set-permissions all {rights}")
+    line, page = node.tcp(), node.page("d")
+    line.send("use-db d tok")
+    headers = b"Authorization: Bearer tok", b"Content-Type: application/json"
+    for key, text, status in (
+        ("closed", "permission denied\nerror permission denied\n \n", 403),
+        ("$$token", "error To read security keys you must auth as an admin! \n", 403),
+        ("open", "ok \n", 200),
+    ):
+        assert line.ask(f"touch {key}") == text
+        assert page.call("touch", key=key).get("code", 200) == status
+        assert page.call("command", text=f"touch {key}").get("code", 200) == status
+        head, _ = node.request(b"POST", f'{{"key":"{key}"}}', b"/v1/db/d/touch", *headers)
+        assert int(head.split()[1]) == status
+    assert ran == [b"open"] * 4

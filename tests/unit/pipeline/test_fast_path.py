@@ -1,0 +1,191 @@
+"""The fast path and the general path are one: every byte, every operation, on any input."""
+
+from __future__ import annotations
+
+from contextlib import AbstractContextManager
+from unittest import mock
+
+import pytest
+from hypothesis import example, given
+from hypothesis import strategies as st
+
+from nuntwist.base.log_entry import STAMP
+from nuntwist.errors import Error, ErrorKind
+from nuntwist.pipeline import fast_path
+from nuntwist.testing import EPOCH_2026, MemoryNode, client_frame
+
+NOT_NOW = Error(ErrorKind.UNAVAILABLE, b"not now")
+ODD_KEYS = ["%2e%2e", "..", "a\\..\\b", "a\xa0b", "\u3000", "a\x85", "a\u2028b", "a\tb", "*", "a*"]
+KEYS = st.sampled_from(
+    ["a", "b", "name", "é", "$connections", "$$token", "", "x" * 200]
+) | st.sampled_from(ODD_KEYS)
+VALUES = st.one_of(
+    st.sampled_from(["", "1", "v", " v ", "a b  c", "$x", "a;b", "é", "x" * 200, "y" * 70_000]),
+    st.text(max_size=20).filter(lambda t: "\n" not in t),
+)
+COMMANDS = st.one_of(
+    st.builds("get {}".format, KEYS),
+    st.builds("set {} {}".format, KEYS, VALUES),
+    st.builds("set {} {}".format, KEYS, VALUES),
+    st.builds("remove {}".format, KEYS),
+    st.builds("increment {}".format, KEYS),
+    st.builds("watch {}".format, KEYS),
+    st.builds("unwatch {}".format, KEYS),
+    st.builds("get-safe {}".format, KEYS),
+    st.builds("set-safe {} 3 {}".format, KEYS, VALUES),
+    st.sampled_from(
+        ["keys", "get", "set", "nope", "", " get a", "get a;", "use-db d t", "get a b"]
+    ),
+)
+CHUNKS = st.lists(st.lists(COMMANDS, min_size=1, max_size=8), min_size=1, max_size=6)
+EACH_ODD_KEY = [[f"get {key}", f"set {key} 1", f"set {key} 2", f"get {key}"] for key in ODD_KEYS]
+
+
+def without_fast_path() -> AbstractContextManager[object]:
+    return mock.patch.object(fast_path, "run", lambda pipeline, client, lines, at, stop: at)
+
+
+def play(
+    chunks: list[list[str]], framed: bool, one_turn: bool = False, refused: int = 99
+) -> tuple[list[bytes], list[object]]:
+    """What the writer, a reader beside it and a watcher receive, and the log, for a
+    conversation whose chunks come in one turn, or a turn each.
+
+    :param refused: the chunk from which on writes are refused.
+    """
+    node = MemoryNode()
+    node.admin("create-db d t").close()
+    writer = node.ws() if framed else node.tcp()
+    watcher, reader = node.tcp(), node.tcp()
+    writer.send("use-db d t")
+    reader.send("use-db d t")
+    for text in ("use-db d t", "watch a", "watch b"):
+        watcher.send(text)
+    writer.taken()
+    watcher.taken()
+    for number, chunk in enumerate(chunks):
+        if number == refused:
+            node.node.pipeline.batches.commit()
+            node.node.pipeline.journal.refusal = NOT_NOW
+        if framed:
+            data = b"".join(client_frame(text.encode()) for text in chunk)
+        else:
+            data = "".join(text + "\n" for text in chunk).encode()
+        writer.protocol.dataReceived(data)
+        reader.protocol.dataReceived(b"get a\n")
+        if not one_turn:
+            node.settle()
+    node.settle()
+    ops = [op[:2] + op[4:] for batch in node.oplog.read(1) for op in batch]
+    return [writer.taken(), reader.taken(), watcher.taken()], ops
+
+
+@given(
+    framed=st.booleans(), one_turn=st.booleans(), chunks=CHUNKS, refused=st.sampled_from([0, 2, 99])
+)
+@example(framed=False, one_turn=False, chunks=EACH_ODD_KEY, refused=99)
+@example(framed=True, one_turn=True, chunks=EACH_ODD_KEY, refused=99)
+def test_same_as_the_general_path(
+    framed: bool, one_turn: bool, chunks: list[list[str]], refused: int
+) -> None:
+    hot = play(chunks, framed, one_turn, refused)
+    with without_fast_path():
+        assert play(chunks, framed, one_turn, refused) == hot
+
+
+@pytest.mark.parametrize("framed", [False, True])
+@pytest.mark.parametrize("together", [False, True])
+def test_same_for_keys_with_lifetimes(framed: bool, together: bool) -> None:
+    def run() -> object:
+        node = MemoryNode()
+        node.admin("create-db d tok")
+        page, client = node.page("d", session="s"), node.ws() if framed else node.tcp()
+        client.send("use-db d tok")
+        page.call("set", key="present", value=1, ephemeral=True)
+        for key, ttl_ms in (("overdue", 1_000), ("timed", 9_000), ("untouched", 9_000)):
+            page.call("set", key=key, value=1, ttl_ms=ttl_ms)
+        # The time passes before the timer that removes the key has run.
+        with mock.patch("nuntwist.testing.EPOCH_2026", EPOCH_2026 + 2.0):
+            keys = ("plain", "overdue", "timed", "present")
+            steps = (("get", ""), ("set", " 2"), ("get", ""))
+            texts = [f"{word} {key}{value}" for word, value in steps for key in keys]
+            sent = [client_frame(t.encode()) if framed else f"{t}\n".encode() for t in texts]
+            for data in [b"".join(sent)] if together else sent:
+                client.deliver(data)
+        answers = client.taken()
+        assert answers.count(b"value <Empty>") == 2
+        page.close()
+        node.clock.advance(60.0)
+        left = node.page("d").call("get", pattern="*")["entries"]
+        assert [entry["key"] for entry in left] == sorted(keys)
+        return answers, [op[:2] + op[4:] for batch in node.oplog.read(1) for op in batch]
+
+    hot = run()
+    with without_fast_path():
+        assert run() == hot
+
+
+@pytest.mark.parametrize("framed", [False, True])
+def test_single_commands_take_it_even_after_the_time_of_a_turn(framed: bool) -> None:
+    node = MemoryNode()
+    node.admin("create-db d t").close()
+    client = node.ws() if framed else node.tcp()
+    client.send("use-db d t")
+    client.send("ping")
+    client.taken()
+    client.send("watch b")
+    pipeline = node.node.pipeline
+    pipeline.scheduler.open_turn()
+    pipeline.scheduler.deadline = -1.0
+    for text in (b"set a 1", b"get a", b"get none", b"set b 2"):
+        client.protocol.dataReceived(client_frame(text) if framed else text + b"\n")
+    assert (pipeline.counters.sets, pipeline.counters.gets) == (1, 2)
+    node.settle()
+    assert pipeline.counters.sets == 2
+
+
+@pytest.fixture
+def taken(monkeypatch: pytest.MonkeyPatch) -> list[int]:
+    """How many lines the fast path has taken, each time it was asked to."""
+    counts: list[int] = []
+    run = fast_path.run
+
+    def counted(pipeline, client, lines, at, stop):  # type: ignore[no-untyped-def]
+        end = run(pipeline, client, lines, at, stop)
+        counts.append(end - at)
+        return end
+
+    monkeypatch.setattr(fast_path, "run", counted)
+    return counts
+
+
+def test_the_fast_path_is_taken(taken: list[int]) -> None:
+    node = MemoryNode()
+    node.admin("create-db d t").close()
+    client = node.tcp()
+    client.send("use-db d t")
+    taken.clear()
+    client.send("set a 1\nget a\nget missing\nset b x y")
+    assert taken == [4]
+    assert client.received() == "ok \nok \nvalue 1\nok \nvalue <Empty>\nok \nok \n"
+
+
+def test_reads_are_on_it_where_writes_are_refused(taken: list[int]) -> None:
+    """On a node whose disk is full, or that follows another one."""
+    node = MemoryNode()
+    node.admin("create-db d t", "use-db d t", "set a 1").close()
+    client = node.tcp()
+    client.send("use-db d t")
+    client.received()
+    node.node.pipeline.journal.refusal = NOT_NOW
+    taken.clear()
+    client.send("get a\nget b\nset a 2\nget a")
+    assert taken == [2, 1]
+    assert client.received() == ("value 1\nok \nvalue <Empty>\nok \nerror not now \nvalue 1\nok \n")
+
+
+def test_plain_writes_of_a_batch_share_one_stamp() -> None:
+    node = MemoryNode()
+    node.admin("create-db d t", "use-db d t", "set a 1\nset b 2", "set c 3")
+    a, b, c = [op[STAMP] for ops in node.oplog.read(1) for op in ops]
+    assert a == b < c

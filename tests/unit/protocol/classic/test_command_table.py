@@ -1,0 +1,100 @@
+"""The command table: everything that is made from it agrees with it."""
+
+from __future__ import annotations
+
+import pytest
+
+from nuntwist.operations.writes.write_kinds import KINDS
+from nuntwist.protocol.calls.call import INVALID, Needs, Operation
+from nuntwist.protocol.classic.commands import BY_WORD, TABLE, Command, Kind, help_line
+from nuntwist.testing import MemoryNode
+
+each_command = pytest.mark.parametrize("command", TABLE, ids=lambda command: command.word)
+
+
+@pytest.fixture(scope="module")
+def operations() -> dict[str, Operation]:
+    return MemoryNode().node.registry.operations
+
+
+def test_every_row_has_an_operation_and_every_operation_a_row(
+    operations: dict[str, Operation],
+) -> None:
+    of_json = {"login", "query", "watch_json", "remove_matching", "transaction", "publish"}
+    of_json |= {"link_frame"}
+    of_json |= {"set_rules", "remove_rules", "get_rules", "check_access", "check_values"}
+    of_json |= {"databases", "sessions", "disconnect", "refusals", "figures", "lifetime"}
+    unlisted = {INVALID, "write_secure", "end_owner", *of_json}
+    assert set(operations) - unlisted == {command.operation for command in TABLE}
+
+
+def test_no_word_is_given_twice() -> None:
+    words = [word for command in TABLE for word in (command.word, *command.aliases)]
+    assert len(words) == len(set(words)) == len(BY_WORD)
+
+
+@each_command
+def test_optional_arguments_come_last_and_rest_the_last_of_all(command: Command) -> None:
+    optional = [argument.default is not None for argument in command.arguments]
+    assert optional == sorted(optional)
+    assert all(argument.kind is not Kind.REST for argument in command.arguments[:-1])
+
+
+@each_command
+def test_a_needed_argument_has_an_error_text(command: Command) -> None:
+    needs_one = any(argument.default is None for argument in command.arguments)
+    assert bool(command.missing) == needs_one
+
+
+@each_command
+def test_a_right_is_declared_for_a_key(command: Command, operations: dict[str, Operation]) -> None:
+    operation = operations[command.operation]
+    if operation.right is not None:
+        assert command.arguments[0].name == "KEY"
+        assert operation.needs & Needs.DATABASE
+    if command.kind:
+        assert command.kind in KINDS
+        assert operation.writes
+
+
+@each_command
+def test_help_is_one_line(command: Command) -> None:
+    line, client = help_line(command), MemoryNode().tcp()
+    assert line.startswith(command.synopsis + ": ")
+    assert "\n" not in line
+    for word in (command.word, *command.aliases):
+        assert word in line
+        assert client.ask(f"help {word}") == f"help {line}\nok \n"
+
+
+def test_help_has_a_line_a_command() -> None:
+    client = MemoryNode().tcp()
+    assert client.ask("help").splitlines() == ["help ", *map(help_line, TABLE), "ok "]
+    assert client.ask("help nope") == "error unknown command: nope \n"
+
+
+def test_list_commands_lists_every_word() -> None:
+    node = MemoryNode()
+    answer = node.admin().ask("list-commands")
+    assert answer.startswith("commands-list ,")
+    assert answer.endswith("\nok \n")
+    listed = answer.splitlines()[0].removeprefix("commands-list ,").split(",")
+    assert listed == [word.decode() for word in BY_WORD]
+
+
+@each_command
+def test_what_a_command_needs_is_asked_for(command: Command) -> None:
+    """A connection that has passed nothing is refused, by every command that needs something."""
+    arguments = ["1"] * len(command.arguments)
+    node = MemoryNode()
+    answer = node.tcp().ask(" ".join([command.word, *arguments]))
+    needs = node.node.registry.operations[command.operation].needs
+    if needs & Needs.ADMIN and needs & Needs.DATABASE:
+        assert answer == "error To read security keys you must auth as an admin! \n"
+    elif needs & Needs.ADMIN:
+        assert answer == "error Not auth \n"
+    elif needs:
+        assert answer == "error no-db-selected\nerror error no-db-selected\n \n"
+    else:
+        assert "Not auth" not in answer
+        assert "no-db-selected" not in answer

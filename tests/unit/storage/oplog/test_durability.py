@@ -1,0 +1,400 @@
+"""What the log promises with each durability, on a disk that is slow, full or broken."""
+
+from __future__ import annotations
+
+import errno
+import gc
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from twisted.logger import capturedLogs
+
+from nuntwist.base.log_entry import Epoch, Position
+from nuntwist.errors import LogFailed, StorageUnavailable
+from nuntwist.interfaces import IOplog, Received
+from nuntwist.storage.files import IN_MEMORY_RESERVE, DiskFiles, Stopped
+from nuntwist.storage.oplog.log import FileOplog
+from nuntwist.storage.oplog.record import split
+from nuntwist.testing import MemoryNode
+from nuntwist.testing.conformance.oplog import EPOCH, LATER, all_of, run
+from nuntwist.testing.conformance.records import RecordsConformance, received
+from tests.support.faulty import FaultyFiles, Threads
+from tests.support.oplogs import ENDS, opened
+
+LIMIT = 3_000
+DURABILITIES = ("os", "interval", "disk")
+
+
+class _Flushed(RecordsConformance):
+    durability: str
+
+    def make(self) -> IOplog:
+        self.files = FaultyFiles()
+        return FileOplog(self.files, 1, durability=self.durability)
+
+    def again(self, log: IOplog) -> IOplog:
+        log = FileOplog(self.files, 1, durability=self.durability)
+        log.open()
+        return log
+
+
+class TestDisk(_Flushed):
+    durability = "disk"
+
+
+class TestInterval(_Flushed):
+    durability = "interval"
+
+
+class Log:
+    """A log whose flushes end when they are told to.
+
+    :ivar failed: the reasons why its process had to end.
+    """
+
+    def __init__(self, durability: str = "disk", files: FaultyFiles | None = None) -> None:
+        self.durability = durability
+        self.files, self.threads = files or FaultyFiles(), Threads()
+        self.failed: list[str] = []
+        self.log = FileOplog(
+            self.files,
+            1,
+            self.threads,
+            LIMIT,
+            durability,
+            lambda reason: self.failed.append(reason),
+        )
+        self.log.open()
+
+    def append(self, count: int = 1) -> int:
+        """Append a batch; gives up to where the log is durable then."""
+        self.log.append(EPOCH, run(self.log.last.index + 1, count))
+        return self.log.durable
+
+    def restart(self, power_lost: bool = False) -> Log:
+        """The process ends, and another one opens what it has left."""
+        self.files.restart(power_lost=power_lost)
+        return Log(self.durability, self.files)
+
+
+# -- group commit ----------------------------------------------------------------------------------
+
+
+def test_batches_that_come_during_a_flush_share_the_next() -> None:
+    log = Log()
+    progressed: list[int] = []
+    log.log.progressed = lambda: progressed.append(log.log.durable)
+    assert [log.append() for _ in range(4)] == [0] * 4
+    assert all_of(log.log) == run(1, 1)
+    assert (log.log.last, log.log.count) == (Position(EPOCH, 4), 4)
+    assert len(log.threads.calls) == 1
+    log.threads.run()
+    assert (progressed, all_of(log.log)) == ([1], run(1, 4))
+    assert len(log.threads.calls) == 1
+    log.threads.run()
+    assert progressed == [1, 4]
+    assert log.threads.calls == []
+    assert all_of(log.restart(power_lost=True).log) == run(1, 4)
+
+
+def test_records_of_another_node_wait_as_others_do() -> None:
+    log = Log()
+    told: list[tuple[int, int]] = []
+    log.log.written = lambda first, last, data: told.append((first, last))
+    log.append()
+    log.log.append_records([received(2, 2), received(4, 1)])
+    with pytest.raises(ValueError, match="index 4 was to be logged after 4"):
+        log.log.append_records([received(4, 1)])
+    # What waits is not written, and cannot be asked for.
+    assert (told, log.log.records(1, 1_000)) == ([(1, 1)], b"")
+    log.threads.run_all()
+    assert told == [(1, 1), (2, 4)]
+    assert all_of(log.restart(power_lost=True).log) == run(1, 4)
+
+
+def test_with_interval_what_is_written_is_durable_and_flushed_every_second() -> None:
+    log = Log("interval")
+    assert log.append() == 1
+    log.log.tick()
+    # A write during a flush would block the node.
+    assert log.append() == 1
+    log.threads.run()
+    assert (log.log.durable, log.threads.calls) == (2, [])
+    log.log.tick()
+    log.threads.run()
+    log.log.tick()
+    assert log.threads.calls == []
+    assert all_of(log.restart(power_lost=True).log) == run(1, 2)
+
+
+def test_a_sync_covers_what_was_appended_before_it() -> None:
+    for durability in DURABILITIES:
+        log = Log(durability)
+        log.append()
+        outcome: list[None] = []
+        log.log.sync().addCallback(outcome.append)
+        log.append()
+        log.threads.run_all()
+        assert outcome == [None]
+        assert all_of(log.restart(power_lost=True).log)[:1] == run(1, 1)
+
+
+def test_a_disk_that_is_too_slow_makes_the_log_refuse(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("nuntwist.storage.oplog.log.WAITING_LIMIT", 600)
+    log = Log()
+    log.append()
+    assert (log.append(5), log.log.refusal) == (0, None)
+    log.append(10)
+    assert log.log.refusal == "over 600 bytes wait for the disk, which is too slow"
+    log.threads.run_all()
+    assert (log.log.refusal, log.log.durable) == (None, 16)
+
+
+@pytest.mark.parametrize("durability", DURABILITIES)
+def test_a_cut_beside_a_flush(durability: str) -> None:
+    log = Log(durability)
+    for _ in range(4):
+        log.append(2)
+    synced: list[Any] = []
+    log.log.sync().addBoth(synced.append)
+    assert log.log.cut(4, "divergent") == 4
+    kept = split(bytes(log.files.contents["divergent"])[16:], "divergent")
+    assert [one for record in kept for one in record.ops] == run(5, 4)
+    log.threads.run_all()
+    assert (synced, log.log.durable, log.failed) == ([None], 4, [])
+    log.log.append(LATER, run(5, 2))
+    log.threads.run_all()
+    assert log.log.durable == 6
+    assert all_of(log.restart(power_lost=durability == "disk").log) == run(1, 6)
+
+
+# -- a full disk -----------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("durability", DURABILITIES)
+@pytest.mark.parametrize("room", [0, 10, 90])
+def test_a_full_disk_refuses_what_is_new_and_keeps_what_was_decided(
+    durability: str, room: int
+) -> None:
+    log = Log(durability)
+    log.append()
+    log.threads.run_all()
+    log.append()
+    log.files.room = room
+    log.append(3)
+    log.append(3)
+    log.threads.run_all()
+    assert log.log.refusal == "No space left on device"
+    assert (log.log.durable, log.failed) == (8, [])
+    log.log.tick()
+    assert log.log.refusal is not None
+    log.files.room = 2 * IN_MEMORY_RESERVE
+    progressed: list[str | None] = []
+    log.log.progressed = lambda: progressed.append(log.log.refusal)
+    log.log.tick()
+    assert progressed == [None]
+    log.append()
+    log.threads.run_all()
+    assert all_of(log.restart(power_lost=durability == "disk").log) == run(1, 9)
+
+
+def test_a_start_on_a_full_disk_reads_and_refuses() -> None:
+    log = Log("os")
+    log.append()
+    log.log.close()
+    log.files.reserved.clear()
+    log.files.room = 0
+    with capturedLogs() as logged:
+        log.log.open()
+    assert [event["error"] for event in logged] == ["No space left on device"]
+    assert (log.log.refusal, all_of(log.log)) == ("No space left on device", run(1, 1))
+    log.files.room = None
+    log.log.tick()
+    assert log.log.refusal is None
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs fallocate")
+def test_the_reserve_takes_room_on_a_real_disk(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("nuntwist.storage.files.RESERVE", 1 << 16)
+    log = FileOplog(DiskFiles(str(tmp_path)), 1, limit=1 << 20)
+    log.open()
+    while log.segments < 3:
+        log.append(EPOCH, run(log.count + 1, 100))
+        found = [path.stat() for path in sorted(tmp_path.iterdir())]
+        *full, active = (one.st_blocks * 512 - one.st_size for one in found)
+        assert active >= 1 << 16
+        assert all(ahead < 1 << 14 for ahead in full)
+    log.close()
+
+
+def test_a_log_is_replaced_on_a_full_disk() -> None:
+    log = Log("os")
+    log.append()
+    log.files.room = 0
+    log.log.replace(Position(LATER, 7), lambda: None)
+    assert (log.failed, log.restart().log.last) == ([], Position(LATER, 7))
+
+
+def test_no_other_program_can_take_the_reserve() -> None:
+    log = Log("os")
+    for _ in range(5):
+        log.files.room = 0
+        log.append(3)
+        log.threads.run_all()
+    assert (log.log.refusal, log.failed) == ("No space left on device", [])
+    assert all_of(log.restart().log) == run(1, 15)
+
+
+# -- a broken disk ---------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("durability", DURABILITIES)
+def test_a_write_that_fails_ends_the_process(durability: str) -> None:
+    log = Log(durability)
+    log.append()
+    log.threads.run_all()
+    log.files.fail_next("write")
+    with pytest.raises(LogFailed, match="Input/output error"):
+        log.append()
+    assert log.failed == ["Input/output error"]
+    with pytest.raises(StorageUnavailable):
+        log.append()
+    assert all_of(log.restart().log) == run(1, 1)
+
+
+def test_a_flush_that_fails_ends_the_process_and_the_next_start_writes_again() -> None:
+    log = Log()
+    log.append(2)
+    log.append(2)
+    log.files.fail_next("sync")
+    log.threads.run_all()
+    assert (log.failed, log.log.durable) == (["Input/output error"], 0)
+    # The disk keeps nothing of the file any more, so the start has to write another.
+    log = log.restart()
+    assert all_of(log.log) == run(1, 2)
+    assert all_of(log.restart(power_lost=True).log) == run(1, 2)
+
+
+def test_no_answer_and_no_event_leaves_before_the_disk_has_it() -> None:
+    log = Log()
+    node = MemoryNode(log.log)
+    admin = node.admin()
+    admin.send("create-db d t")
+    assert admin.received() == ""
+    log.threads.run_all()
+    node.settle()
+    assert admin.received() == "create-db success\nok \n"
+    writer, watcher = node.tcp(), node.tcp()
+    for client in (writer, watcher):
+        assert client.ask("use-db d t") == "ok \n"
+    watcher.ask("watch k")
+    writer.send("set k 1")
+    writer.send("set k 2\nget k")
+    admin.send("create-db e t")
+    assert writer.received() == watcher.received() == admin.received() == ""
+    log.threads.run()
+    node.settle()
+    assert writer.received() == "ok \n"
+    assert watcher.received() == "changed k 1\nchanged-version k 0 1\n"
+    log.threads.run_all()
+    node.settle()
+    assert writer.received() == "ok \nvalue 2\nok \n"
+    assert admin.received() == "create-db success\nok \n"
+
+
+STEPS = ("append", "append", "append", "run", "tick", "full", "room", "write", "sync", "restart")
+
+
+@given(durability=st.sampled_from(DURABILITIES), steps=st.lists(st.sampled_from(STEPS)))
+def test_what_was_durable_is_there_after_any_end(durability: str, steps: list[str]) -> None:
+    """And all that is there was appended, in its order."""
+    log, promised = Log(durability), 0
+    for step in steps:
+        try:
+            if step == "append" and log.log.refusal is None:
+                log.append(2)
+            elif step == "run":
+                log.threads.run()
+            elif step == "tick":
+                log.log.tick()
+            elif step in ("full", "room"):
+                log.files.room = 0 if step == "full" else None
+            elif step in ("write", "sync"):
+                log.files.fail_next(step, errno.EIO)
+        except LogFailed:
+            assert log.failed
+        promised = max(promised, log.log.durable if not log.failed else 0)
+        if step == "restart" or log.failed:
+            log = log.restart(power_lost=durability == "disk")
+            assert log.log.last.index >= promised
+            promised = log.log.last.index
+        assert all_of(log.log) == run(1, len(all_of(log.log)))
+
+
+# -- records of another node -----------------------------------------------------------------------
+
+
+def test_many_records_are_one_write() -> None:
+    records = [received(first, 20) for first in range(1, 8_001, 20)]
+    files = FaultyFiles()
+    log = FileOplog(files, 1)
+    log.open()
+    writes = files.calls["write"]
+    log.append_records(records)
+    assert files.calls["write"] == writes + 1
+    assert log.records(7_980, 1 << 20) == records[-1].data
+
+
+def test_the_log_tells_what_was_committed() -> None:
+    log = Log("os")
+    log.log.append(EPOCH, run(1, 3), 0)
+    log.log.append(EPOCH, run(4, 2), 3)
+    assert log.restart().log.committed == 3
+    log.log.replace(Position(Epoch(9, 1), 7), lambda: None)
+    assert log.restart().log.committed == 0
+
+
+def theirs() -> list[Received]:
+    return [received(3, 2), received(5, 3, LATER), received(8, 1, LATER)]
+
+
+def parts() -> Iterator[list[int]]:
+    """What may be there after the process has ended in the write: the first records, whole."""
+    for last in (2, 4, 7, 8):
+        yield [*range(1, last + 1)]
+
+
+@ENDS
+@pytest.mark.parametrize("at_most", [None, 40, 130])
+def test_records_whose_writing_ends_in_any_step(at_most: int | None, power_lost: bool) -> None:
+    found = set()
+    for stop_at in range(100):
+        files = FaultyFiles()
+        log = opened(files)
+        log.append(EPOCH, run(1, 2))
+        log.sync()
+        files.at_most = at_most
+        files.stop_at = files.steps + stop_at
+        try:
+            log.append_records(theirs())
+        except Stopped:
+            files.restart(power_lost=power_lost)
+            log = opened(files)
+            last = log.last.index
+            assert [one[2] for one in all_of(log)] in list(parts())
+            assert all_of(log) == run(1, last)
+            found.add(last)
+            log.append(LATER, run(last + 1, 1))
+        else:
+            break
+    assert stop_at >= 1
+    assert found == ({2} if power_lost else {4} if at_most is None else {4, 7})
+    # Deferreds that were stopped are reported here, and not during a later test.
+    gc.collect()

@@ -1,0 +1,167 @@
+"""Snapshots in files: damage at every byte, files of another kind, and the bytes of the formats.
+What a damaged archive is like, and so a partition file, is in test_archive."""
+
+from __future__ import annotations
+
+import json
+import random
+from typing import Any
+from zlib import crc32
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from twisted.internet.defer import maybeDeferred
+
+from nuntwist.base.log_entry import SET, Epoch, Op
+from nuntwist.errors import CorruptData
+from nuntwist.interfaces import SnapshotHeader
+from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.snapshots.stores.disk import DiskStorage
+from nuntwist.storage.snapshots.stores.manifest import Snapshot, decode, encode
+from nuntwist.testing.conformance.storage import entries, entry, header, load, save
+from tests.support.cases import bits
+from tests.support.disk_storage import MANIFEST, held, opened, partitions
+
+
+@pytest.fixture
+def files() -> MemoryFiles:
+    """A snapshot of database 7."""
+    files = MemoryFiles()
+    save(opened(files), header(), entries(7, 2), entries(7, 3)[2:])
+    return files
+
+
+def damaged(files: MemoryFiles, content: bytes, name: str) -> CorruptData:
+    """The error if one file has another content; nothing may be changed."""
+    files.contents[name] = bytearray(content)
+    before = held(files)
+    with pytest.raises(CorruptData) as caught:
+        load(opened(files))
+    assert held(files) == before
+    assert caught.value.path == name
+    return caught.value
+
+
+@pytest.mark.many_cases
+def test_every_flipped_bit_and_every_cut_is_found(files: MemoryFiles) -> None:
+    for name, data in held(files).items():
+        # Each byte of an archive has its turn in test_archive.
+        for at in range(0, len(data), 1 if name == MANIFEST else 5):
+            for bit in bits(at):
+                content = bytearray(data)
+                content[at] ^= 1 << bit
+                assert damaged(files, content, name).offset <= at
+            damaged(files, data[:at], name)
+        damaged(files, data + b"\0", name)
+        files.contents[name] = bytearray(data)
+
+
+def test_a_file_that_is_missing_or_of_another_snapshot_is_found(files: MemoryFiles) -> None:
+    (name,) = partitions(files)
+    first = bytes(files.contents.pop(name))
+    with pytest.raises(CorruptData, match=f"{name} .*the file is missing"):
+        load(opened(files))
+    save(opened(files), header(index=6), entries(7, 3, b"w"))
+    (name,) = partitions(files)
+    assert "not the file that the manifest names" in damaged(files, first, name).reason
+
+
+def manifest(**change: Any) -> bytes:
+    """A manifest of one database with its checksum; some fields are changed."""
+    _, line = encode([Snapshot(header(), (None,))]).splitlines()
+    body = json.dumps(json.loads(line) | change).encode() + b"\n"
+    return b"nuntwist manifest 1 %08x\n%b" % (crc32(body), body)
+
+
+PART = {"name": "database-7-0123456789abcdef-00.part", "checksum": 1}
+
+
+@pytest.mark.parametrize(
+    ("content", "reason"),
+    [
+        (b"{}", "it is no manifest"),
+        (manifest().replace(b" 1 ", b" 2 "), "a newer release wrote it"),
+        (manifest(id=8), "it is of another database"),
+        (manifest(id="7"), "not what it must be"),
+        (manifest(stamp=1 << 64), "not what it must be"),
+        (manifest(index=True), "not what it must be"),
+        (manifest(name="\ud800"), "not what it must be"),
+        (manifest(parts=None), "not what it must be"),
+        (manifest(parts=[]), "not what it must be"),
+        (manifest(parts=[False, {"name": "x"}]), "not what it must be"),
+        # These would be removed with the snapshot.
+        (manifest(parts=[PART | {"name": "lock"}]), "not what it must be"),
+        (manifest(parts=[PART | {"name": PART["name"].replace("7", "8", 1)}]), "what it must be"),
+    ],
+)
+def test_a_manifest_of_another_kind_is_refused(
+    files: MemoryFiles, content: bytes, reason: str
+) -> None:
+    assert reason in damaged(files, content, MANIFEST).reason
+
+
+@given(st.binary(max_size=60) | st.text(max_size=60).map(str.encode))
+def test_rubbish_is_no_manifest(content: bytes) -> None:
+    for data in (content, b"nuntwist manifest 1 %08x\n%b" % (crc32(content), content)):
+        if data != encode([]):
+            with pytest.raises(CorruptData):
+                decode(data, MANIFEST)
+
+
+# -- the format ----------------------------------------------------------------------------------
+
+
+def test_the_bytes_are_those_of_the_page(monkeypatch: pytest.MonkeyPatch) -> None:
+    # The head names the release, and the last checksum covers the head.
+    monkeypatch.setattr("nuntwist.storage.snapshots.stores.disk.__version__", "0.1.0")
+    files = MemoryFiles()
+    storage = DiskStorage(files, maybeDeferred, chance=random.Random(1))
+    head = SnapshotHeader(7, b"shop", b"newer", 0x1122, Epoch(3, 0xABC), 1, 9, ((8, b"e"),))
+    ops: list[Op] = [
+        (b"value", 3, 0x1121, 0x0102030405060708, SET, 7, b"key"),
+        (b"", -2, 0x1120, 0x0102030405060707, SET, 7, b"k"),
+    ]
+    save(storage, head, ops[:1], ops[1:])
+    (name,) = partitions(files)
+    data = bytes(files.contents[name])
+    assert data.startswith(b"NUNDATA\n\1")
+    assert b'"index": 4386' in data
+    assert data.partition(b"]]}")[2].hex() == (
+        "02040000006ca19bc173686f70"
+        "032c000000390077a501000000"
+        "03000000050000000300000000000000211100000000000008070605040302016b657976616c7565"
+        "032500000084d8c03001000000"
+        "0100000000000000feffffffffffffff201100000000000007070605040302016b"
+        "040c00000075ace425"
+        "020000000000000094fd1edc"
+    )
+    assert files.contents[MANIFEST].decode().splitlines()[1] == json.dumps(
+        {
+            **{"id": 7, "name": "shop", "strategy": "newer", "index": 0x1122, "epoch": [3, 0xABC]},
+            **{
+                "stamp": 9,
+                "parts": [{"name": name, "checksum": 0xDC1EFD94}],
+                "databases": [[8, "e"]],
+            },
+        }
+    )
+
+
+@given(
+    st.integers(0, 2**64 - 1),
+    st.text(max_size=20).map(str.encode),
+    st.lists(st.tuples(st.binary(max_size=20), st.binary(max_size=50)), max_size=20),
+    st.integers(1, 7),
+)
+def test_what_is_saved_is_loaded(
+    number: int, name: bytes, pairs: list[tuple[bytes, bytes]], piece: int
+) -> None:
+    storage = opened(MemoryFiles())
+    ops = [entry(number, key, value, index=index) for index, (key, value) in enumerate(pairs)]
+    save(
+        storage,
+        header(number, name=name),
+        *(ops[start : start + piece] for start in range(0, len(ops), piece)),
+    )
+    assert load(storage) == {number: (header(number, name=name), ops)}

@@ -1,0 +1,469 @@
+"""The copy of the snapshots in S3, on moto's server: requests, failures, lost directories."""
+
+from __future__ import annotations
+
+import sys
+from collections import Counter
+from collections.abc import Callable, Iterator
+from functools import partial
+from itertools import count
+from typing import Any, Self
+
+import pytest
+from botocore.exceptions import (
+    ClientError,
+    ConnectionClosedError,
+    EndpointConnectionError,
+    NoCredentialsError,
+    ReadTimeoutError,
+    ResponseStreamingError,
+    UnknownEndpointError,
+)
+from moto.server import ThreadedMotoServer
+from twisted.internet.defer import Deferred, maybeDeferred, succeed
+
+from nuntwist.errors import CorruptData, StartError, StorageUnavailable
+from nuntwist.storage.files import MemoryFiles, Stopped
+from nuntwist.storage.snapshots.stores.disk import DiskStorage
+from nuntwist.storage.snapshots.stores.manifest import decode
+from nuntwist.storage.snapshots.stores.s3 import (
+    KNOWN,
+    MANIFEST,
+    BucketCopy,
+    Prefix,
+    connect,
+    reason_of,
+)
+from nuntwist.testing import MemoryNode, MemoryOplog
+from nuntwist.testing.conformance.storage import (
+    Found,
+    done,
+    entries,
+    header,
+    load,
+    save_parts,
+    split,
+)
+
+BUCKET = "snapshots"
+NUMBERS = count(1)
+
+
+@pytest.fixture(autouse=True)
+def _no_real_network() -> None:
+    """In place of the rule for other unit tests: these have a server of their own."""
+
+
+@pytest.fixture(scope="module")
+def client() -> Iterator[Any]:
+    server = ThreadedMotoServer(ip_address="127.0.0.1", port=0, verbose=False)
+    server.start()
+    host, port = server.get_host_and_port()
+    made = connect(f"http://{host}:{port}", "key-id", "secret", inflight=4, retries=1)
+    made.create_bucket(Bucket=BUCKET)
+    yield made
+    made.close()
+    server.stop()
+
+
+class Requests:
+    """Counts requests by their names, and spoils some; a context manager.
+
+    :ivar lost: names of requests to the number of answers that get lost on their way.
+    :ivar refused: the same for requests that never reach the server.
+    """
+
+    def __init__(self, client: Any) -> None:
+        self.counts: Counter[str] = Counter()
+        self.lost: dict[str, int] = {}
+        self.refused: dict[str, int] = {}
+        self._client = client
+
+    def __enter__(self) -> Self:
+        self._client.meta.events.register("before-send.s3", self._before_send)
+        self._client.meta.events.register("before-call.s3", self._before_call)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._client.meta.events.unregister("before-send.s3", self._before_send)
+        self._client.meta.events.unregister("before-call.s3", self._before_call)
+
+    def _before_call(self, model: Any, **_: object) -> None:
+        self.counts[model.name] += 1
+
+    def _before_send(self, request: Any, **_: object) -> None:
+        path, _, query = request.url.partition("?")
+        kind = "manifest" if path.endswith("manifest") else "part"
+        name = f"{request.method} {'list' if 'list-type' in query else query or kind}"
+        if self.refused.get(name, 0):
+            self.refused[name] -= 1
+            raise EndpointConnectionError(endpoint_url=request.url)
+        if self.lost.get(name, 0):
+            self.lost[name] -= 1
+            self._client._endpoint.http_session.send(request)
+            raise ConnectionClosedError(endpoint_url=request.url)
+
+
+@pytest.fixture
+def requests(client: Any) -> Iterator[Requests]:
+    with Requests(client) as one:
+        yield one
+
+
+class Place:
+    """A prefix of its own, and the nodes on it."""
+
+    def __init__(self, client: Any) -> None:
+        self.name = f"place-{next(NUMBERS)}"
+        self.objects = Prefix(client, BUCKET, self.name, retries=1)
+        self.client = client
+
+    def opened(self, files: MemoryFiles, is_new: bool = False, **other: Prefix) -> DiskStorage:
+        """The storage of a node with this data directory."""
+        prefixes: Any = {"source": self.objects, "target": self.objects, **other}
+        storage = DiskStorage(
+            files, maybeDeferred, BucketCopy(files, is_new, **prefixes, inflight=4)
+        )
+        storage.open()
+        return storage
+
+    def in_bucket(self) -> Found:
+        """What a new node begins with."""
+        return load(self.opened(MemoryFiles(), True, target=None))  # type: ignore[arg-type]
+
+    def put(self, name: str, data: bytes) -> None:
+        self.client.put_object(Bucket=BUCKET, Key=f"{self.name}/{name}", Body=data)
+
+    def names(self) -> list[str]:
+        """What is there, without the prefix."""
+        found = self.client.list_objects_v2(Bucket=BUCKET, Prefix=self.name + "/")
+        return [one["Key"].partition("/")[2] for one in found.get("Contents", ())]
+
+
+@pytest.fixture
+def place(client: Any) -> Place:
+    return Place(client)
+
+
+def take_round(storage: DiskStorage, index: int, changed: list[int] | None = None) -> Found:
+    """Take snapshots of a database in two partitions and of ``$admin``; gives what they hold."""
+    parts = {0: entries(7, 2, b"%d" % index), 1: entries(7, 3, b"%d" % index)}
+    written = {n: ops for n, ops in parts.items() if changed is None or n in changed}
+    save_parts(storage, split(2, index=index), changed, written)
+    save_parts(storage, header(0, index), None, {0: entries(0, 1)})
+    done(storage.finish_round())
+    return load(storage)
+
+
+# -- a round ---------------------------------------------------------------------------------------
+
+
+def test_only_what_has_changed_is_uploaded(place: Place, requests: Requests) -> None:
+    """The numbers of docs/operations/s3.md."""
+    storage = place.opened(MemoryFiles())
+    assert requests.counts == {"GetObject": 2, "ListObjectsV2": 1}
+    for changed, counts in (
+        (None, {"PutObject": 4}),
+        ([1], {"PutObject": 3, "DeleteObjects": 1}),
+        ([], {"PutObject": 2, "DeleteObjects": 1}),
+    ):
+        requests.counts.clear()
+        held = take_round(storage, storage.held[0].index + 1 if storage.held else 1, changed)
+        assert requests.counts == counts
+        assert place.in_bucket() == held
+        assert len(place.names()) == 4
+
+
+def test_a_node_that_has_lost_its_directory_continues(place: Place) -> None:
+    held = take_round(place.opened(MemoryFiles()), 5)
+    files = MemoryFiles()
+    storage = place.opened(files, True)
+    assert load(storage) == held
+    held = take_round(storage, 6, [0])
+    # From now on the directory counts: it may have more than the bucket.
+    save_parts(storage, split(2, index=7), [1], {1: entries(7, 9)})
+    again = place.opened(files)
+    assert load(again)[7][1] == [*held[7][1][:2], *entries(7, 9)]
+    assert place.in_bucket() == held
+    done(again.finish_round())
+    assert place.in_bucket() == load(again)
+
+
+def test_a_node_copies_what_the_bucket_lacks(place: Place) -> None:
+    """It was not copied before, or the process ended before that."""
+    files, log = MemoryFiles(), MemoryOplog()
+    node = MemoryNode(log, DiskStorage(files, maybeDeferred))
+    node.admin("create-db d t", "use-db d t", "set k v", "snapshot false $admin")
+    storage = place.opened(files)
+    node = MemoryNode(log, storage)
+    node.node.snapshots.take_changed()
+    node.settle()
+    assert place.in_bucket() == load(storage)
+    assert set(place.in_bucket()) == {0, 1}
+
+
+def test_snapshots_that_are_lost_are_read_from_the_copy(place: Place) -> None:
+    """But only from a copy that this directory wrote: its log continues no other."""
+    files = MemoryFiles()
+    held = take_round(place.opened(files), 5)
+    for name in files.names():
+        if name.startswith("database-"):
+            files.remove(name)
+    assert load(place.opened(files)) == held
+    assert load(place.opened(MemoryFiles(), target=None)) == {}  # type: ignore[arg-type]
+
+
+def test_another_prefix_is_read_once(place: Place, client: Any) -> None:
+    held = take_round(place.opened(MemoryFiles()), 5)
+    new, files = Place(client), MemoryFiles()
+    storage = new.opened(files, True, source=place.objects)
+    assert load(storage) == held
+    take_round(storage, 6)
+    assert new.in_bucket() == load(storage) == load(new.opened(files))
+    assert place.in_bucket() == held
+
+
+# -- failures --------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("what", ["PUT part", "PUT manifest"])
+def test_a_failed_upload_leaves_the_old_copy(place: Place, requests: Requests, what: str) -> None:
+    storage = place.opened(MemoryFiles())
+    old = take_round(storage, 5)
+    requests.refused[what] = 20
+    with pytest.raises(StorageUnavailable) as caught:
+        take_round(storage, 6)
+    sentence = str(caught.value)
+    assert sentence.startswith(f"s3://{BUCKET}/{place.name}/")
+    assert sentence.endswith(" cannot be written: there is no connection to the server")
+    requests.refused.clear()
+    assert place.in_bucket() == old
+    # One that fails once is tried again.
+    requests.refused[what] = 1
+    assert take_round(storage, 7) == place.in_bucket()
+    assert len(place.names()) == 4, "what the failed one has left is gone"
+
+
+@pytest.mark.parametrize("restarted", [False, True])
+@pytest.mark.many_cases
+def test_a_request_whose_answer_is_lost(place: Place, requests: Requests, restarted: bool) -> None:
+    files = MemoryFiles()
+    storage = place.opened(files)
+    for index in (5, 7):
+        requests.lost["PUT manifest"] = 2
+        with pytest.raises(StorageUnavailable, match="cannot be written"):
+            take_round(storage, index)
+        # It has succeeded in fact.
+        assert place.in_bucket()[0][0].index == index
+        if restarted:
+            storage = place.opened(files)
+        assert take_round(storage, index + 1) == place.in_bucket()
+        assert len(place.names()) == 4
+
+
+@pytest.mark.many_cases
+def test_a_process_that_ends_in_any_step_leaves_the_old_or_the_new(place: Place) -> None:
+    found = set()
+    files = MemoryFiles()
+    take_round(place.opened(files), 1)
+    for index in range(2, 60, 2):
+        files.stop_at = files.steps + index
+        try:
+            take_round(place.opened(files), index)
+        except Stopped:
+            files.restart(power_lost=True)
+        else:
+            break
+        there = place.in_bucket()
+        assert {op[0] for op in there[7][1]} == {b"%d" % there[7][0].index}
+        found.add(there[0][0].index == index)
+        assert load(place.opened(files))[7][0].index >= there[7][0].index
+    files.stop_at = None
+    assert found == {False, True}
+    assert take_round(place.opened(files), 50) == place.in_bucket()
+    assert len(place.names()) == 4
+
+
+def test_what_cannot_be_removed_goes_with_the_next(place: Place, requests: Requests) -> None:
+    storage = place.opened(MemoryFiles())
+    take_round(storage, 5)
+    requests.refused["POST delete"] = 2
+    take_round(storage, 6)
+    assert len(place.names()) == 7
+    strangers = ["notes.txt", "database-x.part", "database-7.manifest"]
+    for name in strangers:
+        place.put(name, b"")
+    take_round(storage, 7)
+    assert len(place.names()) == 4 + len(strangers)
+
+
+def test_a_database_that_is_dropped_during_the_upload(place: Place) -> None:
+    waiting: list[Callable[[], object]] = []
+
+    def later(function: Callable[..., object], *arguments: object) -> Deferred[Any]:
+        waiting.append(partial(function, *arguments))
+        return succeed(None)
+
+    storage = place.opened(MemoryFiles())
+    take_round(storage, 5)
+    save_parts(storage, split(2, index=6), None, {0: entries(7, 1)})
+    storage.in_thread, in_thread = later, storage.in_thread
+    storage.finish_round()
+    storage.in_thread = in_thread
+    done(storage.drop(7))
+    with pytest.raises(StorageUnavailable, match=r"cannot be copied to s3://.*: No such file"):
+        waiting[0]()
+    done(storage.finish_round())
+    assert place.in_bucket() == load(storage)
+
+
+def test_while_s3_is_away_the_log_is_cut_all_the_same(place: Place, requests: Requests) -> None:
+    node = MemoryNode(MemoryOplog(), place.opened(MemoryFiles()))
+    node.admin("create-db d t", "use-db d t", "set k v")
+    requests.refused["PUT part"] = 20
+    assert "there is no connection" in node.admin().ask("snapshot false $admin")
+    assert node.node.snapshots.covered() > 1
+    requests.refused.clear()
+    # Nothing has changed since, but the copy is older.
+    node.node.snapshots.take_changed()
+    node.settle()
+    assert set(place.in_bucket()) == {0, 1}
+
+
+# -- what is not ours ------------------------------------------------------------------------------
+
+FOREIGN = "not those of this data directory: another node writes there, or the directory is an old"
+
+
+def test_of_two_nodes_one_is_refused(place: Place) -> None:
+    files = MemoryFiles()
+    mine = MemoryFiles()
+    ours, theirs = place.opened(mine), place.opened(files)
+    held = take_round(ours, 5)
+    with pytest.raises(StorageUnavailable, match="cannot be written: it was changed meanwhile"):
+        take_round(theirs, 6)
+    with pytest.raises(StorageUnavailable, match=FOREIGN):
+        take_round(theirs, 7)
+    with pytest.raises(StartError, match=FOREIGN):
+        place.opened(files)
+    assert place.in_bucket() == held
+    # What the other one has uploaded goes when the bucket was read again.
+    assert take_round(place.opened(mine), 8) == place.in_bucket()
+    assert len(place.names()) == 4
+
+
+def test_an_old_copy_of_a_data_directory_is_refused(place: Place) -> None:
+    files = MemoryFiles()
+    take_round(place.opened(files), 5)
+    old = files.copy()
+    take_round(place.opened(files), 6)
+    with pytest.raises(StartError, match=FOREIGN):
+        place.opened(old)
+
+
+def test_a_manifest_that_somebody_removed(place: Place) -> None:
+    storage = place.opened(MemoryFiles())
+    take_round(storage, 5)
+    for name in place.names():
+        place.client.delete_object(Bucket=BUCKET, Key=f"{place.name}/{name}")
+    with pytest.raises(StorageUnavailable, match="there is no such object"):
+        take_round(storage, 6, [0])
+    assert take_round(storage, 7, [0]) == place.in_bucket()
+
+
+# -- damage ----------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("damage", ["flip", "cut", "swap", "lost", "manifest"])
+def test_a_damaged_copy_is_named_and_leaves_no_snapshot(place: Place, damage: str) -> None:
+    take_round(place.opened(MemoryFiles()), 5)
+    found = place.objects.get(MANIFEST)
+    assert found is not None
+    first, second = (part.name for part in decode(found[0], "")[1].parts if part)
+    if damage == "lost":
+        place.objects.remove([first])
+    elif damage == "manifest":
+        first = MANIFEST
+        place.put(first, found[0].replace(b"newer", b"older"))
+    else:
+        data, other = (place.objects.get(name) for name in (first, second))
+        assert data is not None
+        assert other is not None
+        flipped = data[0][:90] + bytes((data[0][90] ^ 1,)) + data[0][91:]
+        place.put(first, {"flip": flipped, "cut": data[0][:-1], "swap": other[0]}[damage])
+    files = MemoryFiles()
+    with pytest.raises(CorruptData) as caught:
+        place.opened(files, True)
+    assert caught.value.path == f"s3://{BUCKET}/{place.name}/{first}"
+    assert not any(name.endswith(".manifest") for name in files.names())
+    assert KNOWN not in files.names()
+
+
+# -- requests --------------------------------------------------------------------------------------
+
+
+def test_a_server_that_cannot_be_read_is_one_sentence(place: Place, requests: Requests) -> None:
+    take_round(place.opened(MemoryFiles()), 5)
+    for what in ("GET manifest", "GET part", "GET list"):
+        requests.refused = {what: 20}
+        with pytest.raises(StartError) as caught:
+            place.opened(MemoryFiles(), True)
+        sentence = str(caught.value)
+        assert sentence.startswith(f"s3://{BUCKET}/{place.name}")
+        assert sentence.endswith(" cannot be read: there is no connection to the server.")
+
+
+class Broken:
+    """An answer that breaks off."""
+
+    def __init__(self, times: int) -> None:
+        self.times = times
+
+    def get_object(self, **_: str) -> dict[str, Any]:
+        return {"Body": self, "ETag": "tag"}
+
+    def read(self) -> bytes:
+        self.times -= 1
+        if self.times >= 0:
+            raise ResponseStreamingError(error="reset")
+        return b"data"
+
+
+def test_an_answer_that_breaks_off_is_asked_for_again() -> None:
+    assert Prefix(Broken(3), "b", "", 3).get("k") == (b"data", "tag")
+    with pytest.raises(StorageUnavailable, match=r"s3://b/k .*the connection broke off within"):
+        Prefix(Broken(4), "b", "", 3).get("k")
+
+
+@pytest.mark.parametrize(
+    ("error", "text"),
+    [
+        (("SignatureDoesNotMatch", "x"), "the secret key does not fit the access key id"),
+        (("Odd", "Something.\nMore"), "Odd: Something"),
+        (("", ""), "the server gave no reason"),
+        (NoCredentialsError(), "no credentials were found"),
+        (ReadTimeoutError(endpoint_url="x"), "the server did not answer in time"),
+        (UnknownEndpointError(service_name="s", region_name="r"), "UnknownEndpointError: Unable"),
+    ],
+)
+def test_reasons_are_in_plain_words(error: Any, text: str) -> None:
+    if isinstance(error, tuple):
+        code, message = error
+        error = ClientError({"Error": {"Code": code, "Message": message}}, "PutObject")
+    assert reason_of(error).startswith(text)
+    assert "\n" not in reason_of(error)
+
+
+def test_without_boto3_it_says_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "boto3", None)
+    monkeypatch.delitem(sys.modules, "nuntwist.storage.snapshots.stores.s3")
+    with pytest.raises(StartError) as caught:
+        import nuntwist.storage.snapshots.stores.s3  # noqa: F401
+    assert str(caught.value) == (
+        "S3 needs boto3, which is not installed: install it with: pip install boto3."
+    )
+
+
+def test_a_url_that_is_none() -> None:
+    with pytest.raises(StartError, match=r"^S3 cannot be used: .*\.$"):
+        connect("nonsense")

@@ -1,0 +1,221 @@
+"""A whole node on a disk that is late, gets full or fails: answers, events, and what a restart
+finds."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from twisted.internet.defer import maybeDeferred
+
+from nuntwist.base.limits import Limits
+from nuntwist.errors import LogFailed
+from nuntwist.storage.files import MemoryFiles
+from nuntwist.storage.oplog.log import FileOplog
+from nuntwist.storage.snapshots.stores.disk import DiskStorage
+from nuntwist.testing import Connection, MemoryNode, client_frame
+from tests.support.faulty import FaultyFiles, Threads
+from tests.support.held_threads import LateNode
+from tests.support.restarts import killed, state
+
+LIMIT = 5_000
+
+
+# -- any fault at any moment -----------------------------------------------------------------------
+
+
+class Machine:
+    """A node, its disk, and a client that sends commands without waiting for answers.
+
+    :ivar states: the state after each index.
+    :ivar sent: for each command without an answer, the index after it.
+    :ivar promised: the highest index that an answer has told of.
+    """
+
+    def __init__(self, durability: str) -> None:
+        self.durability, self.files = durability, FaultyFiles()
+        self.states = {0: state(MemoryNode())}
+        self.promised = 0
+        self.restart()
+        for command in ("create-db d t", "use-db d t"):
+            self.send(command)
+        self.run_all()
+
+    def restart(self) -> None:
+        """The process ends, and the next one starts; with durability ``disk`` power is lost too."""
+        self.files.restart(power_lost=self.durability == "disk")
+        self.threads, self.sent = Threads(), list[int]()
+        self.failed: list[str] = []
+        log = FileOplog(self.files, 1, self.threads, LIMIT, self.durability, self.failed.append)
+        self.node = MemoryNode(log, DiskStorage(self.files, maybeDeferred))
+        self.journal = self.node.node.pipeline.journal
+        assert self.journal.index >= self.promised
+        assert state(self.node) == self.states[self.journal.index]
+        self.client = self.node.admin()
+        if b"d" in self.node.node.catalogue.by_name:
+            assert self.client.ask("use-db d t") == "ok \n"
+
+    def send(self, command: str) -> None:
+        self.client.protocol.dataReceived(command.encode() + b"\n")
+        self.sent.append(self.journal.index)
+        self.states[self.journal.index] = state(self.node)
+
+    def run_all(self) -> None:
+        while self.threads.calls:
+            self.threads.run()
+            self.node.settle()
+
+    def do(self, name: str, argument: str) -> None:
+        """Let something happen, and take the answers."""
+        if name == "send":
+            self.send(argument)
+        elif name == "snapshot":
+            self.node.node.snapshots.take_changed().addErrback(lambda _: None)
+        elif name == "fail":
+            self.files.fail_next(argument)
+        elif name == "room":
+            self.files.room = int(argument) if argument else None
+        elif name == "tick":
+            self.node.oplog.tick()
+        else:
+            self.run_all() if name == "run all" else self.threads.run()
+        self.node.settle()
+        for line in self.client.received().splitlines():
+            if line == "ok " or line.startswith("error "):
+                self.promised = max(self.promised, self.sent.pop(0))
+
+
+COMMANDS = (
+    *("set a 1", "set b 2", "remove a", "increment n", "get n"),
+    *("create-db e t", "drop-db e"),
+)
+STEPS = st.one_of(
+    st.tuples(st.just("send"), st.sampled_from(COMMANDS)),
+    st.tuples(st.sampled_from(["run", "run all", "tick", "snapshot", "restart"]), st.just("")),
+    st.tuples(st.just("fail"), st.sampled_from(["write", "sync", "open", "rename"])),
+    st.tuples(st.just("room"), st.sampled_from(["", "0", "90", "300"])),
+)
+
+
+@given(durability=st.sampled_from(["os", "disk"]), steps=st.lists(STEPS, max_size=40))
+def test_a_restart_finds_what_was_answered(durability: str, steps: list[tuple[str, str]]) -> None:
+    machine = Machine(durability)
+    for name, argument in steps:
+        if name != "restart":
+            with suppress(LogFailed):
+                machine.do(name, argument)
+        if name == "restart" or machine.failed:
+            machine.restart()
+    machine.restart()
+
+
+def test_kills_before_each_snapshot_do_not_fill_the_log() -> None:
+    """The bytes that a start replays count for when the next snapshots are due."""
+    files = MemoryFiles()
+    for _ in range(40):
+        files = killed(files)
+        log, storage = FileOplog(files, 1, limit=LIMIT), DiskStorage(files, maybeDeferred)
+        node = MemoryNode(log, storage, limits=Limits(replay=LIMIT // 4))
+        client = node.admin("create-db d t", "use-db d t")
+        written = log.appended
+        while log.appended - written < LIMIT // 8:
+            assert client.ask("set k " + "v" * 50) == "ok \n"
+        if node.node.snapshots.is_due():
+            node.node.snapshots.take_changed()
+            node.settle()
+
+
+# -- a late disk -----------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def node() -> LateNode:
+    return LateNode()
+
+
+def test_refusals_that_tell_of_what_is_not_durable_wait(node: LateNode) -> None:
+    writer, other = node.user(), node.user()
+    assert writer.ask("set n 1") == "ok \n"
+    node.hold()
+    writer.send("set a 2\nset n abc")
+    other.send("set-safe a -1 mine\nincrement n\nremove nothing")
+    assert other.received() == ""
+    node.flush()
+    assert other.received() == "ok \nerror Key is not numeric \nok \n"
+
+
+def test_arbiters_are_told_of_durable_conflicts_only() -> None:
+    node = LateNode(strategy="arbiter")
+    writer, arbiter, late = node.user(), node.user(), node.user()
+    writer.send("set a 2")
+    arbiter.ask("arbiter")
+    node.hold()
+    writer.send("set-safe a 0 conflict")
+    late.send("arbiter")
+    admin = node.admin("use-db d t")
+    admin.send("debug pending-conflicts")
+    assert arbiter.received() + late.received() + admin.received() == ""
+    node.flush()
+    assert "resolve" in arbiter.received()
+    assert "conflicts_a" in admin.received()
+
+
+def test_one_of_two_databases_of_a_name_is_created(node: LateNode) -> None:
+    first, second = node.admin(), node.admin()
+    node.hold()
+    first.send("create-db e t")
+    second.send("create-db e t2")
+    assert first.received() + second.received() == ""
+    node.flush()
+    assert first.received() == "create-db success\nok \n"
+    assert second.received() == "error database already exists \n"
+
+
+def test_clients_that_go_while_they_wait(node: LateNode) -> None:
+    web, ending, http = node.ws(), node.user(), Connection(node, node.site)
+    web.ask("use-db d t")
+    node.hold()
+    web.send("set x 1")
+    web.deliver(client_frame(b"\x03\xe8", 8))
+    web.close()
+    ending.send("set z 1")
+    ending.protocol.readConnectionLost()
+    body = b"use-db d t;set y 1"
+    http.deliver(b"POST / HTTP/1.1\r\nHost: l\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body))
+    assert ending.received() == http.taken().decode() == ""
+    node.flush()
+    assert not node.frames.clients
+    assert (ending.received(), ending.closed) == ("ok \n", True)
+    assert http.taken().endswith(b"empty;empty")
+
+
+def test_a_connection_is_not_read_while_much_output_waits_for_the_disk() -> None:
+    node = LateNode(limits=Limits(output_high_water=10_000))
+    client = node.user()
+    client.ask(f"set long {'v' * 1_000}")
+    node.hold()
+    client.send("set x 1")
+    for _ in range(50):
+        client.deliver(b"get long\n")
+    assert client.transport.producerState == "paused"
+    assert client.protocol.client.unsent < 15_000
+    node.flush()
+    assert client.transport.producerState == "producing"
+    # What has come meanwhile.
+    client.deliver(b"")
+    assert client.received().count("value v") == 50
+
+
+def test_watchers_that_waited_for_the_disk_are_written_to_in_shares() -> None:
+    node = LateNode(limits=Limits(sends=10))
+    watchers = [node.user() for _ in range(35)]
+    for watcher in watchers:
+        watcher.ask("watch a")
+    node.hold()
+    node.user().send("set a 2")
+    node.threads.run_one()
+    assert sum(bool(watcher.transport.value()) for watcher in watchers) <= 10
+    node.settle()
+    assert all("changed a 2" in watcher.received() for watcher in watchers)

@@ -1,0 +1,221 @@
+"""Orders are built in slices while writes go on, are shared, have limits, and are dropped."""
+
+from __future__ import annotations
+
+import json
+import random
+from typing import Any
+
+import pytest
+
+from nuntwist.base.limits import Limits
+from nuntwist.base.log_entry import REMOVE, SET
+from nuntwist.database import key_order
+from nuntwist.database.database import Database
+from nuntwist.database.queries import field_order
+from nuntwist.database.queries.field_order import MemberOrder, sort_key
+from nuntwist.database.ranges import EVERYTHING
+from nuntwist.testing import MemoryNode, PageConnection
+from nuntwist.watches import order_cache
+from tests.support.json_node import kind
+
+LARGE = 1_000
+
+
+def filled(**limits: Any) -> tuple[MemoryNode, Database]:
+    node = MemoryNode(limits=Limits(**limits))
+    sets = "\n".join(f'set q/{n} {{"votes":{n}}}' for n in range(LARGE))
+    node.admin("create-db board tok", "use-db board tok", sets)
+    return node, node.node.catalogue.by_name[b"board"]
+
+
+def top(page: PageConnection, member: str = "votes", pattern: str = "q/*") -> Any:
+    answer = page.call("get", pattern=pattern, order_by=member, reverse=True, limit=1)
+    return answer["entries"][0]["key"] if "entries" in answer else kind(answer)
+
+
+def elsewhere(node: MemoryNode, number: int = 1) -> PageConnection:
+    """Connect a page from another address."""
+    page = node.page("board")
+    page.protocol.client.peer = f"192.0.2.{number}:4000"
+    return page
+
+
+def orders(database: Database) -> int:
+    return sum(map(len, database.order.followers.values()))
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_orders_are_right_after_writes_during_their_build(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(key_order, "BATCH", 3)
+    chance, database = random.Random(seed), Database(1, b"d", b"none")
+    data = {b"%d" % number: number % 7 for number in range(0, 3_000, 2)}
+    database.load([(b"%d" % value, 0, 1, 1, SET, 1, key) for key, value in data.items()])
+
+    def write() -> None:
+        for _ in range(4):
+            key = b"%d" % chance.randrange(3_000)
+            if chance.random() < 0.4:
+                data.pop(key, None)
+                database.store((None, -1, 2, 2, REMOVE, 1, key))
+            else:
+                data[key] = chance.randrange(7)
+                database.store((b"%d" % data[key], 0, 2, 2, SET, 1, key))
+
+    for _ in database.order.build():
+        write()
+    assert database.order.scan(EVERYTHING, 9_000) == sorted(data)
+    by_value = MemberOrder(database, b"", EVERYTHING, None, ())
+    for _ in by_value.build():
+        for _ in range(50):
+            write()
+    write()
+    items = sorted(sort_key(value) + key for key, value in data.items())
+    assert by_value.scan(EVERYTHING, 9_000) == items
+
+
+def test_callers_share_a_build_and_a_load_begins_it_again() -> None:
+    database, keys = Database(1, b"d", b"none"), [b"%d" % number for number in range(4_000)]
+    database.load([(b"1", 0, 1, 1, SET, 1, key) for key in keys[:2_000]])
+    first, second = database.order.build(), database.order.build()
+    for _ in range(20):
+        next(first)
+        next(second)
+    assert not database.order.is_complete
+    database.load([(b"1", 0, 1, 1, SET, 1, key) for key in keys[2_000:]])
+    for _ in zip(first, second, strict=False):
+        pass
+    assert database.order.scan(EVERYTHING, 9_000) == sorted(keys)
+
+
+def test_only_growth_freezes_the_heap(monkeypatch: pytest.MonkeyPatch) -> None:
+    database, freezes = Database(1, b"d", b"none"), list[None]()
+    monkeypatch.setattr(key_order, "_FREEZE_AFTER", 100)
+    monkeypatch.setattr(key_order, "freeze_heap", lambda: freezes.append(None))
+    for number in range(5_000):
+        database.store((b"1", 0, 1, 1, SET, 1, b"%d" % number))
+        database.store((None, -1, 1, 1, REMOVE, 1, b"%d" % (number - 600)))
+    assert len(freezes) == 1
+
+
+def test_requests_wait_while_the_keys_are_sorted_after_a_start() -> None:
+    node, database = filled(keys_at_once=10)
+    page, classic = node.page("board"), node.admin("use-db board tok")
+    database.order.discard()
+    assert kind(page.call("remove", pattern="q/99*")) == "unavailable"
+    database.order.discard()
+    assert page.call("get", pattern="q/*", count=True)["count"] == LARGE
+    database.order.discard()
+    assert classic.ask("keys q/99*").count(",") == 11
+    database.order.discard()
+    page.call("watch", patterns=["q/99*"])
+    assert len(page.changes()) == 11
+
+
+def test_an_order_is_shared_and_dropped_some_minutes_after_its_last_use() -> None:
+    node, database = filled()
+    first, second = node.page("board"), node.page("board")
+    assert (top(first), top(second), orders(database)) == ("q/999", "q/999", 1)
+    query = {"pattern": "q/*", "order_by": "votes", "limit": 2}
+    first.call("watch", query=query)
+
+    def wait(minutes: int) -> None:
+        for _ in range(minutes * 6):
+            node.clock.advance(10)
+            first.call("get", key="a")
+
+    wait(10)
+    first.call("unwatch", query=query)
+    wait(4)
+    assert orders(database) == 1
+    wait(3)
+    assert orders(database) == 0
+
+
+def test_a_client_cannot_have_orders_built_without_end(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(order_cache, "WORK", 3 * LARGE)
+    node, database = filled()
+    page = node.page("board")
+    assert [top(page, f"m{number}") for number in range(4)] == ["q/999"] * 3 + ["rate_limited"]
+    assert (orders(database), node.node.counters.orders_refused) == (3, 1)
+    assert top(node.page("board"), "other", "q/99*") == "rate_limited", "it has the same address"
+    assert top(page, "m0") == top(elsewhere(node), "other") == "q/999"
+    node.clock.advance(order_cache.IDLE_SECONDS)
+    assert top(node.page("board"), "new") == "q/999"
+
+
+def test_long_values_count_as_work_and_are_not_parsed_for_their_removal(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(order_cache, "WORK", 3 * LARGE)
+    node, _ = filled()
+    page = node.page("board")
+    page.call("set", key="long/1", value={"text": "x" * 400_000})
+    assert [top(page, member, "long/*") for member in "ab"] == ["long/1", "rate_limited"]
+    monkeypatch.delattr(field_order, "_parsed")
+    assert page.call("remove", pattern="long/*")["removed"] == 1
+    assert page.call("get", pattern="long/*", order_by="a")["entries"] == []
+
+
+def watch(page: PageConnection, pattern: str, member: str = "votes") -> str:
+    answer = page.call("watch", query={"pattern": pattern, "order_by": member})
+    return "window" if "window" in answer else kind(answer)
+
+
+def test_unused_orders_make_room_and_an_address_gets_only_its_share() -> None:
+    node, database = filled(orders=8)
+    page = node.page("board")
+    assert [top(page, "votes", f"q/{n}*") for n in (7, 8, 9)] == ["q/799", "q/899", "q/999"]
+    assert orders(database) == 2
+    assert [watch(page, f"q/{n}*") for n in (1, 2, 3)] == ["window", "window", "too_large"]
+    answers = [watch(elsewhere(node, n), f"q/{n}*") for n in range(10, 17)]
+    assert answers == ["window"] * 6 + ["too_large"]
+
+
+@pytest.mark.parametrize("step", [1, -1], ids=["longer and longer", "shorter and shorter"])
+def test_a_key_is_in_a_limited_number_of_orders(step: int) -> None:
+    node, database = filled()
+    key, share = "k" * 100, order_cache.OF_KEY // order_cache.SHARE
+    page, patterns = node.page("board"), [key[:end] + "*" for end in range(1, 100)][::step]
+    page.call("set", key=key, value=1)
+    assert {top(page, "votes", pattern) for pattern in patterns} == {key}
+    assert orders(database) == share
+    answers = [
+        [watch(page, patterns.pop()) for _ in range(share + 1)].count("window")
+        for page in [page, *(elsewhere(node, number) for number in range(4))]
+    ]
+    assert answers == [share] * 4 + [0]
+    assert watch(page, "q/1*") == "window"
+
+
+@pytest.mark.parametrize("room", [10_000, 60_000], ids=["known at once", "found in the build"])
+def test_an_order_that_does_not_fit_is_refused_and_keeps_nothing(room: int) -> None:
+    node, database = filled(order_total=room)
+    page = node.page("board")
+    assert (top(page), orders(database)) == ("too_large", 0)
+    assert top(page, "votes", "q/9*") == "q/999"
+
+
+def test_a_database_may_be_dropped_while_its_order_is_built() -> None:
+    node, _ = filled()
+    page, admin = node.page("board"), node.admin()
+    request = {"id": 7, "method": "watch", "params": {"query": {"pattern": "*", "order_by": "a"}}}
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(node, "settle", lambda: None)
+        page.send(json.dumps(request))
+        admin.send("drop-db board")
+    node.settle()
+    (answer,) = page.messages()
+    assert "error" in answer
+    assert node.node.pipeline.subscriptions.total == 0
+
+
+def test_orders_that_outgrow_their_memory_are_dropped_and_no_refusal_is_counted() -> None:
+    node, database = filled(order_total=5_000)
+    page = node.page("board")
+    assert (watch(page, "new/*"), top(page, "votes", "q/99*")) == ("window", "q/999")
+    node.admin("use-db board tok", *(f"set new/{number} 1" for number in range(100)))
+    node.clock.advance(order_cache.SWEEP_SECONDS)
+    assert (orders(database), node.node.counters.orders_refused) == (1, 0)

@@ -1,0 +1,267 @@
+"""Sending changes under load: merged for large audiences, and paid for by the watchers."""
+
+from __future__ import annotations
+
+import random
+from typing import Any
+
+import pytest
+
+from nuntwist.database.queries import window
+from nuntwist.database.queries.window import Window
+from nuntwist.sessions.accounts import level_above_now
+from nuntwist.sessions.output import Delivery
+from nuntwist.testing import MemoryNode, PageConnection
+from nuntwist.watches import catch_up, send_changes
+from tests.support.busy_node import MS, BusyClock, Caller, call, run, send, visitor_at
+from tests.support.queries import Windows, expected
+from tests.support.rules import BOARDS, Site
+
+RULES = """
+[keys."{room}/{id}"]
+list = "anyone"
+write = "anyone"
+rate = "100000/minute"
+order_by = ["votes"]
+"""
+TOP = {"pattern": "cards/*", "order_by": "votes", "reverse": True, "limit": 3}
+
+
+class Hall:
+    """A node on which a delivery takes 0.1 ms, and the refresh of a window 1 ms."""
+
+    def __init__(self, patch: pytest.MonkeyPatch) -> None:
+        self.clock = BusyClock()
+        self.site = Site(RULES, MemoryNode(clock=self.clock))
+        self.node, self._count = self.site.node, 0
+        self.clock.charge(patch, Delivery, "send_event", lambda _, to, text: 0.1 * MS * len(to))
+        self.clock.charge(patch, Window, "refresh", lambda *_: MS)
+
+    def page(self, **watch: Any) -> PageConnection:
+        self._count += 1
+        page = visitor_at(self.node, f"10.0.{self._count // 250}.{self._count % 250}", "user")
+        if watch:
+            assert "position" in call(page, "watch", **watch)
+            page.changes()
+        return page
+
+    def page_with_windows(self, number: int, pattern: str = "cards/*", **query: Any) -> Windows:
+        page = self.page()
+        for n in range(number):
+            call(page, "watch", query={"pattern": pattern.format(n), "from": f"a{n}", **query})
+        page.changes()
+        return Windows(page)
+
+
+@pytest.fixture
+def hall(monkeypatch: pytest.MonkeyPatch) -> Hall:
+    return Hall(monkeypatch)
+
+
+def told(page: PageConnection) -> list[Any]:
+    return [one["params"] for one in page.messages() if one.get("method") == "changes"]
+
+
+def test_a_large_audience_gets_merged_changes_in_a_bounded_share_of_the_time(hall: Hall) -> None:
+    crowd = [hall.page(patterns=["cards/*"]) for _ in range(300)]
+    voter = Caller(crowd.pop(), 2 * MS, "increment", key="cards/1")
+    run(hall.clock, 1.0, [voter])
+    hall.clock.advance(0.2)
+    assert len(voter.waits) > 250
+    for messages in map(told, crowd):
+        assert 5 < len(messages) <= 0.4 / (300 * 0.1 * MS)
+        assert messages[-1]["changes"][0]["value"] == hall.site.value("cards/1")
+
+
+def test_the_first_change_is_sent_at_once_and_a_small_audience_waits_for_no_large_one(
+    hall: Hall,
+) -> None:
+    crowd = [hall.page(patterns=["cards/*"]) for _ in range(100)]
+    both = hall.page(patterns=["cards/*", "chat/*"])
+    hall.site.set({"cards/1": 1})
+    assert all(page.changes() for page in [*crowd, both])
+    hall.site.set({"cards/1": 2, "chat/1": "hello"})
+    assert not any(page.changes() for page in crowd)
+    # Its position covers all its watches, so it gets the large audience's change early.
+    assert {one["key"]: one["value"] for one in both.changes()} == {"cards/1": 2, "chat/1": "hello"}
+    hall.clock.advance(0.1)
+    assert all(page.changes()[0]["value"] == 2 for page in crowd)
+    assert both.changes() == []
+
+
+def test_a_writer_alone_is_served_before_its_answer(hall: Hall) -> None:
+    writer, *crowd = [hall.page(query=TOP) for _ in range(100)]
+    hall.site.set({"cards/1": {"votes": 1}})
+    for page in (writer, *crowd):
+        page.changes()
+    send(writer, "set", key="cards/2", value={"votes": 2})
+    hall.node.settle()
+    change, answer = writer.messages()
+    assert change["params"]["windows"][0]["placed"] == [[0, "cards/2"]]
+    assert "result" in answer
+    assert not any(page.changes() for page in crowd)
+
+
+def test_a_new_watch_gets_no_change_from_before_its_beginning(hall: Hall) -> None:
+    for _ in range(100):
+        hall.page(patterns=["cards/*"])
+    late = hall.page(patterns=["chat/*"])
+    hall.site.set({"cards/secret": 1})
+    hall.site.back_end.call("remove", key="cards/secret")
+    call(late, "watch", patterns=["cards/*"])
+    hall.clock.advance(0.1)
+    assert late.changes() == []
+
+
+def test_watchers_pay_for_their_windows_and_a_writer_does_not(hall: Hall) -> None:
+    attackers = [hall.page_with_windows(100) for _ in range(5)]
+    honest, writer = hall.page(query=TOP), hall.page()
+    voter = Caller(writer, 9.0, "set", key="cards/1", value={"votes": 1})
+    run(hall.clock, 0.03, [voter])
+    assert voter.waits[0] < MS
+    assert honest.changes()
+    hall.clock.advance(2.0)
+    # The five attackers share their windows, so each pays a fifth of 100 ms.
+    paid = hall.clock.now + level_above_now(0.001)
+    assert writer.protocol.client.account.level < paid
+    for windows in attackers:
+        assert windows.page.protocol.client.account.level > paid
+        *chunks, last = told(windows.page)
+        assert sum(len(one["windows"]) for one in [*chunks, last]) == 100
+        assert ["position" in one for one in [*chunks, last]] == [False] * len(chunks) + [True]
+
+
+@pytest.mark.parametrize("has_token", [False, True])
+def test_a_write_is_answered_after_all_windows_of_its_own_session(
+    hall: Hall, has_token: bool
+) -> None:
+    page = hall.page_with_windows(40).page
+    if has_token:
+        hall.site.admin.call("set_rules", text="")
+        page = hall.node.page("d", "t")
+        for n in range(40):
+            call(page, "watch", query={"pattern": "cards/*", "from": f"a{n}"})
+    send(page, "set", key="cards/1", value=1)
+    send(page, "get", key="cards/1")
+    hall.clock.advance(1.0)
+    *chunks, last, written, read = page.messages()
+    assert sum(len(one["params"]["windows"]) for one in [*chunks, last]) == 40
+    assert "position" in last["params"]
+    assert (written["result"]["version"], read["result"]["value"]) == (read["result"]["version"], 1)
+
+
+def test_a_page_whose_windows_never_become_current_is_closed(hall: Hall) -> None:
+    page = hall.page_with_windows(100).page
+    writer = Caller(hall.site.back_end, MS, "increment", key="cards/1")
+    run(hall.clock, catch_up.STARVED_SECONDS - 1, [writer])
+    assert not page.closed
+    run(hall.clock, 2.0, [writer])
+    assert page.closed
+    assert hall.node.node.counters.watchers_closed == 1
+
+
+def test_a_page_with_a_thousand_counts_of_which_ten_change_each_second_stays(hall: Hall) -> None:
+    page = hall.page_with_windows(1_000, "room{}/*", count=True).page
+    for second in range(15):
+        hall.site.set({f"room{n * 99}/{second}": 1 for n in range(10)})
+        hall.clock.advance(1.0)
+        messages = told(page)
+        assert [w["count"] for one in messages for w in one["windows"]] == [second + 1] * 10
+        assert "position" in messages[-1]
+    assert "the limit is 1000" in call(page, "watch", query=TOP)["message"]
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_sessions_that_have_seen_different_states_all_get_the_present_windows(
+    monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    chance, hall, data = random.Random(seed), Hall(monkeypatch), dict[str, Any]()
+    for name, value in {"SLICE": 2, "LARGE_AUDIENCE": 2, "FEW_WINDOWS": 2}.items():
+        monkeypatch.setattr(send_changes, name, value)
+    monkeypatch.setattr(window, "SPARE_NAMES", 0)
+    monkeypatch.setattr(window, "SPARE_ITEMS", 0)
+    monkeypatch.setattr(catch_up, "CHUNK", 100)
+    hall.clock.charge(monkeypatch, Delivery, "send_event", lambda *_: chance.uniform(0, 3 * MS))
+    queries = [TOP, {"pattern": "cards/*", "limit": 4}, {"pattern": "cards/*", "count": True}]
+    pages = [Windows(hall.page()) for _ in range(8)]
+    watched = [
+        (page, call(page.page, "watch", query=query)["window"], query)
+        for page in pages
+        for query in chance.sample(queries, chance.randint(1, 3))
+    ]
+    states = {}
+    for _ in range(150):
+        keys = {f"cards/{chance.randrange(10)}" for _ in range(chance.choice([1, 1, 2, 9]))}
+        new = {key: chance.choice([None, {"votes": chance.randrange(9)}]) for key in sorted(keys)}
+        operations = [
+            {"op": "set", "key": key, "value": value} if value else {"op": "remove", "key": key}
+            for key, value in new.items()
+        ]
+        writer = chance.choice(pages).page
+        if writer.protocol.client.waiting or writer.protocol.client.queued:
+            continue
+        index = hall.node.node.journal.index
+        send(writer, "transaction", operations=operations)
+        while hall.node.node.journal.index == index and writer.protocol.client.queued:
+            hall.clock.step(hall.clock.now + MS)
+        data = {key: value for key, value in (data | new).items() if value}
+        states[hall.node.node.journal.index] = data
+        for _ in range(chance.randrange(3)):
+            hall.clock.step(hall.clock.now + MS)
+        for page, name, query in watched:
+            shown, last = page.shown(name), page.messages[-1].get("position")
+            if last and (state := states.get(int(last.split("-")[1]))) is not None:
+                assert shown == answer_of(state, query)
+    hall.clock.advance(5.0)
+    assert len(states) > 30
+    for page, name, query in watched:
+        assert page.shown(name) == answer_of(data, query)
+    tracker = hall.node.node.pipeline.subscriptions.tracker
+    assert (tracker.scheduled, hall.node.node.pipeline.changes.catch_up.sessions) == (0, {})
+
+
+def answer_of(data: dict[str, Any], query: dict[str, Any]) -> Any:
+    return len(data) if query.get("count") else expected(data, query)[: query["limit"]]
+
+
+def test_a_slow_reader_with_a_busy_pattern_and_a_busy_window_reaches_positions(hall: Hall) -> None:
+    page = hall.page(patterns=["big/*"])
+    call(page, "watch", query=TOP)
+    client, connections = page.protocol.client, hall.node.node.pipeline.connections
+    write = client.write
+
+    def fill_the_link(data: bytes) -> None:
+        write(data)
+        connections.set_paused(client, True)
+
+    client.write = fill_the_link
+    for turn in range(20):
+        values = {f"big/{n}": f"{turn:1000}" for n in range(40)}
+        hall.site.set({**values, "cards/1": {"votes": turn}})
+        connections.set_paused(client, False)
+        hall.clock.advance(0.01)
+    assert sum("position" in one for one in told(page)) >= 5
+
+
+def test_a_pause_of_the_process_during_a_pass_does_not_silence_the_topic(
+    hall: Hall, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    page, pauses = hall.page(patterns=["cards/*"]), [1.0]
+    hall.clock.charge(monkeypatch, Delivery, "send_event", lambda *_: pauses.pop() if pauses else 0)
+    hall.site.set({"cards/1": 1, "cards/2": 2})
+    hall.clock.advance(0.02)
+    assert len(page.changes()) == 2
+
+
+def test_an_unwatch_leaves_the_other_guarded_windows_of_a_session_that_is_behind() -> None:
+    site = Site(BOARDS)
+    site.set({"members/signed:ben/b/signed:ann/code": True})
+    ann = site.visitor("ann")
+    queries = [{"pattern": "cards/signed:ben/b/*", "limit": 1 + n} for n in range(20)]
+    for query in queries:
+        assert "window" in ann.call("watch", query=query)
+    site.node.node.pipeline.changes.catch_up.fall_behind(ann.protocol.client)
+    site.node.node.pipeline.dispatcher.operations["unwatch"].run(
+        ann.protocol.client, next(iter(ann.protocol.client.windows))
+    )
+    assert len(ann.protocol.client.windows) == 19
