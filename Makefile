@@ -93,7 +93,7 @@ docs: $(VENV)/.run-installed
 
 picture: $(VENV)/.test-installed
 	NUNTWIST_PICTURE=docs/images/board.png $(BIN)/python -m pytest --no-cov \
-		tests/integration/test_gallery.py -k picture
+		tests/integration/project/test_gallery.py -k picture
 
 format: $(VENV)/.test-installed
 	$(BIN)/ruff check --fix .

@@ -9,41 +9,28 @@ import tempfile
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 
-from benchmarks import (
-    attacks,
+from benchmarks import run_k6
+from benchmarks.cluster import engines, failover, lag, links, replication, sync, workers
+from benchmarks.harness import compare, plot, report
+from benchmarks.harness.bench import QUICK, Bench, Settings, choose_cores
+from benchmarks.harness.figures import Row
+from benchmarks.harness.load import Engine, LoadError, compile_loops
+from benchmarks.harness.servers import Node, RedisServer, ServerError, allow_files
+from benchmarks.single_node import (
     client,
-    compare,
-    crowd,
     durability,
-    engines,
-    failover,
     fanout,
     growth,
-    hostile,
-    lag,
-    links,
     memory,
     million,
     oplog_position,
-    pages,
-    plot,
     processor,
-    reconnect,
-    replication,
-    report,
-    rules,
-    run_k6,
     s3,
     snapshots,
-    sync,
     throughput,
-    workers,
 )
-from benchmarks.bench import QUICK, Bench, Settings, choose_cores
-from benchmarks.figures import Row
-from benchmarks.load import Engine, LoadError, compile_loops
-from benchmarks.servers import Node, RedisServer, ServerError, allow_files
-from tests.support.launcher import pin
+from benchmarks.web_pages import attacks, crowd, hostile, json_dialect, reconnect, rules
+from tests.support.processes.launcher import pin
 
 TREE = Path(__file__).resolve().parent.parent
 HISTORY = TREE / "benchmarks" / "history"
@@ -63,7 +50,7 @@ GROUPS = (
     "links",
     "k6",
     "s3",
-    *pages.GROUPS,
+    *json_dialect.GROUPS,
 )
 SETS: dict[str, Callable[[Bench], Iterator[Row]]] = {
     "replication": replication.run,
@@ -168,7 +155,7 @@ def stages(bench: Bench, groups: set[str]) -> Iterator[Iterator[Row]]:
         yield run_k6.rows(bench)
     if "s3" in groups:
         yield s3.run(bench)
-    yield from (pages.run(bench, name) for name in pages.GROUPS if name in groups)
+    yield from (json_dialect.run(bench, name) for name in json_dialect.GROUPS if name in groups)
     for name, group in SETS.items():
         if name in groups:
             yield group(bench)

@@ -15,10 +15,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from benchmarks.bench import Bench
-from benchmarks.figures import Row, Side
-from benchmarks.load import LoadError
-from benchmarks.servers import DATABASE, TOKEN, Node
+from benchmarks.harness.bench import Bench
+from benchmarks.harness.figures import Row, Side
+from benchmarks.harness.load import LoadError
+from benchmarks.harness.servers import DATABASE, TOKEN, Node
 
 SCRIPT = Path(__file__).parent / "k6" / "watch.js"
 MIN_SECONDS = 3.0

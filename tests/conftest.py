@@ -18,9 +18,9 @@ from hypothesis import HealthCheck, settings
 # This must precede the first import of a helper, so that its failed assertions show their values.
 pytest.register_assert_rewrite("tests.support")
 
-from tests.support import reaper  # noqa: E402
 from tests.support.cases import CAMPAIGN  # noqa: E402
-from tests.support.ports import free_ports  # noqa: E402
+from tests.support.processes import reaper  # noqa: E402
+from tests.support.processes.ports import free_ports  # noqa: E402
 
 _HERE = Path(__file__).parent
 

@@ -1,8 +1,8 @@
 """Principals, and the one policy that decides all their rights on keys.
 
 Every read, listing, watch, delivery and write asks a :class:`Policy`, in every dialect. That of a
-visitor follows the rules of its database (:mod:`nuntwist.access.rules.visitor_policy`); all others follow
-a permission list. What neither gives is denied.
+visitor follows the rules of its database (:mod:`nuntwist.access.rules.visitor_policy`); all others
+follow a permission list. What neither gives is denied.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """The data of a node, in memory: databases with their keys, versions, lifetimes and quotas.
 
-An *entry* is what a key holds: the operation that set it (:mod:`nuntwist.base.log_entry`), with its value,
-version, index and stamp. A removed key leaves a *tombstone* until the removal is visible. Entries
-are replaced, never changed, so they can be read in slices while writes go on.
+An *entry* is what a key holds: the operation that set it (:mod:`nuntwist.base.log_entry`), with its
+value, version, index and stamp. A removed key leaves a *tombstone* until the removal is visible.
+Entries are replaced, never changed, so they can be read in slices while writes go on.
 
 The ``Catalogue`` contains all databases by name and by id. ``Catalogue.apply`` changes the state by
 one operation, and ``Database.store`` by one operation on a key. Both cannot fail and depend on

@@ -2,9 +2,9 @@
 
 Keys are distributed over 64 dictionaries by their hash, because a single dictionary of a million
 keys stops the reactor for 100 ms when it grows; 64 stop it for less than 3 ms. An entry is the
-operation that made it (see :mod:`nuntwist.base.log_entry`), and is replaced, never changed. A removed key
-leaves its REMOVE operation as a tombstone until that is visible, so that a read of it knows what to
-wait for.
+operation that made it (see :mod:`nuntwist.base.log_entry`), and is replaced, never changed. A
+removed key leaves its REMOVE operation as a tombstone until that is visible, so that a read of it
+knows what to wait for.
 
 ``store`` applies any operation on a key. The fast path does the same in place for keys that do not
 begin with ``$``.

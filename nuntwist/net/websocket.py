@@ -486,7 +486,8 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
         self._policy.connection_lost(self, reason, "WebSocket")
         # Autobahn would log each of these as an error without a reason.
         super().connectionLost(Failure(ConnectionLost()) if reason.check(SSL.Error) else reason)
-        # ``is_closed`` holds this protocol; clear it to break the cycle (see nuntwist.base.log_entry).
+        # ``is_closed`` holds this protocol; clear it to break the cycle (see
+        # nuntwist.base.log_entry).
         self.is_closed.addCallback(lambda _: None)
         self._pending = self.data = b""
         self.message_data = []

@@ -1,9 +1,10 @@
 """What can be done, whatever the dialect: reads, writes, watches and administration.
 
-An *operation* is a method with the decorator :func:`nuntwist.protocol.calls.call.operation`, which declares
-what it needs; the dispatcher enforces that before the method runs. It takes the session and typed
-arguments, and returns a typed result (:mod:`nuntwist.protocol.calls`). It raises CommandError to refuse the
-call, and must not have changed anything then. One that ``waits`` may return a Deferred.
+An *operation* is a method with the decorator :func:`nuntwist.protocol.calls.call.operation`, which
+declares what it needs; the dispatcher enforces that before the method runs. It takes the session
+and typed arguments, and returns a typed result (:mod:`nuntwist.protocol.calls`). It raises
+CommandError to refuse the call, and must not have changed anything then. One that ``waits`` may
+return a Deferred.
 
 - ``writes/``                 all writes of keys, which take one road
 - ``reads``, ``watches``      keys, listings and subscriptions

@@ -29,7 +29,8 @@ class Registry:
         self.write_kinds: set[str] = set()
 
     def add(self, *subjects: object) -> None:
-        """Add the methods of objects that :func:`nuntwist.protocol.calls.call.operation` has declared."""
+        """Add the methods of objects that :func:`nuntwist.protocol.calls.call.operation` has
+        declared."""
         for subject in subjects:
             for name, method in vars(type(subject)).items():
                 declared = getattr(method, "operation", None)

@@ -1,8 +1,8 @@
 """Recovery: the state of a node is rebuilt from its snapshots and the log after them.
 
 The snapshots are loaded. Then the log is replayed from the index of the snapshot of ``$admin`` (see
-:mod:`nuntwist.storage.snapshots.snapshotter` for why that is enough); operations that the snapshot of their
-database contains are skipped. A crash at any moment leaves only what recovery can handle:
+:mod:`nuntwist.storage.snapshots.snapshotter` for why that is enough); operations that the snapshot
+of their database contains are skipped. A crash at any moment leaves only what recovery can handle:
 
 - A snapshot of a database that was dropped: the log has the drop, or ``$admin`` no longer lists the
   database. The snapshot is removed.

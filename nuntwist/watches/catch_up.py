@@ -1,10 +1,10 @@
 """Brings sessions of the JSON dialect up to date that are *behind*.
 
 A session is behind after it has begun to watch, while it reads slowly, and when its message would
-be too costly to make in a pass (:mod:`nuntwist.watches.send_changes`). Then only the names of its changed
-keys are collected. Their current values follow in chunks of ``CHUNK`` bytes, each when the client
-has read the one before, so it never gets an older value after a newer one. The changes of its
-windows follow the values. Only the last chunk has a position, so a transaction is seen whole.
+be too costly to make in a pass (:mod:`nuntwist.watches.send_changes`). Then only the names of its
+changed keys are collected. Their current values follow in chunks of ``CHUNK`` bytes, each when the
+client has read the one before, so it never gets an older value after a newer one. The changes of
+its windows follow the values. Only the last chunk has a position, so a transaction is seen whole.
 
 Each step is a task in the session's own queue (:mod:`nuntwist.commit.scheduler`), so the session
 pays for that work and delays nobody else.

@@ -17,7 +17,7 @@ from nuntwist.testing import MemoryNode
 from tests.fuzz.language import parse_number
 from tests.fuzz.oplog import CHEAP, content_of, use
 from tests.fuzz.target import nothing_fails, put, tried, unbundle, ways_to_cut
-from tests.support.archives import archive_of
+from tests.support.inputs.archives import archive_of
 
 LONGEST_REASON = 300
 

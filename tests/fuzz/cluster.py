@@ -24,7 +24,7 @@ from nuntwist.storage.oplog import record
 from nuntwist.testing import HeapClock, MemoryNode, MemoryTransport
 from tests.fuzz import repairs
 from tests.fuzz.target import nothing_fails, tried, ways_to_cut
-from tests.support.forwarding_set import executor_of, run
+from tests.support.memory_sets.forwarding_set import executor_of, run
 
 KEY = b"k" * 32
 U64 = 1 << 64

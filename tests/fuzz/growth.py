@@ -19,7 +19,7 @@ from nuntwist.storage.oplog.segment import SEGMENT_HEAD
 from tests.fuzz.seeds import seeds_of
 from tests.fuzz.table import TARGETS
 from tests.fuzz.target import Target, bundle
-from tests.support.archives import archive_of
+from tests.support.inputs.archives import archive_of
 
 FACTOR = 4
 QUICK = 1 << 16

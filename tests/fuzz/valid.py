@@ -38,9 +38,9 @@ from tests.fuzz.signing import NOW
 from tests.fuzz.signing import SECRET as SECRET_KEY
 from tests.fuzz.storage import NUMBER
 from tests.fuzz.target import bundle
-from tests.support.archives import archive_of
-from tests.support.forwarding_set import encoded
-from tests.support.rules import BOARDS, QA
+from tests.support.inputs.archives import archive_of
+from tests.support.memory_nodes.rules import BOARDS, QA
+from tests.support.memory_sets.forwarding_set import encoded
 
 EPOCH = Epoch(3, 0x0123456789ABCDEF)
 POSITION = Position(EPOCH, 9)

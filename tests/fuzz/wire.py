@@ -1,8 +1,8 @@
 """Targets: bytes as they come on a port of a whole node, in memory.
 
 What comes back does not depend on the pieces they come in, nor on whether a quick road took them:
-that of many commands at once (:mod:`nuntwist.pipeline.fast_path`), or that of small WebSocket frames,
-whose judge is Autobahn with no help.
+that of many commands at once (:mod:`nuntwist.pipeline.fast_path`), or that of small WebSocket
+frames, whose judge is Autobahn with no help.
 """
 
 from __future__ import annotations

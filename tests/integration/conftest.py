@@ -1,7 +1,7 @@
 """These tests use the fixtures that start real nodes."""
 
-from tests.support.fixtures import default_ports, node, shared, start
-from tests.support.platforms import raise_file_limit
+from tests.support.processes.fixtures import default_ports, node, shared, start
+from tests.support.processes.platforms import raise_file_limit
 
 __all__ = ["default_ports", "node", "shared", "start"]
 

@@ -45,7 +45,7 @@ from tests.simulation.linearizability.history import GET_SAFE, History
 from tests.simulation.linearizability.search import Verdict, check
 from tests.simulation.node import SimulatedNode
 from tests.simulation.plan import Plan
-from tests.support.signed_tokens import SECRET
+from tests.support.memory_nodes.signed_tokens import SECRET
 
 
 @dataclass

@@ -11,8 +11,8 @@ import pytest
 from nuntwist.base.log_entry import SET
 from nuntwist.cluster.bully.election.bully import Bully
 from nuntwist.cluster.bully.election.states import Event, State
-from tests.support.faulty import FaultyFiles
-from tests.support.quiet_set import QuietSet
+from tests.support.memory_nodes.faulty import FaultyFiles
+from tests.support.memory_sets.quiet_set import QuietSet
 
 Patch = pytest.MonkeyPatch
 

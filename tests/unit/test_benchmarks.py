@@ -12,15 +12,17 @@ from typing import Any, cast
 import pytest
 
 from benchmarks import __main__ as command_line
-from benchmarks import failover, lag, run_k6, sets
-from benchmarks.bench import QUICK, Sample, Settings, side
-from benchmarks.figures import TARGETS, Reach, Row, Side, Target, percentile
-from benchmarks.load import Channel, LoadError, Outcome, check
-from benchmarks.replication import with_wait
-from benchmarks.report import goal, number, row_as_data, shares, table
-from benchmarks.servers import Node, ServerError
-from benchmarks.sync import Probe
-from benchmarks.wire import (
+from benchmarks import run_k6
+from benchmarks.cluster import failover, lag
+from benchmarks.cluster.replication import with_wait
+from benchmarks.cluster.sync import Probe
+from benchmarks.harness import sets
+from benchmarks.harness.bench import QUICK, Sample, Settings, side
+from benchmarks.harness.figures import TARGETS, Reach, Row, Side, Target, percentile
+from benchmarks.harness.load import Channel, LoadError, Outcome, check
+from benchmarks.harness.report import goal, number, row_as_data, shares, table
+from benchmarks.harness.servers import Node, ServerError
+from benchmarks.harness.wire import (
     NunTcp,
     NunWebSocket,
     Redis,

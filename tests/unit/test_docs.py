@@ -28,7 +28,7 @@ from nuntwist.protocol.classic.commands import BY_WORD, TABLE
 from nuntwist.testing import EPOCH_2026, LineConnection, MemoryNode
 from nuntwist.watches.order_cache import IDLE_SECONDS, OF_KEY, WORK
 from tests.support.documents import ROOT, blocks
-from tests.support.rules import Site
+from tests.support.memory_nodes.rules import Site
 
 PAGES = sorted(
     [

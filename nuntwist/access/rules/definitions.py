@@ -1,7 +1,7 @@
 """The rules of a database: what visitors may do, and what its values must look like.
 
-docs/guide/rules.md explains them. :mod:`nuntwist.access.rules.parser` makes them from their text, and
-:mod:`nuntwist.access.rules.visitor_policy` decides by them.
+docs/guide/rules.md explains them. :mod:`nuntwist.access.rules.parser` makes them from their text,
+and :mod:`nuntwist.access.rules.visitor_policy` decides by them.
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 
 For each client in a request a session without a connection is made. Its commands are authorised and
 decided like those of any other client. The results are kept with the changes
-(:mod:`nuntwist.pipeline.idempotency`), and are sent back at once, with the index of the last operation:
-the secondary answers its clients when it has applied that.
+(:mod:`nuntwist.pipeline.idempotency`), and are sent back at once, with the index of the last
+operation: the secondary answers its clients when it has applied that.
 
 A request has the limits of a turn on the direct path. When its time or its room for results is used
 up, the remaining calls are not run and get no result; the sender forwards them again.

@@ -7,8 +7,8 @@ run only the beginning of a request: the rest returns to the backlogs, and keeps
 
 Commands that come in one turn are sent as one request, if their clients wait equally long for a
 write concern; a blocking command is sent alone. Requests
-are numbered in a session of this node on the primary (:mod:`nuntwist.pipeline.idempotency`), and up to
-``OPEN_REQUESTS`` are open::
+are numbered in a session of this node on the primary (:mod:`nuntwist.pipeline.idempotency`), and up
+to ``OPEN_REQUESTS`` are open::
 
     queued ──▶ sent ──Outcome──▶ decided there ──applied here──▶ answered
                 ▲                      │

@@ -166,7 +166,8 @@ class PeerConnections:
     :ivar endpoint_for: gives an IStreamClientEndpoint for an address, or raises ValueError.
     :ivar clock: IReactorTime.
     :ivar chance: random numbers for nonces and delays; a real node takes them from the system.
-    :ivar beat: as for :class:`~nuntwist.cluster.peers.connection.PeerProtocol`; so are ``silence`` and ``secrets``.
+    :ivar beat: as for :class:`~nuntwist.cluster.peers.connection.PeerProtocol`; so are ``silence``
+        and ``secrets``.
     """
 
     me: Peer

@@ -9,7 +9,9 @@ from __future__ import annotations
 import functools
 import gzip
 import re
+from collections.abc import Iterator
 from importlib.resources import files
+from importlib.resources.abc import Traversable
 from pathlib import PurePosixPath
 from typing import Final
 
@@ -83,9 +85,15 @@ def module_response(path: bytes) -> tuple[bytes, Headers]:
 @functools.cache
 def console_paths() -> frozenset[bytes]:
     """Return the paths of the console: that of its page, and those of the files that it loads."""
-    names = [file.name for file in files("nuntwist.web").joinpath("console").iterdir()]
-    loaded = [name for name in names if name.endswith((".js", ".css", ".svg"))]
-    return frozenset([CONSOLE, *(CONSOLE + b"/" + name.encode() for name in loaded)])
+    return frozenset([CONSOLE, *_loaded_files(files("nuntwist.web") / "console", CONSOLE)])
+
+
+def _loaded_files(folder: Traversable, path: bytes) -> Iterator[bytes]:
+    for file in folder.iterdir():
+        if file.is_dir():
+            yield from _loaded_files(file, path + b"/" + file.name.encode())
+        elif file.name.endswith((".js", ".css", ".svg")):
+            yield path + b"/" + file.name.encode()
 
 
 @functools.cache
@@ -94,8 +102,8 @@ def console_response(path: bytes, compressed: bool = False) -> tuple[bytes, Head
 
     :param compressed: whether the client accepts gzip.
     """
-    name = "index.html" if path == CONSOLE else PurePosixPath(path.decode()).name
-    body = files("nuntwist.web").joinpath("console").joinpath(name).read_bytes()
+    name = "console/index.html" if path == CONSOLE else path.decode().removeprefix("/")
+    body = files("nuntwist.web").joinpath(name).read_bytes()
     headers = (
         (b"Content-Type", _CONSOLE_TYPES[PurePosixPath(name).suffix]),
         # The page holds the admin's password, so it must not stay in the back/forward cache.

@@ -89,7 +89,8 @@ class LocalSession:
 
     def end(self) -> None:
         self.pipeline.connections.disconnect(self.client)
-        # The session refers to this object, and a cycle might never be collected (nuntwist.base.log_entry).
+        # The session refers to this object, and a cycle might never be collected
+        # (nuntwist.base.log_entry).
         self.client.encoding = LINES
 
     def abort(self, reason: str) -> None:

@@ -1,10 +1,10 @@
 """The log of a node: every operation that was decided, in one total order.
 
-Terms. An *operation* is one change (:mod:`nuntwist.base.log_entry`). Operations have dense indexes from 1.
-A *record* is one batch of operations as bytes: after a crash all of them are there, or none. A
-*segment* is a file of records; the log is a row of segments, and only the last one is *active*,
-that is, appended to. The *base* is the position before the first operation, where the log does not
-begin with index 1.
+Terms. An *operation* is one change (:mod:`nuntwist.base.log_entry`). Operations have dense indexes
+from 1. A *record* is one batch of operations as bytes: after a crash all of them are there, or
+none. A *segment* is a file of records; the log is a row of segments, and only the last one is
+*active*, that is, appended to. The *base* is the position before the first operation, where the log
+does not begin with index 1.
 
 Life cycle of a log (:class:`~nuntwist.storage.oplog.log.FileOplog`):
 

@@ -7,10 +7,11 @@ disk, in S3 or in memory (:mod:`nuntwist.storage.snapshots.stores`).
 
 Life cycle of a snapshot:
 
-1. :class:`~nuntwist.storage.snapshots.schedule.Schedule` starts a round: after ``NUN_DECLUTTER_INTERVAL``,
-   when the log has grown by a quarter of its limit, or again after a failure.
-2. :class:`~nuntwist.storage.snapshots.snapshotter.Snapshotter` goes through the databases, one after the
-   other, a slice a turn, while clients read and write.
+1. :class:`~nuntwist.storage.snapshots.schedule.Schedule` starts a round: after
+   ``NUN_DECLUTTER_INTERVAL``, when the log has grown by a quarter of its limit, or again after a
+   failure.
+2. :class:`~nuntwist.storage.snapshots.snapshotter.Snapshotter` goes through the databases, one
+   after the other, a slice a turn, while clients read and write.
 3. It writes the partitions that have changed. So its entries are from slightly different moments;
    the log after the index at which it began corrects that.
 4. It waits until everything in the snapshot is committed and the log is flushed, and then commits

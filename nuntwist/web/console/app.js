@@ -1,8 +1,8 @@
 // The shell of the console: it signs in, draws the navigation, and shows the view of the address.
 
-import { fill, h, icon } from "./dom.js";
+import { fill, h, icon } from "./ui/dom.js";
 import { brand, signIn } from "./sign-in.js";
-import { button, empty, explain, heading, isCancelled, notice, repeat, toasts } from "./ui.js";
+import { button, empty, explain, heading, isCancelled, notice, repeat, toasts } from "./ui/ui.js";
 import { VIEWS } from "./views.js";
 
 /** @import { Database } from "../nuntwist.js" */

@@ -1,8 +1,8 @@
 // The form that asks for the admin's name and password.
 
-import { fill, h } from "./dom.js";
+import { fill, h } from "./ui/dom.js";
 import { NODE_URL, Session } from "./session.js";
-import { field, form, input, notice, submitButton } from "./ui.js";
+import { field, form, input, notice, submitButton } from "./ui/ui.js";
 
 /** The mark and the name of the product. */
 export const brand = () =>

@@ -1,11 +1,11 @@
 // The views of the console, in the order of the navigation. To add one, add it to VIEWS.
 
-import { accessView } from "./access.js";
-import { connectView } from "./connect.js";
-import { dataView } from "./data.js";
-import { databasesView } from "./databases.js";
-import { liveView } from "./live.js";
-import { nodeView } from "./node.js";
+import { accessView } from "./admin/access.js";
+import { connectView } from "./admin/connect.js";
+import { dataView } from "./data/data.js";
+import { databasesView } from "./admin/databases.js";
+import { liveView } from "./data/live.js";
+import { nodeView } from "./admin/node.js";
 
 /** What a view gets when it is shown.
  * @typedef {object} Context
@@ -21,7 +21,7 @@ import { nodeView } from "./node.js";
 /** @typedef {object} View
  * @property {string} name The address is `#/NAME?db=DATABASE&…`.
  * @property {string} title
- * @property {import("./dom.js").Icon} icon
+ * @property {import("./ui/dom.js").Icon} icon
  * @property {boolean} needsDatabase
  * @property {(context: Context) => void | Promise<void> | ((params: URLSearchParams) => void)} show
  *   If it returns a function, that is called when only the parameters change. Otherwise the view

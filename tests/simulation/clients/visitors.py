@@ -19,7 +19,7 @@ from tests.simulation.clients.pages import Page
 from tests.simulation.clients.views import View
 from tests.simulation.cluster import Cluster
 from tests.simulation.count_checks import COUNTED, rules_counting
-from tests.support.signed_tokens import signed
+from tests.support.memory_nodes.signed_tokens import signed
 
 SECRETS: Final = "secrets/*"
 POSTS: Final = 4

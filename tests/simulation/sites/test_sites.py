@@ -35,7 +35,7 @@ from tests.simulation.__main__ import main
 from tests.simulation.run import prepare_campaign
 from tests.simulation.sites import rights
 from tests.simulation.sites.run import simulate_sites, sites_in_campaign
-from tests.support.sites import World
+from tests.support.memory_sets.sites import World
 
 pytestmark = pytest.mark.many_cases
 

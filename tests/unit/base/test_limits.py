@@ -16,8 +16,8 @@ from nuntwist.storage.files import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import LineConnection, MemoryNode
-from tests.support.forwarding_set import answers, at
-from tests.support.memory_set import MemorySet
+from tests.support.memory_sets.forwarding_set import answers, at
+from tests.support.memory_sets.memory_set import MemorySet
 
 OK = "ok \n"
 # The token of a database is one of its keys.

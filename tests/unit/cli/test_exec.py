@@ -21,8 +21,8 @@ from nuntwist import __version__
 from nuntwist.cli import main
 from nuntwist.cli.exec import parts_of, quoted
 from nuntwist.testing import EPOCH_2026, MemoryNode
-from tests.support.fake_node import Network, Run, behind, is_refused, run
-from tests.support.platforms import needs_full_device
+from tests.support.memory_nodes.fake_node import Network, Run, behind, is_refused, run
+from tests.support.processes.platforms import needs_full_device
 
 __all__ = ["run"]
 

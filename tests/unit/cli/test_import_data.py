@@ -12,8 +12,8 @@ import pytest
 
 from nuntwist.storage.backups import sources
 from nuntwist.testing import MemoryNode
-from tests.support.fake_node import FakeNunDB, Network, Run, behind, is_refused, run
-from tests.support.nundb_files import files
+from tests.support.inputs.nundb_files import files
+from tests.support.memory_nodes.fake_node import FakeNunDB, Network, Run, behind, is_refused, run
 
 __all__ = ["run"]
 

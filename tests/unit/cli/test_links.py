@@ -12,9 +12,9 @@ import pytest
 from nuntwist.cli import links, main
 from nuntwist.client import blocking
 from nuntwist.testing import PASSWORD, USER
-from tests.support.fake_node import Outcome
-from tests.support.memory_client import MemoryDriver
-from tests.support.sites import World
+from tests.support.memory_nodes.fake_node import Outcome
+from tests.support.memory_nodes.memory_client import MemoryDriver
+from tests.support.memory_sets.sites import World
 
 Run = Callable[..., Outcome]
 

@@ -10,7 +10,7 @@ from nuntwist.base.log_entry import SET, Epoch, Op
 from nuntwist.storage.oplog.record import encode
 from nuntwist.storage.oplog.segment import SEGMENT_HEAD
 from nuntwist.testing import EPOCH_2026, MemoryNode
-from tests.support.fake_node import Network, Run, behind, run
+from tests.support.memory_nodes.fake_node import Network, Run, behind, run
 
 __all__ = ["run"]
 

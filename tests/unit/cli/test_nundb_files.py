@@ -18,7 +18,7 @@ from nuntwist.storage.backups.sources import (
     of_admin,
     strategy_in,
 )
-from tests.support.nundb_files import files, key_record, value_record
+from tests.support.inputs.nundb_files import files, key_record, value_record
 
 
 def found(keys: bytes, values: bytes) -> list[tuple[bytes, bytes | None, int]]:

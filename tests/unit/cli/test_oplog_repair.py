@@ -15,8 +15,8 @@ from nuntwist.errors import StartError
 from nuntwist.storage.files import MemoryFiles, Stopped
 from nuntwist.storage.oplog.repair import Held, carry_out, plan
 from nuntwist.storage.oplog.segment import BASE, segment_name
-from tests.support.memory_set import MemorySet
-from tests.support.restarts import LOG, killed, recover, snapshot, start, state, using
+from tests.support.memory_nodes.restarts import LOG, killed, recover, snapshot, start, state, using
+from tests.support.memory_sets.memory_set import MemorySet
 
 
 def written(directory: Path, files: MemoryFiles) -> None:

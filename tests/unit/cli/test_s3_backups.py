@@ -7,7 +7,7 @@ from typing import IO
 import pytest
 
 from nuntwist.testing import MemoryNode
-from tests.support.fake_node import Network, Run, behind, is_refused, run
+from tests.support.memory_nodes.fake_node import Network, Run, behind, is_refused, run
 
 pytest.importorskip("boto3")
 from botocore.exceptions import ClientError, EndpointConnectionError

@@ -9,7 +9,7 @@ import pytest
 
 from nuntwist.cli.admin import members, without_writes
 from nuntwist.protocol.calls.results import WorkerView
-from tests.support.memory_set import MemorySet
+from tests.support.memory_sets.memory_set import MemorySet
 
 
 @pytest.fixture

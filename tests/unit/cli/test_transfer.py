@@ -18,7 +18,7 @@ from nuntwist.cli.transfer import AT_ONCE
 from nuntwist.storage.oplog.record import encode
 from nuntwist.storage.oplog.segment import SEGMENT_HEAD
 from nuntwist.testing import MemoryNode
-from tests.support.fake_node import Network, Run, behind, is_refused, run
+from tests.support.memory_nodes.fake_node import Network, Run, behind, is_refused, run
 
 __all__ = ["run"]
 

@@ -15,8 +15,8 @@ from nuntwist.client import REMOVE, Versioned, admin, database, requests, twiste
 from nuntwist.client.connection import websocket_url
 from nuntwist.errors import ErrorKind
 from nuntwist.testing import PASSWORD, USER, MemoryNode
-from tests.support.json_node import node
-from tests.support.memory_client import MemoryDatabase, memory_admin
+from tests.support.memory_nodes.json_node import node
+from tests.support.memory_nodes.memory_client import MemoryDatabase, memory_admin
 
 __all__ = ["node"]
 

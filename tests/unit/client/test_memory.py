@@ -8,8 +8,8 @@ import tracemalloc
 import pytest
 
 from nuntwist.testing import MemoryNode
-from tests.support.json_node import node
-from tests.support.memory_client import MemoryDatabase
+from tests.support.memory_nodes.json_node import node
+from tests.support.memory_nodes.memory_client import MemoryDatabase
 
 __all__ = ["node"]
 

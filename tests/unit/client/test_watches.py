@@ -10,8 +10,8 @@ import pytest
 from nuntwist import client
 from nuntwist.client import Message, state
 from nuntwist.testing import MemoryNode
-from tests.support.json_node import node
-from tests.support.memory_client import MemoryDatabase
+from tests.support.memory_nodes.json_node import node
+from tests.support.memory_nodes.memory_client import MemoryDatabase
 
 __all__ = ["node"]
 

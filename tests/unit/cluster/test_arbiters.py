@@ -6,9 +6,9 @@ import pytest
 
 from nuntwist.cluster.arbiters import WAIT_SECONDS
 from nuntwist.testing import FrameConnection
-from tests.support.forwarding_set import answers, at
-from tests.support.memory_set import MemorySet
-from tests.support.restarts import state
+from tests.support.memory_nodes.restarts import state
+from tests.support.memory_sets.forwarding_set import answers, at
+from tests.support.memory_sets.memory_set import MemorySet
 
 NO_ARBITER = "error An conflitct happend and there is no arbiter client not connected \n"
 UNRESOLVED = "error $$conflitct unresolved $conflicts_k_"

@@ -19,8 +19,8 @@ from nuntwist.testing import PASSWORD, USER, MemoryNode
 from nuntwist.testing import engine as memory_engine
 from tests.simulation.clients.client import Request
 from tests.simulation.node import address_of
-from tests.support.engine_set import EngineSet
-from tests.support.quiet_set import QuietSet
+from tests.support.memory_sets.engine_set import EngineSet
+from tests.support.memory_sets.quiet_set import QuietSet
 
 OK = "ok \n"
 LARGE = "set large " + "x" * 2000

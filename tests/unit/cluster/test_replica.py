@@ -14,7 +14,7 @@ from nuntwist.errors import StorageUnavailable
 from nuntwist.server.replicas import replica_of
 from nuntwist.storage.oplog.record import split
 from nuntwist.testing import LineConnection, MemoryNode
-from tests.support.restarts import state
+from tests.support.memory_nodes.restarts import state
 
 
 class Pair:

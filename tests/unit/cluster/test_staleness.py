@@ -7,8 +7,8 @@ import pytest
 from nuntwist.storage.files import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.testing import PASSWORD, USER, MemoryNode, PageConnection
-from tests.support.forwarding_set import answers, at, formed
-from tests.support.memory_set import MemorySet
+from tests.support.memory_sets.forwarding_set import answers, at, formed
+from tests.support.memory_sets.memory_set import MemorySet
 
 UNAVAILABLE = "error unavailable: this node has not caught up with its replica set \n"
 RETRY = {"kind": "unavailable", "retry": True}

@@ -7,9 +7,9 @@ import json
 import pytest
 
 from nuntwist.testing import PASSWORD, USER, MemoryNode
-from tests.support.all_roles import PRIMARY, AllRoles, Asker
-from tests.support.engine_set import SET
-from tests.support.examples import Example
+from tests.support.inputs.examples import Example
+from tests.support.memory_sets.all_roles import PRIMARY, AllRoles, Asker
+from tests.support.memory_sets.engine_set import SET
 
 ADMIN = f"auth {USER} {PASSWORD}"
 

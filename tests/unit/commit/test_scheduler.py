@@ -15,8 +15,16 @@ from nuntwist.commit.scheduler import CALM_SECONDS
 from nuntwist.database.queries.query import Selection
 from nuntwist.pipeline.dispatch import Dispatcher
 from nuntwist.testing import UPGRADE, Connection, MemoryNode
-from tests.support.busy_node import MS, BusyClock, Caller, page_at, run, send, visitor_at
-from tests.support.rules import Site
+from tests.support.memory_nodes.busy_node import (
+    MS,
+    BusyClock,
+    Caller,
+    page_at,
+    run,
+    send,
+    visitor_at,
+)
+from tests.support.memory_nodes.rules import Site
 
 RULES = '[keys."{key}"]\nlist = "anyone"'
 COSTS = {b"cheap": 0.05 * MS, b"dear": 20 * MS, b"some": 0.5 * MS}

@@ -10,10 +10,10 @@ from nuntwist.base.limits import Limits
 from nuntwist.protocol.calls.requests import TIMEOUT_MS, Concern
 from nuntwist.server.workers.fresh_sessions import FreshSessions
 from nuntwist.testing import PASSWORD, USER, Connection, LineConnection, MemoryNode, PageConnection
-from tests.support.json_node import kind
-from tests.support.memory_set import MemorySet
-from tests.support.quiet_set import QuietSet
-from tests.support.rules import QA
+from tests.support.memory_nodes.json_node import kind
+from tests.support.memory_nodes.rules import QA
+from tests.support.memory_sets.memory_set import MemorySet
+from tests.support.memory_sets.quiet_set import QuietSet
 
 UNAVAILABLE = "error unavailable: the answer depends on a write that no majority has confirmed \n"
 UNKNOWN = "error outcome unknown: this node is no longer primary \n"

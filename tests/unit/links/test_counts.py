@@ -6,8 +6,8 @@ import json
 from typing import Any
 
 from nuntwist.base.limits import Limits
-from tests.support.board import BOARD_RULES
-from tests.support.sites import MemorySite, World
+from tests.support.inputs.board import BOARD_RULES
+from tests.support.memory_sets.sites import MemorySite, World
 
 
 def boards(strategy: str = "none", **options: Any) -> tuple[World, MemorySite, MemorySite]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from nuntwist.errors import NOT_PRIMARY
 from nuntwist.links.dialer import FIRST_DELAY, LONGEST_DELAY, QUICK_ATTEMPTS
-from tests.support.sites import MemorySite, World
+from tests.support.memory_sets.sites import MemorySite, World
 
 
 def failures(site: MemorySite) -> int:

@@ -26,7 +26,7 @@ from nuntwist.links.messages import (
 from nuntwist.links.site import Site
 from nuntwist.testing import PageConnection
 from nuntwist.watches.resume import BLOCK
-from tests.support.sites import MemorySite, World
+from tests.support.memory_sets.sites import MemorySite, World
 
 OTHER = "0" * 16
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from nuntwist.database.link_state import DUE_PREFIX
-from tests.support.sites import MemorySite, World
+from tests.support.memory_sets.sites import MemorySite, World
 
 
 def apart(*commands: str) -> tuple[World, MemorySite, MemorySite]:

@@ -9,8 +9,8 @@ import pytest
 from twisted.logger import LogEvent, LogLevel, capturedLogs, formatEvent
 
 from nuntwist.links import exchange
-from tests.support.backups import backup, restore
-from tests.support.sites import MemorySite, World
+from tests.support.memory_nodes.backups import backup, restore
+from tests.support.memory_sets.sites import MemorySite, World
 
 
 @pytest.fixture

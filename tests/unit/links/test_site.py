@@ -12,10 +12,10 @@ from nuntwist.links import sync
 from nuntwist.links.site import HORIZON_SECONDS
 from nuntwist.server.node import Node
 from nuntwist.storage.files import MemoryFiles
-from tests.support.backups import backup, restore
-from tests.support.plugins import Validator
-from tests.support.restarts import killed
-from tests.support.sites import MemorySite, World
+from tests.support.memory_nodes.backups import backup, restore
+from tests.support.memory_nodes.plugins import Validator
+from tests.support.memory_nodes.restarts import killed
+from tests.support.memory_sets.sites import MemorySite, World
 
 
 def pair(strategy: str = "none", **options: Any) -> tuple[World, MemorySite, MemorySite]:

@@ -9,8 +9,8 @@ from twisted.logger import LogLevel, capturedLogs, formatEvent
 
 from nuntwist.base.metrics import Counters
 from nuntwist.links.status import TIME_BYTES, LinkStatus
-from tests.support.backups import backup, restore
-from tests.support.sites import MemorySite, World
+from tests.support.memory_nodes.backups import backup, restore
+from tests.support.memory_sets.sites import MemorySite, World
 
 YEAR = 365 * 86_400.0
 

@@ -14,7 +14,7 @@ from nuntwist.base.limits import Limits
 from nuntwist.links import interrupted_chunks, sync, tombstones
 from nuntwist.links.passes import Passes
 from nuntwist.links.site import HORIZON_SECONDS, Site
-from tests.support.sites import MemorySite, World
+from tests.support.memory_sets.sites import MemorySite, World
 
 SLOW = 512_000 / 8
 """Bytes a second."""

@@ -20,7 +20,7 @@ from nuntwist.testing import (
     MemoryTransport,
     client_frame,
 )
-from tests.support.platforms import needs_tcp_options
+from tests.support.processes.platforms import needs_tcp_options
 
 HANDSHAKE, COMMAND = 10.0, 60.0
 TEXT, CONTINUATION, CLOSE, PING, PONG = 1, 0, 8, 9, 10

@@ -19,7 +19,7 @@ from nuntwist.net.tls import (
     ReloadableContext,
     read_context,
 )
-from tests.support.certificates import DAY, Authority
+from tests.support.inputs.certificates import DAY, Authority
 
 HOUR = timedelta(hours=1)
 MEND = "; replace it and send SIGHUP"

@@ -21,7 +21,7 @@ from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.tls import ReloadableContext, error_text
 from nuntwist.net.websocket import WebSocketFactory
 from nuntwist.testing import MemoryNode, MemoryTransport
-from tests.support.certificates import DAY, Authority
+from tests.support.inputs.certificates import DAY, Authority
 
 KINDS = ["TCP", "WebSocket", "HTTP"]
 Files = tuple[Path, Path]

@@ -8,7 +8,7 @@ from twisted.internet.defer import fail
 from nuntwist.access.tokens.secrets import ScryptSecrets
 from nuntwist.errors import CommandError
 from nuntwist.testing import PASSWORD, USER, MemoryNode
-from tests.support.json_node import kind, node
+from tests.support.memory_nodes.json_node import kind, node
 
 __all__ = ["node"]
 

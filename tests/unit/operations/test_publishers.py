@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from hashlib import sha256
 
-from tests.support.forwarding_set import formed
+from tests.support.memory_sets.forwarding_set import formed
 
 
 def test_a_sender_cannot_be_forged_on_any_node() -> None:

@@ -11,10 +11,10 @@ from hypothesis import strategies as st
 
 from nuntwist.base.limits import Limits
 from nuntwist.testing import MemoryNode, PageConnection
-from tests.support.forwarding_set import at, formed
-from tests.support.json_node import kind, node
-from tests.support.memory_set import MemorySet
-from tests.support.queries import Windows, expected
+from tests.support.memory_nodes.json_node import kind, node
+from tests.support.memory_sets.forwarding_set import at, formed
+from tests.support.memory_sets.memory_set import MemorySet
+from tests.support.models.queries import Windows, expected
 
 __all__ = ["node"]
 

@@ -8,10 +8,10 @@ import pytest
 
 from nuntwist.base.limits import Limits
 from nuntwist.database.queries.field_order import sort_key
-from tests.support.deployments import Deployment
-from tests.support.deployments import deployment as deployment
-from tests.support.json_node import kind
-from tests.support.rules import QA
+from tests.support.memory_nodes.json_node import kind
+from tests.support.memory_nodes.rules import QA
+from tests.support.memory_sets.deployments import Deployment
+from tests.support.memory_sets.deployments import deployment as deployment
 
 LONGEST = Limits().key
 

@@ -6,8 +6,8 @@ import pytest
 
 from nuntwist.base.limits import Limits
 from nuntwist.testing import EPOCH_2026, PASSWORD, USER, MemoryNode
-from tests.support.forwarding_set import at, formed
-from tests.support.memory_set import MemorySet
+from tests.support.memory_sets.forwarding_set import at, formed
+from tests.support.memory_sets.memory_set import MemorySet
 
 
 @pytest.mark.parametrize("keys_at_once", [1, 1_000], ids=["in slices", "at once"])

@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from nuntwist.testing import MemoryNode
-from tests.support.backups import backup, restore
-from tests.support.deployments import Deployment
-from tests.support.deployments import deployment as deployment
-from tests.support.rules import QA, token_of
-from tests.support.signed_tokens import signed
+from tests.support.memory_nodes.backups import backup, restore
+from tests.support.memory_nodes.rules import QA, token_of
+from tests.support.memory_nodes.signed_tokens import signed
+from tests.support.memory_sets.deployments import Deployment
+from tests.support.memory_sets.deployments import deployment as deployment
 
 VISITOR = token_of("backend")
 

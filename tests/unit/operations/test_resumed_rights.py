@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from tests.support.deployments import Deployment
-from tests.support.deployments import deployment as deployment
-from tests.support.rules import token_of
-from tests.support.signed_tokens import signed
+from tests.support.memory_nodes.rules import token_of
+from tests.support.memory_nodes.signed_tokens import signed
+from tests.support.memory_sets.deployments import Deployment
+from tests.support.memory_sets.deployments import deployment as deployment
 
 SECRET_KEY = "cards/signed:ann/layoffs"
 PATTERN = "cards/signed:ann/*"

@@ -8,9 +8,9 @@ import pytest
 
 from nuntwist.base.limits import Limits
 from nuntwist.testing import PASSWORD, USER, MemoryNode, PageConnection, client_frame
-from tests.support.json_node import kind
-from tests.support.rules import BOARDS, QA, Site, refused, token_of
-from tests.support.signed_tokens import node_with, signed
+from tests.support.memory_nodes.json_node import kind
+from tests.support.memory_nodes.rules import BOARDS, QA, Site, refused, token_of
+from tests.support.memory_nodes.signed_tokens import node_with, signed
 
 BOARD, MEMBER = "cards/signed:ann/b/", "members/signed:ann/b/signed:bob/code"
 

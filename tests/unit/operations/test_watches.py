@@ -15,8 +15,8 @@ from nuntwist.errors import CorruptData
 from nuntwist.net.limits import PolicySettings
 from nuntwist.testing import EPOCH_2026, MemoryNode, PageConnection, client_frame
 from nuntwist.watches import catch_up, resume
-from tests.support.json_node import kind
-from tests.support.json_node import node as node  # a fixture
+from tests.support.memory_nodes.json_node import kind
+from tests.support.memory_nodes.json_node import node as node  # a fixture
 
 
 def write(node: MemoryNode, *commands: str) -> None:

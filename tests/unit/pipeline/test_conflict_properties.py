@@ -26,7 +26,7 @@ from nuntwist.pipeline.arbitration import Arbitration
 from nuntwist.pipeline.state_machine import StateMachine
 from nuntwist.storage.files import MemoryFiles
 from nuntwist.testing import FrameConnection, LineConnection
-from tests.support.restarts import killed, snapshot, start
+from tests.support.memory_nodes.restarts import killed, snapshot, start
 
 KEYS: Final = ("a", "ab", "b")
 USERS: Final = ("t", "ana secret")

@@ -1,8 +1,8 @@
 """Every operation does what it declares, in each role, in each state and with each concern.
 
-The requests come from the registry (:mod:`tests.support.examples`), so a new operation needs no
-test here. They are made in both dialects, all at once, each on a connection of its own. Whether a
-request should succeed is learnt from a node that runs alone.
+The requests come from the registry (:mod:`tests.support.inputs.examples`), so a new operation needs
+no test here. They are made in both dialects, all at once, each on a connection of its own. Whether
+a request should succeed is learnt from a node that runs alone.
 
 A node in the state *behind* reaches its primary, but is not told what is committed. Its keys, users
 and databases then contain the word ``stale``, which the primary has replaced everywhere.
@@ -21,11 +21,11 @@ from nuntwist.database.database import SERVER_PREFIXES
 from nuntwist.errors import INTERNAL, NO_PRIMARY, NOT_CAUGHT_UP
 from nuntwist.protocol.calls.call import Needs, Operation
 from nuntwist.testing import PASSWORD, USER, MemoryNode
-from tests.support.all_roles import KINDS, PRIMARY, ROLES, AllRoles, Asker
 from tests.support.cases import CAMPAIGN
-from tests.support.examples import DATABASE, KEY, TOKEN, Example, examples_of
-from tests.support.examples import USER as ANN
-from tests.support.plugins import Commands
+from tests.support.inputs.examples import DATABASE, KEY, TOKEN, Example, examples_of
+from tests.support.inputs.examples import USER as ANN
+from tests.support.memory_nodes.plugins import Commands
+from tests.support.memory_sets.all_roles import KINDS, PRIMARY, ROLES, AllRoles, Asker
 
 REGISTRY: Final = MemoryNode(plugins=[Commands()]).node.registry
 EXAMPLES: Final = examples_of(REGISTRY)

@@ -11,7 +11,7 @@ from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import INDEX, KEY
 from nuntwist.protocol.calls.call import Operation
 from nuntwist.testing import LineConnection, MemoryNode
-from tests.support.faulty import LateOplog
+from tests.support.memory_nodes.faulty import LateOplog
 
 
 def connect(node: MemoryNode, *commands: str) -> LineConnection:

@@ -8,9 +8,9 @@ import pytest
 
 from nuntwist.protocol.calls.requests import Concern
 from nuntwist.testing import MemoryNode, PageConnection, client_frame
-from tests.support.backups import backup, restore
-from tests.support.forwarding_set import at, formed
-from tests.support.memory_set import MemorySet
+from tests.support.memory_nodes.backups import backup, restore
+from tests.support.memory_sets.forwarding_set import at, formed
+from tests.support.memory_sets.memory_set import MemorySet
 
 
 def pipeline(page: PageConnection, *calls: tuple[str, dict[str, object]]) -> None:

@@ -15,7 +15,7 @@ from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.schedule import Schedule
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import MemoryNode
-from tests.support.restarts import snapshot, using
+from tests.support.memory_nodes.restarts import snapshot, using
 
 
 class Running:

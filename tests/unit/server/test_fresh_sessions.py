@@ -7,8 +7,8 @@ import pytest
 from nuntwist.server.workers.fresh_sessions import FreshSessions
 from tests.simulation.clients.client import Request
 from tests.simulation.node import address_of
-from tests.support.engine_set import EngineSet
-from tests.support.memory_set import MemorySet
+from tests.support.memory_sets.engine_set import EngineSet
+from tests.support.memory_sets.memory_set import MemorySet
 
 READER = 4
 

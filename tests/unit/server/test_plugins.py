@@ -12,7 +12,7 @@ from nuntwist import NodeConfig
 from nuntwist.errors import StartError
 from nuntwist.server import plugins
 from nuntwist.testing import MemoryNode
-from tests.support.plugins import Commands, Listener, Validator, node_with, set_with
+from tests.support.memory_nodes.plugins import Commands, Listener, Validator, node_with, set_with
 
 
 def test_installed_plugins_are_found_by_name_only(monkeypatch: pytest.MonkeyPatch) -> None:

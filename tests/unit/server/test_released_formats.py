@@ -11,8 +11,8 @@ import pytest
 
 from nuntwist.storage.files import MemoryFiles
 from nuntwist.testing import MemoryNode
-from tests.support.backups import restore
-from tests.support.restarts import start
+from tests.support.memory_nodes.backups import restore
+from tests.support.memory_nodes.restarts import start
 
 VALUES = {"cards/1": {"text": "tea"}, "later": 1, "offer": 1, "price": 5, "sold": 5}
 FORMATS = Path(__file__).parents[2] / "formats"

@@ -13,8 +13,8 @@ from nuntwist.errors import CommandError
 from nuntwist.server.workers.same_history import LogSummary, SameHistory, summarize
 from tests.simulation.clients.client import Request
 from tests.simulation.node import address_of
-from tests.support.engine_set import EngineSet
-from tests.support.quiet_set import QuietSet
+from tests.support.memory_sets.engine_set import EngineSet
+from tests.support.memory_sets.quiet_set import QuietSet
 
 MAIN, OTHER, WORKER = 1, 2, 3
 

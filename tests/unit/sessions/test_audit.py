@@ -17,7 +17,7 @@ from nuntwist.protocol.classic.commands import BY_WORD, TABLE, Kind
 from nuntwist.server.logger import AUDIT_AGAIN_SECONDS, AuditFile
 from nuntwist.sessions.audit import Audit, shown
 from nuntwist.testing import MemoryNode
-from tests.support.forwarding_set import answers, formed
+from tests.support.memory_sets.forwarding_set import answers, formed
 
 
 @pytest.fixture

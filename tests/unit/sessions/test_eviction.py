@@ -8,8 +8,8 @@ from nuntwist.base.limits import Limits
 from nuntwist.net.limits import PolicySettings
 from nuntwist.sessions.eviction import ADMIN, TOKEN, VISITOR, Holder, victims
 from nuntwist.testing import Connection, MemoryNode, client_frame
-from tests.support.busy_node import call, visitor_at
-from tests.support.rules import Site
+from tests.support.memory_nodes.busy_node import call, visitor_at
+from tests.support.memory_nodes.rules import Site
 
 RULES = '[keys."cards/{id}"]\nlist = "anyone"'
 

@@ -7,7 +7,7 @@ import base64
 import pytest
 
 from nuntwist.testing import MemoryNode
-from tests.support.forwarding_set import answers, at, formed
+from tests.support.memory_sets.forwarding_set import answers, at, formed
 
 NO_DB = "error no-db-selected\nerror error no-db-selected\n \n"
 DROPPED = "error the database was dropped \n"

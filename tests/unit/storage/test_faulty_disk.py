@@ -16,9 +16,9 @@ from nuntwist.storage.files import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import Connection, MemoryNode, client_frame
-from tests.support.faulty import FaultyFiles, Threads
-from tests.support.held_threads import LateNode
-from tests.support.restarts import killed, state
+from tests.support.memory_nodes.faulty import FaultyFiles, Threads
+from tests.support.memory_nodes.held_threads import LateNode
+from tests.support.memory_nodes.restarts import killed, state
 
 LIMIT = 5_000
 

@@ -19,7 +19,16 @@ from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.storage.snapshots.stores.manifest import manifest_name
 from nuntwist.testing import MemoryNode
 from tests.support.cases import near, sample
-from tests.support.restarts import LOG, State, killed, recover, snapshot, start, state, using
+from tests.support.memory_nodes.restarts import (
+    LOG,
+    State,
+    killed,
+    recover,
+    snapshot,
+    start,
+    state,
+    using,
+)
 
 pytestmark = pytest.mark.many_cases
 

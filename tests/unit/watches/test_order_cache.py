@@ -17,7 +17,7 @@ from nuntwist.database.queries.field_order import MemberOrder, sort_key
 from nuntwist.database.ranges import EVERYTHING
 from nuntwist.testing import MemoryNode, PageConnection
 from nuntwist.watches import order_cache
-from tests.support.json_node import kind
+from tests.support.memory_nodes.json_node import kind
 
 LARGE = 1_000
 

@@ -13,9 +13,9 @@ from nuntwist.sessions.accounts import level_above_now
 from nuntwist.sessions.output import Delivery
 from nuntwist.testing import MemoryNode, PageConnection
 from nuntwist.watches import catch_up, send_changes
-from tests.support.busy_node import MS, BusyClock, Caller, call, run, send, visitor_at
-from tests.support.queries import Windows, expected
-from tests.support.rules import BOARDS, Site
+from tests.support.memory_nodes.busy_node import MS, BusyClock, Caller, call, run, send, visitor_at
+from tests.support.memory_nodes.rules import BOARDS, Site
+from tests.support.models.queries import Windows, expected
 
 RULES = """
 [keys."{room}/{id}"]

@@ -7,7 +7,7 @@ import pytest
 from nuntwist.access.rules.parser import parse
 from nuntwist.access.tokens.user_ids import user_id
 from nuntwist.errors import CommandError
-from tests.support.rules import BOARDS, QA
+from tests.support.memory_nodes.rules import BOARDS, QA
 
 A = '[keys."a/{x}"]\n'
 P = '[auth.providers.p]\nissuer = "https://p/"\n'

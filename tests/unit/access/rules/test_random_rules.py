@@ -15,8 +15,8 @@ import pytest
 from nuntwist.access.rules.visitor_policy import VisitorPolicy
 from nuntwist.sessions.guards import Guard
 from nuntwist.testing import PageConnection
-from tests.support.rules import Site, token_of
-from tests.support.rules_reference import Reference, Table, User
+from tests.support.memory_nodes.rules import Site, token_of
+from tests.support.models.rules import Reference, Table, User
 
 pytestmark = pytest.mark.many_cases
 

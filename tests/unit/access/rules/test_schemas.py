@@ -16,10 +16,10 @@ from nuntwist.access.rules.parser import stored_form
 from nuntwist.access.rules.schemas import LONGEST_REGEX, compile_schema
 from nuntwist.base.log_entry import SET
 from nuntwist.database.database import RULES_KEY
-from tests.support.deployments import Deployment
-from tests.support.deployments import deployment as deployment
-from tests.support.json_node import kind
-from tests.support.rules import refused, token_of
+from tests.support.memory_nodes.json_node import kind
+from tests.support.memory_nodes.rules import refused, token_of
+from tests.support.memory_sets.deployments import Deployment
+from tests.support.memory_sets.deployments import deployment as deployment
 
 DRAFT_7 = "http://json-schema.org/draft-07/schema#"
 TREES = """

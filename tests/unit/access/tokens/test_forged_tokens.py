@@ -8,10 +8,10 @@ import pytest
 from twisted.logger import capturedLogs, formatEvent
 
 from nuntwist.base.limits import Limits
-from tests.support.deployments import Deployment
-from tests.support.deployments import deployment as deployment
-from tests.support.rules import QA, token_of
-from tests.support.signed_tokens import signed
+from tests.support.memory_nodes.rules import QA, token_of
+from tests.support.memory_nodes.signed_tokens import signed
+from tests.support.memory_sets.deployments import Deployment
+from tests.support.memory_sets.deployments import deployment as deployment
 
 
 @pytest.mark.parametrize(

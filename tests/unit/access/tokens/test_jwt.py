@@ -32,12 +32,12 @@ from nuntwist.testing import (
     MemoryOplog,
     memory_storage,
 )
-from tests.support.forwarding_set import NO_DATABASE as NOT_SELECTED
-from tests.support.forwarding_set import answers, at, formed, forwarder, run
-from tests.support.full_sync_pair import FullSyncPair, trim
-from tests.support.held_threads import LateNode
-from tests.support.memory_set import MemorySet
-from tests.support.signed_tokens import NOW, SECRET, claims, node_with, signed
+from tests.support.memory_nodes.held_threads import LateNode
+from tests.support.memory_nodes.signed_tokens import NOW, SECRET, claims, node_with, signed
+from tests.support.memory_sets.forwarding_set import NO_DATABASE as NOT_SELECTED
+from tests.support.memory_sets.forwarding_set import answers, at, formed, forwarder, run
+from tests.support.memory_sets.full_sync_pair import FullSyncPair, trim
+from tests.support.memory_sets.memory_set import MemorySet
 
 OTHER = "fedcba9876543210fedcba9876543210"
 RSA_KEY = rsa.generate_private_key(65537, 2048)

@@ -21,7 +21,7 @@ from nuntwist.access.tokens.login_throttle import (
 from nuntwist.base.limits import Limits
 from nuntwist.operations.logins import TOO_MANY_FAILURES
 from nuntwist.testing import PASSWORD, USER, LineConnection, MemoryNode
-from tests.support.signed_tokens import SECRET, signed
+from tests.support.memory_nodes.signed_tokens import SECRET, signed
 
 
 @pytest.mark.parametrize(

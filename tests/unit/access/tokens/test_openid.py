@@ -20,10 +20,10 @@ from twisted.logger import capturedLogs, formatEvent
 from nuntwist.access.tokens import openid
 from nuntwist.access.tokens.openid import PAUSE_SECONDS, REFRESH_SECONDS, FetchError
 from nuntwist.testing import PASSWORD, USER, MemoryNode, PageConnection
-from tests.support.forwarding_set import formed
-from tests.support.json_node import kind
-from tests.support.rules import QA, Site
-from tests.support.signed_tokens import NOW
+from tests.support.memory_nodes.json_node import kind
+from tests.support.memory_nodes.rules import QA, Site
+from tests.support.memory_nodes.signed_tokens import NOW
+from tests.support.memory_sets.forwarding_set import formed
 
 ISSUER = "https://acme.example/"
 DISCOVERY, JWKS = ISSUER + ".well-known/openid-configuration", ISSUER + "keys"

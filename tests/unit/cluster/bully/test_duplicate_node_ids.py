@@ -9,7 +9,7 @@ from twisted.logger import LogEvent, formatEvent, globalLogPublisher
 
 from nuntwist.storage.files import MemoryFiles
 from tests.simulation.node import SimulatedNode
-from tests.support.quiet_set import QuietSet
+from tests.support.memory_sets.quiet_set import QuietSet
 
 
 @pytest.fixture

@@ -10,9 +10,9 @@ from nuntwist.cluster.bully.election.kinds import FIXED
 from nuntwist.cluster.bully.election.states import State
 from nuntwist.cluster.bully.replication.messages import Truncate
 from nuntwist.cluster.full_sync.receiver import RETRY_SECONDS
-from tests.support.members import members_of
-from tests.support.memory_set import MemorySet
-from tests.support.restarts import state
+from tests.support.memory_nodes.restarts import state
+from tests.support.memory_sets.members import members_of
+from tests.support.memory_sets.memory_set import MemorySet
 
 
 @pytest.fixture

@@ -12,8 +12,8 @@ from nuntwist.cluster.hard_state import Identity
 from nuntwist.config import NodeConfig
 from nuntwist.errors import CommandError, ConfigError, StartError
 from nuntwist.storage.files import MemoryFiles
-from tests.support.members import members_of
-from tests.support.memory_set import MemorySet
+from tests.support.memory_sets.members import members_of
+from tests.support.memory_sets.memory_set import MemorySet
 
 
 @pytest.fixture

@@ -18,8 +18,8 @@ from nuntwist.storage.files import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.testing import MemoryNode
 from tests.simulation.node import SimulatedNode, address_of
-from tests.support.held_threads import Threads
-from tests.support.quiet_set import QuietSet
+from tests.support.memory_nodes.held_threads import Threads
+from tests.support.memory_sets.quiet_set import QuietSet
 
 
 def test_it_is_primary_at_once_logs_nothing_and_accepts_no_peers() -> None:

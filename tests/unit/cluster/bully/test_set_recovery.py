@@ -7,7 +7,7 @@ from typing import Any
 from twisted.logger import capturedLogs, formatEvent
 
 from nuntwist.cluster.full_sync.messages import SyncData
-from tests.support.quiet_set import QuietSet
+from tests.support.memory_sets.quiet_set import QuietSet
 
 OK = "ok \n"
 FULL = "error storage unavailable: No space left on device \n"

@@ -14,8 +14,8 @@ from nuntwist.testing.clock import Process
 from tests.simulation import node as simulated_node
 from tests.simulation.node import SimulatedNode, address_of
 from tests.support.cases import seeds
-from tests.support.full_sync_pair import small_pieces
-from tests.support.quiet_set import QuietSet
+from tests.support.memory_sets.full_sync_pair import small_pieces
+from tests.support.memory_sets.quiet_set import QuietSet
 
 SLOW = {"election_timeout_ms": 4000}
 """What the documents tell to set for links with a delay of 400 ms, a round trip of 800."""

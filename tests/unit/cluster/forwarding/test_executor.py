@@ -27,10 +27,17 @@ from nuntwist.sessions.session import Session
 from nuntwist.storage.backups.format import Reader
 from nuntwist.storage.files import MemoryFiles
 from nuntwist.testing import MemoryNode
-from tests.support.forwarding_set import answers, at, encoded, executor_of, formed, forwarder
-from tests.support.held_threads import Threads
-from tests.support.memory_set import MemorySet, Pipe
-from tests.support.restarts import killed, snapshot, start, state
+from tests.support.memory_nodes.held_threads import Threads
+from tests.support.memory_nodes.restarts import killed, snapshot, start, state
+from tests.support.memory_sets.forwarding_set import (
+    answers,
+    at,
+    encoded,
+    executor_of,
+    formed,
+    forwarder,
+)
+from tests.support.memory_sets.memory_set import MemorySet, Pipe
 
 CREATED = None
 OK = Written(ANY)

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from nuntwist.operations.writes.writer import Writer
-from tests.support import memory_set
-from tests.support.busy_node import MS, BusyClock, Caller, run, send, visitor_at
-from tests.support.deployments import Deployment
-from tests.support.rules import QA, token_of
+from tests.support.memory_nodes.busy_node import MS, BusyClock, Caller, run, send, visitor_at
+from tests.support.memory_nodes.rules import QA, token_of
+from tests.support.memory_sets import memory_set
+from tests.support.memory_sets.deployments import Deployment
 
 RULES = '[keys."open"]\nread = "anyone"\nwrite = "anyone"\nrate = "100000/minute"'
 DEAR = 10 * MS

@@ -11,10 +11,17 @@ from nuntwist.base.limits import Limits
 from nuntwist.protocol.calls.requests import Concern
 from nuntwist.testing import LineConnection, client_frame
 from tests.support.cases import one_measured, sample, seeds
-from tests.support.forwarding_set import LateSet, at, formed, forwarder, rest, until_current
-from tests.support.held_threads import Threads
-from tests.support.memory_set import MemorySet
-from tests.support.restarts import state
+from tests.support.memory_nodes.held_threads import Threads
+from tests.support.memory_nodes.restarts import state
+from tests.support.memory_sets.forwarding_set import (
+    LateSet,
+    at,
+    formed,
+    forwarder,
+    rest,
+    until_current,
+)
+from tests.support.memory_sets.memory_set import MemorySet
 
 
 @pytest.fixture

@@ -10,10 +10,17 @@ from nuntwist.access.tokens.login_throttle import LoginThrottle
 from nuntwist.base.limits import Limits
 from nuntwist.testing import Connection, MemoryNode, client_frame
 from tests.support.cases import seeds
-from tests.support.forwarding_set import NO_DATABASE, answers, at, formed, forwarder, rest
-from tests.support.held_threads import Threads
-from tests.support.memory_set import MemorySet
-from tests.support.restarts import state
+from tests.support.memory_nodes.held_threads import Threads
+from tests.support.memory_nodes.restarts import state
+from tests.support.memory_sets.forwarding_set import (
+    NO_DATABASE,
+    answers,
+    at,
+    formed,
+    forwarder,
+    rest,
+)
+from tests.support.memory_sets.memory_set import MemorySet
 
 
 @pytest.fixture

@@ -11,8 +11,8 @@ import pytest
 
 from nuntwist.base.limits import Limits, Quota
 from nuntwist.testing import PageConnection, client_frame
-from tests.support.forwarding_set import answers, at, formed, rest
-from tests.support.memory_set import MemorySet
+from tests.support.memory_sets.forwarding_set import answers, at, formed, rest
+from tests.support.memory_sets.memory_set import MemorySet
 
 BIG = 300_000
 FAILING = {

@@ -12,7 +12,7 @@ from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import Database
 from nuntwist.storage.backups.backup import Backup
 from nuntwist.testing import MemoryNode
-from tests.support.full_sync_pair import swap_of
+from tests.support.memory_sets.full_sync_pair import swap_of
 
 
 def entry(value: bytes | None, version: int = 1) -> Op:

@@ -20,8 +20,8 @@ from nuntwist.storage.oplog.segment import SEGMENT_HEAD
 from nuntwist.storage.snapshots.schedule import RETRY_SECONDS
 from nuntwist.storage.snapshots.stores.manifest import manifest_name
 from nuntwist.testing import LineConnection
-from tests.support.full_sync_pair import FullSyncPair, own_writes, trim, whole
-from tests.support.held_threads import Threads
+from tests.support.memory_nodes.held_threads import Threads
+from tests.support.memory_sets.full_sync_pair import FullSyncPair, own_writes, trim, whole
 
 OWN = "divergent-3-1.op"
 """What the secondary had alone, all of it."""

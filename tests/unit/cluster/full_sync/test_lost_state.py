@@ -13,7 +13,7 @@ from nuntwist.config import NodeConfig
 from nuntwist.server.replicas import BullyReplicas, World
 from nuntwist.storage.files import MemoryFiles
 from nuntwist.testing import MemoryNode
-from tests.support.quiet_set import QuietSet
+from tests.support.memory_sets.quiet_set import QuietSet
 
 
 @pytest.mark.parametrize("file", [NAME + ".new", NAME])

@@ -17,7 +17,14 @@ from nuntwist.database.catalogue import Catalogue
 from nuntwist.errors import CorruptData
 from nuntwist.storage.backups.format import DatabaseHead, Head, Writer
 from tests.support.cases import one_measured, sample, seeds
-from tests.support.full_sync_pair import NUMBER, FullSyncPair, own_writes, small_pieces, trim, whole
+from tests.support.memory_sets.full_sync_pair import (
+    NUMBER,
+    FullSyncPair,
+    own_writes,
+    small_pieces,
+    trim,
+    whole,
+)
 
 SMALL = 8 << 10
 """A window that a few pieces fill."""

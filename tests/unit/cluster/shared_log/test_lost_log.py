@@ -9,7 +9,7 @@ from nuntwist.cluster.shared_log.member import WRITE_SECONDS
 from nuntwist.testing import PASSWORD, USER
 from tests.simulation.clients.client import Request
 from tests.simulation.node import address_of
-from tests.support.engine_set import EngineSet
+from tests.support.memory_sets.engine_set import EngineSet
 
 
 @pytest.mark.parametrize("moment", ["at once", "after resigning", "after leaving"])

@@ -12,7 +12,7 @@ from nuntwist.server import replicas
 from nuntwist.server.replicas import _set_options
 from tests.simulation.clients.client import Request
 from tests.simulation.node import address_of
-from tests.support.engine_set import EngineSet
+from tests.support.memory_sets.engine_set import EngineSet
 
 OK = "ok \n"
 

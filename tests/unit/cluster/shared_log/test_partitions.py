@@ -20,7 +20,7 @@ from nuntwist.testing.clock import Process
 from tests.simulation.clients.client import Request
 from tests.simulation.clients.host import PlainHost, url_of
 from tests.simulation.node import address_of
-from tests.support.engine_set import EngineSet
+from tests.support.memory_sets.engine_set import EngineSet
 
 LOGIN = f"auth {USER} {PASSWORD}", "use-db d t"
 

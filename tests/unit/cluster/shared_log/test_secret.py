@@ -14,7 +14,7 @@ from nuntwist.cluster.shared_log.secret import SetSecret
 from nuntwist.config import NodeConfig, make_config
 from nuntwist.errors import ConfigError
 from nuntwist.server.replicas import World
-from tests.support.engine_set import EngineSet
+from tests.support.memory_sets.engine_set import EngineSet
 
 OK = "ok \n"
 OLD, NEW = NodeConfig().peer_secret.decode(), "another secret of the set"

@@ -15,8 +15,8 @@ from nuntwist.storage.oplog.record import split
 from nuntwist.testing import PASSWORD, USER
 from tests.simulation.clients.client import Request
 from tests.simulation.node import address_of
-from tests.support.engine_set import EngineSet
-from tests.support.quiet_set import QuietSet
+from tests.support.memory_sets.engine_set import EngineSet
+from tests.support.memory_sets.quiet_set import QuietSet
 
 OK = "ok \n"
 

@@ -15,7 +15,7 @@ from nuntwist.database.database import Database
 from nuntwist.database.queries import listing
 from nuntwist.database.queries.listing import Listing
 from nuntwist.testing import Connection, FrameConnection, LineConnection, MemoryNode
-from tests.support.faulty import LateOplog
+from tests.support.memory_nodes.faulty import LateOplog
 
 COUNT = 300
 NO_DATABASE = "error no-db-selected\nerror error no-db-selected\n \n"

@@ -21,7 +21,7 @@ from nuntwist.storage.files import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.testing import MemoryNode
 from tests.simulation.node import SimulatedNode
-from tests.support.quiet_set import QuietSet
+from tests.support.memory_sets.quiet_set import QuietSet
 
 SHOWN_OTHERWISE = {"connections", "gets", "sets"}
 """Counters that are part of a figure with others."""

@@ -12,8 +12,8 @@ from nuntwist.net.http.monitoring import ELSEWHERE
 from nuntwist.net.http.server import HttpSite
 from nuntwist.net.limits import PolicySettings
 from nuntwist.testing import Connection, MemoryNode
-from tests.support.full_sync_pair import small_pieces
-from tests.support.quiet_set import QuietSet
+from tests.support.memory_sets.full_sync_pair import small_pieces
+from tests.support.memory_sets.quiet_set import QuietSet
 
 HERE = IPv4Address("TCP", "127.0.0.1", 4000)
 THERE = IPv4Address("TCP", "192.0.2.7", 4000)

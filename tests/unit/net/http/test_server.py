@@ -10,7 +10,7 @@ import pytest
 from nuntwist.base.limits import Limits
 from nuntwist.net.http.server import PLAIN_TEXT, TOO_SLOW, plain_response
 from nuntwist.testing import Connection, LineConnection, MemoryNode
-from tests.support.faulty import LateOplog
+from tests.support.memory_nodes.faulty import LateOplog
 
 LIMIT = 2_000
 

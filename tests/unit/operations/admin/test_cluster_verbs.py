@@ -9,8 +9,8 @@ import pytest
 
 from nuntwist.database.database import MEMBERS_KEY
 from nuntwist.testing import LineConnection, MemoryNode
-from tests.support.members import members_of
-from tests.support.memory_set import MemorySet
+from tests.support.memory_sets.members import members_of
+from tests.support.memory_sets.memory_set import MemorySet
 
 OK = "ok \n"
 NOWHERE = "127.0.0.1:1"

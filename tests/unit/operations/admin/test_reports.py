@@ -9,9 +9,9 @@ import pytest
 
 from nuntwist.operations.admin import figures, refusals
 from nuntwist.testing import PASSWORD, USER, MemoryNode
-from tests.support.forwarding_set import answers, at, formed
-from tests.support.json_node import kind
-from tests.support.rules import QA, Site
+from tests.support.memory_nodes.json_node import kind
+from tests.support.memory_nodes.rules import QA, Site
+from tests.support.memory_sets.forwarding_set import answers, at, formed
 
 
 @pytest.fixture

@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 from nuntwist.access.permissions import Permissions, matches
 from nuntwist.base.limits import Limits
 from nuntwist.testing import FrameConnection, LineConnection, MemoryNode, client_frame
-from tests.support.forwarding_set import answers, at, formed
-from tests.support.memory_set import MemorySet
+from tests.support.memory_sets.forwarding_set import answers, at, formed
+from tests.support.memory_sets.memory_set import MemorySet
 
 DENIED = "permission denied\nerror permission denied\n \n"
 

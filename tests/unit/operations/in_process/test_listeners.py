@@ -8,8 +8,8 @@ from twisted.logger import capturedLogs
 
 from nuntwist.testing import MemoryNode
 from nuntwist.watches import catch_up
-from tests.support.backups import backup, restore
-from tests.support.plugins import Listener, node_with, result, set_with
+from tests.support.memory_nodes.backups import backup, restore
+from tests.support.memory_nodes.plugins import Listener, node_with, result, set_with
 
 EMPTY = ({}, [], True)
 

@@ -11,7 +11,7 @@ from nuntwist import NodeConfig, NodeService
 from nuntwist.errors import RequestFailed
 from nuntwist.operations.in_process import local_database
 from nuntwist.testing import HeapClock
-from tests.support.plugins import Validator, node_with, result, set_with
+from tests.support.memory_nodes.plugins import Validator, node_with, result, set_with
 
 
 def kind_of(clock: HeapClock, request: Deferred[Any], seconds: float = 0.1) -> str:

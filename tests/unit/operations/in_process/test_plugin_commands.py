@@ -14,7 +14,14 @@ from nuntwist.errors import StartError
 from nuntwist.interfaces import ICommandProvider
 from nuntwist.plugins import Command, CommandContext, Refused
 from nuntwist.testing import MemoryNode
-from tests.support.plugins import APPEND, Commands, Validator, node_with, result, set_with
+from tests.support.memory_nodes.plugins import (
+    APPEND,
+    Commands,
+    Validator,
+    node_with,
+    result,
+    set_with,
+)
 
 
 def test_a_command_works_in_both_dialects_over_rest_and_in_the_process() -> None:

@@ -9,7 +9,7 @@ import pytest
 from nuntwist.operations.writes import conflicts
 from nuntwist.operations.writes.conflicts import DecidedConflicts
 from nuntwist.testing import MemoryNode
-from tests.support.memory_set import MemorySet
+from tests.support.memory_sets.memory_set import MemorySet
 
 
 def removing(node: Any, clock: Any, kept: float = 600.0) -> DecidedConflicts:

@@ -9,10 +9,10 @@ import pytest
 from nuntwist.operations.writes import write_calls, write_kinds
 from nuntwist.operations.writes.writer import Writer
 from nuntwist.testing import PageConnection
-from tests.support.deployments import Deployment
-from tests.support.deployments import deployment as deployment
-from tests.support.json_node import kind
-from tests.support.rules import refused, token_of
+from tests.support.memory_nodes.json_node import kind
+from tests.support.memory_nodes.rules import refused, token_of
+from tests.support.memory_sets.deployments import Deployment
+from tests.support.memory_sets.deployments import deployment as deployment
 
 RULES = """
 auth.upload = "200KiB/minute"

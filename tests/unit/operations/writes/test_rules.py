@@ -10,9 +10,9 @@ import pytest
 
 from nuntwist.base.limits import Limits
 from nuntwist.testing import EPOCH_2026, MemoryNode, client_frame
-from tests.support.json_node import kind
-from tests.support.memory_set import MemorySet
-from tests.support.rules import BOARDS, QA, Site, refused
+from tests.support.memory_nodes.json_node import kind
+from tests.support.memory_nodes.rules import BOARDS, QA, Site, refused
+from tests.support.memory_sets.memory_set import MemorySet
 
 QUESTION, VOTE = "questions/{id}", "votes/{question}/{user}"
 NOW = int(EPOCH_2026 * 1000)

@@ -11,7 +11,7 @@ from twisted.logger import capturedLogs
 
 from nuntwist.errors import StartError
 from nuntwist.plugins import ProposedWrite, Refused
-from tests.support.plugins import Validator, node_with, result, set_with
+from tests.support.memory_nodes.plugins import Validator, node_with, result, set_with
 
 
 @pytest.mark.parametrize("database", ["d", None])

@@ -11,8 +11,8 @@ from nuntwist.operations.writes.write_kinds import KINDS, WriteKind, given_text
 from nuntwist.protocol.calls.requests import Write
 from nuntwist.protocol.classic.commands import BY_WORD, write
 from nuntwist.testing import Connection
-from tests.support.forwarding_set import answers, at, formed
-from tests.support.memory_set import MemorySet
+from tests.support.memory_sets.forwarding_set import answers, at, formed
+from tests.support.memory_sets.memory_set import MemorySet
 
 
 def append(held: bytes | None, change: Write) -> bytes:

@@ -12,9 +12,9 @@ from nuntwist.base.limits import Limits, Quota
 from nuntwist.operations.writes import expiry
 from nuntwist.pipeline import idempotency
 from nuntwist.testing import MemoryNode
-from tests.support.backups import backup, restore
-from tests.support.json_node import kind
-from tests.support.json_node import node as node  # a fixture
+from tests.support.memory_nodes.backups import backup, restore
+from tests.support.memory_nodes.json_node import kind
+from tests.support.memory_nodes.json_node import node as node  # a fixture
 
 
 def test_a_page_sets_and_gets_values(node: MemoryNode) -> None:

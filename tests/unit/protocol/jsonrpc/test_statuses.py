@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from nuntwist.testing import MemoryNode
-from tests.support.signed_tokens import NOW, node_with, signed
+from tests.support.memory_nodes.signed_tokens import NOW, node_with, signed
 
 
 @pytest.mark.parametrize(

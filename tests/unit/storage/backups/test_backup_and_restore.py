@@ -16,9 +16,9 @@ from nuntwist.storage.files import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import LineConnection, MemoryNode, MemoryOplog
-from tests.support.backups import archive_of, backup, begin, read_on, rest_of, restore
-from tests.support.faulty import LateOplog
-from tests.support.memory_set import MemorySet
+from tests.support.memory_nodes.backups import archive_of, backup, begin, read_on, rest_of, restore
+from tests.support.memory_nodes.faulty import LateOplog
+from tests.support.memory_sets.memory_set import MemorySet
 
 Contents = dict[bytes, dict[bytes, tuple[bytes | None, int]]]
 

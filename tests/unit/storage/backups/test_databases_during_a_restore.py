@@ -8,9 +8,9 @@ import pytest
 
 from nuntwist.cluster.full_sync.messages import SyncBegin
 from nuntwist.testing import LineConnection, MemoryNode
-from tests.support.backups import backup
-from tests.support.full_sync_pair import FullSyncPair, small_pieces
-from tests.support.memory_set import MemorySet
+from tests.support.memory_nodes.backups import backup
+from tests.support.memory_sets.full_sync_pair import FullSyncPair, small_pieces
+from tests.support.memory_sets.memory_set import MemorySet
 
 
 def names(node: MemoryNode) -> set[bytes]:

@@ -27,8 +27,8 @@ from nuntwist.storage.backups.sources import (
     secured,
     with_token,
 )
-from tests.support.archives import archive_of
 from tests.support.cases import bits
+from tests.support.inputs.archives import archive_of
 
 MADE = "2026-01-02T03:04:05+00:00"
 MEMBERS = (

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from nuntwist.database.database import RECOUNT_KEY
 from nuntwist.testing import PASSWORD, USER, MemoryNode
-from tests.support.backups import backup, restore
-from tests.support.rules import BOARDS, QA, Site, refused, token_of
+from tests.support.memory_nodes.backups import backup, restore
+from tests.support.memory_nodes.rules import BOARDS, QA, Site, refused, token_of
 
 QUESTION = "questions/1"
 

@@ -23,8 +23,8 @@ from nuntwist.storage.oplog.record import split
 from nuntwist.testing import MemoryNode
 from nuntwist.testing.conformance.oplog import EPOCH, LATER, all_of, run
 from nuntwist.testing.conformance.records import RecordsConformance, received
-from tests.support.faulty import FaultyFiles, Threads
-from tests.support.oplogs import ENDS, opened
+from tests.support.memory_nodes.faulty import FaultyFiles, Threads
+from tests.support.memory_nodes.oplogs import ENDS, opened
 
 LIMIT = 3_000
 DURABILITIES = ("os", "interval", "disk")

@@ -8,7 +8,7 @@ from typing import BinaryIO
 
 import pytest
 
-from benchmarks.oplog_position import measure
+from benchmarks.single_node.oplog_position import measure
 from nuntwist.storage.files import MemoryFiles
 from nuntwist.storage.oplog import segment
 from nuntwist.storage.oplog.log import FileOplog

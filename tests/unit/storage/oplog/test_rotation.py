@@ -14,7 +14,7 @@ from nuntwist.storage.files import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import MemoryNode
-from tests.support.restarts import killed, recover, snapshot, state, using
+from tests.support.memory_nodes.restarts import killed, recover, snapshot, state, using
 
 LIMIT = 8_000
 

@@ -24,7 +24,7 @@ from nuntwist.storage.oplog.segment import SEGMENT_HEAD, segment_name
 from nuntwist.testing.conformance.oplog import EPOCH, LATER, all_of, run
 from nuntwist.testing.conformance.records import RecordsConformance
 from tests.support.cases import bits
-from tests.support.faulty import Threads
+from tests.support.memory_nodes.faulty import Threads
 
 NAME = segment_name(1)
 ORIGIN = 0x55

@@ -17,8 +17,8 @@ from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.record import split
 from nuntwist.storage.oplog.segment import INDEX_EVERY, SEGMENT_HEAD, segment_name
 from nuntwist.testing.conformance.oplog import EPOCH, LATER, all_of, op, run
-from tests.support.faulty import FaultyFiles, Threads
-from tests.support.oplogs import ENDS, opened
+from tests.support.memory_nodes.faulty import FaultyFiles, Threads
+from tests.support.memory_nodes.oplogs import ENDS, opened
 
 NAME = "divergent-3-8.op"
 PLACES = pytest.mark.parametrize("index", [0, 2, 8, 12, 18, 30])

@@ -13,7 +13,7 @@ from nuntwist.storage.files import MemoryFiles
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import MemoryNode, MemoryOplog, memory_storage
 from nuntwist.testing.conformance.storage import done, entries, header, load, save, split
-from tests.support.faulty import Threads
+from tests.support.memory_nodes.faulty import Threads
 
 
 def opened(files: MemoryFiles, in_thread: Any = maybeDeferred) -> DiskStorage:

@@ -6,8 +6,8 @@ import pytest
 from twisted.logger import LogLevel, capturedLogs
 
 from nuntwist.errors import CommandError
-from tests.support.convergence import SETUP, assert_all_alike
-from tests.support.memory_set import MemorySet
+from tests.support.memory_sets.convergence import SETUP, assert_all_alike
+from tests.support.memory_sets.memory_set import MemorySet
 
 
 @pytest.fixture

@@ -18,7 +18,7 @@ from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.segment import BASE
 from nuntwist.storage.snapshots.stores.manifest import encode, manifest_name
 from nuntwist.testing import MemoryNode, MemoryOplog, memory_storage
-from tests.support.faulty import ShortOplog
+from tests.support.memory_nodes.faulty import ShortOplog
 
 State = dict[bytes, dict[bytes, tuple[bytes | None, int]]]
 

@@ -22,7 +22,7 @@ from nuntwist.storage.snapshots.snapshotter import COMMITTING
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import LineConnection, MemoryNode, MemoryOplog
 from nuntwist.testing.conformance.storage import load
-from tests.support.faulty import Threads
+from tests.support.memory_nodes.faulty import Threads
 
 LIMITS = Limits(partitions=5, one_partition=20)
 

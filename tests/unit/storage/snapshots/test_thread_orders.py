@@ -15,7 +15,7 @@ from nuntwist.base.log_entry import KEY, VALUE, VERSION
 from nuntwist.storage.files import MemoryFiles
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import MemoryNode
-from tests.support.faulty import ShortOplog
+from tests.support.memory_nodes.faulty import ShortOplog
 
 State = dict[bytes, dict[bytes, tuple[bytes | None, int]]]
 LIMITS = Limits(partitions=3, one_partition=8)

@@ -19,7 +19,7 @@ from nuntwist.errors import CommandError, ConfigError, StartError
 from nuntwist.interfaces import IElection, IElectionKind
 from nuntwist.testing.conformance.election import Room, Several
 from tests.support.cases import seeds
-from tests.support.memory_set import MemorySet
+from tests.support.memory_sets.memory_set import MemorySet
 
 
 class TestBully(Several):

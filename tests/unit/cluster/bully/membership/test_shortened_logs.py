@@ -6,9 +6,9 @@ from __future__ import annotations
 import pytest
 
 from nuntwist.storage.files import MemoryFiles
-from tests.support.members import members_of
-from tests.support.memory_set import MemorySet
-from tests.support.restarts import state
+from tests.support.memory_nodes.restarts import state
+from tests.support.memory_sets.members import members_of
+from tests.support.memory_sets.memory_set import MemorySet
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from nuntwist.operations.connection import parse_concern
 from nuntwist.protocol.calls.requests import Concern
 from nuntwist.protocol.classic.messages import write_concern
 from nuntwist.testing import LineConnection, MemoryNode
-from tests.support.memory_set import MemorySet
+from tests.support.memory_sets.memory_set import MemorySet
 
 
 @pytest.fixture

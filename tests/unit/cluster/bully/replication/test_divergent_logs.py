@@ -10,8 +10,8 @@ from twisted.logger import capturedLogs, formatEvent
 
 from nuntwist.testing import LineConnection
 from tests.support.cases import seeds
-from tests.support.convergence import SETUP, assert_all_alike
-from tests.support.memory_set import MemorySet
+from tests.support.memory_sets.convergence import SETUP, assert_all_alike
+from tests.support.memory_sets.memory_set import MemorySet
 
 
 def divergent(nodes: MemorySet, me: int) -> list[str]:

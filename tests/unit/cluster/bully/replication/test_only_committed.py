@@ -10,9 +10,9 @@ import pytest
 from nuntwist.protocol.calls.requests import Concern
 from nuntwist.testing import Connection, LineConnection
 from tests.support.cases import seeds
-from tests.support.convergence import assert_all_alike
-from tests.support.forwarding_set import until_current
-from tests.support.memory_set import MemorySet
+from tests.support.memory_sets.convergence import assert_all_alike
+from tests.support.memory_sets.forwarding_set import until_current
+from tests.support.memory_sets.memory_set import MemorySet
 
 UNKNOWN = "error outcome unknown: this node is no longer primary \n"
 NO_MAJORITY = "error outcome unknown: no majority has confirmed the write \n"

@@ -13,8 +13,8 @@ from nuntwist.base.log_entry import KEY, VALUE, Op
 from nuntwist.database.database import MASK
 from nuntwist.database.view import checksum, checksum_steps
 from nuntwist.testing import LineConnection, MemoryNode
-from tests.support.backups import archive_of, backup, restore
-from tests.support.memory_set import MemorySet
+from tests.support.memory_nodes.backups import archive_of, backup, restore
+from tests.support.memory_sets.memory_set import MemorySet
 
 EVERY = 10.0
 """Seconds between two checks."""

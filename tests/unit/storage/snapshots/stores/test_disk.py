@@ -25,8 +25,8 @@ from nuntwist.testing.conformance.storage import (
     save_parts,
     split,
 )
-from tests.support.disk_storage import MANIFEST, held, opened, partitions
-from tests.support.faulty import FaultyFiles
+from tests.support.memory_nodes.disk_storage import MANIFEST, held, opened, partitions
+from tests.support.memory_nodes.faulty import FaultyFiles
 
 
 class TestDiskStorage(StorageConformance):

@@ -21,7 +21,7 @@ from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.storage.snapshots.stores.manifest import Snapshot, decode, encode
 from nuntwist.testing.conformance.storage import entries, entry, header, load, save
 from tests.support.cases import bits
-from tests.support.disk_storage import MANIFEST, held, opened, partitions
+from tests.support.memory_nodes.disk_storage import MANIFEST, held, opened, partitions
 
 
 @pytest.fixture

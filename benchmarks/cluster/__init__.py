@@ -1,0 +1,1 @@
+"""Benchmarks of several nodes: replication, failover, engines, workers and links."""

@@ -1,0 +1,348 @@
+"""Linked databases: what a link costs a write, its delay, catching up, and the first round.
+
+Each site is one node. The *source* takes the writes and runs on the core of the servers. The
+*receiver* dials it and shares the core of the generator, so that it takes no time from the source.
+"""
+
+from __future__ import annotations
+
+import json
+import multiprocessing
+import queue
+import random
+import socket
+import statistics
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from multiprocessing.connection import Connection
+from typing import NamedTuple
+
+from benchmarks.cluster import lag
+from benchmarks.harness import sets
+from benchmarks.harness.bench import Bench
+from benchmarks.harness.figures import Row, Side, percentile
+from benchmarks.harness.load import Channel
+from benchmarks.harness.servers import DATABASE, HOST, TOKEN, Node, ServerError, ask, closing_all
+from benchmarks.harness.wire import key_of, random_sets
+from benchmarks.single_node.million import read_some
+from benchmarks.single_node.processor import Turn, cost, processor_seconds, take_turns, until_idle
+from benchmarks.single_node.throughput import fill
+from tests.support.processes.launcher import own_cores, pin
+
+RATE = 500
+"""Writes a second while their delay is measured."""
+LONG_LINE = 0.1
+"""Seconds that the long line takes in each direction."""
+SMALL = 10_000
+"""Keys of the small database."""
+CHANGES = 1_000
+PATIENCE = 900.0
+_LOGIN = b"other-site other-site-token"
+
+
+class Line:
+    """A TCP proxy in front of a node. It delays what it carries, and it can be cut.
+
+    :param delay: in seconds, for each direction.
+    :ivar url: where the other site dials.
+    """
+
+    def __init__(self, node: Node, delay: float) -> None:
+        self._address, self._delay = node.web_address, delay
+        self._listener = socket.create_server((HOST, 0))
+        self.url = f"ws://{HOST}:{self._listener.getsockname()[1]}/v1/ws"
+        self._ends: list[socket.socket] = []
+        self._is_up, self._has_caller = threading.Event(), threading.Event()
+        self._is_up.set()
+        _in_thread(self._accept)
+
+    def cut(self) -> None:
+        """Break the connection, and wait until the other site dials again. It then waits for
+        :meth:`heal`, so the back-off of the dialer is not part of a measure."""
+        self._is_up.clear()
+        self._has_caller.clear()
+        self._hang_up()
+        sets.wait_until(self._has_caller.is_set, "the next attempt of the link")
+
+    def heal(self) -> None:
+        """Carry connections again."""
+        self._is_up.set()
+
+    def close(self) -> None:
+        """Break the connection, and refuse all further ones."""
+        self._ends.append(self._listener)
+        self._hang_up()
+
+    def _hang_up(self) -> None:
+        while self._ends:
+            with self._ends.pop() as end, suppress(OSError):
+                end.shutdown(socket.SHUT_RDWR)
+
+    def _accept(self) -> None:
+        while True:
+            caller, _ = self._listener.accept()
+            self._has_caller.set()
+            self._is_up.wait()
+            called = socket.create_connection(self._address)
+            self._ends += [caller, called]
+            for source, target in ((caller, called), (called, caller)):
+                target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                under_way = queue.SimpleQueue[tuple[float, bytes]]()
+                _in_thread(partial(self._read, source, under_way))
+                _in_thread(partial(self._write, target, under_way))
+
+    def _read(
+        self, source: socket.socket, under_way: queue.SimpleQueue[tuple[float, bytes]]
+    ) -> None:
+        try:
+            while data := source.recv(1 << 18):
+                under_way.put((time.monotonic() + self._delay, data))
+        finally:
+            under_way.put((0.0, b""))
+
+    def _write(
+        self, target: socket.socket, under_way: queue.SimpleQueue[tuple[float, bytes]]
+    ) -> None:
+        for due, data in iter(under_way.get, (0.0, b"")):
+            time.sleep(max(0.0, due - time.monotonic()))
+            target.sendall(data)
+        target.shutdown(socket.SHUT_WR)
+
+
+def _in_thread(work: Callable[[], None]) -> None:
+    """Run work on sockets in a thread, which ends when one of them is closed."""
+
+    def run() -> None:
+        with suppress(OSError):
+            work()
+
+    threading.Thread(target=run, daemon=True).start()
+
+
+class Pair(NamedTuple):
+    """Two sites, and the line between them."""
+
+    source: Node
+    receiver: Node
+    line: Line
+
+    def link(self, url: str) -> None:
+        """Let the receiver dial a URL, and wait until both sites have all of each other."""
+        self.receiver.admin(b"link-db %b %b %b" % (DATABASE, url.encode(), _LOGIN))
+        self.settle()
+
+    def settle(self) -> None:
+        """Wait until both sites have all of each other."""
+        with closing_all([self.source.connect_admin(), self.receiver.connect_admin()]) as admins:
+            sets.wait_until(lambda: all(map(_is_current, admins)), "the link", PATIENCE)
+
+
+def _is_current(admin: socket.socket) -> bool:
+    answer = ask(admin, b"link-state %b\n" % DATABASE, 2)
+    links = json.loads(answer.partition(b"\n")[0].partition(b" ")[2])["links"]
+    return bool(links) and all(one["connected"] and not one["lag"] for one in links)
+
+
+@contextmanager
+def pair(bench: Bench, keys: int, delay: float = 0.0) -> Iterator[Pair]:
+    """Start two sites that are not linked yet.
+
+    :param keys: how many the source has; the receiver is empty.
+    :param delay: of the line, in seconds.
+    """
+    with bench.node() as source, bench.made_node() as receiver, ExitStack() as end:
+        receiver.cores = own_cores()
+        receiver.start()
+        fill(bench, source, keys)
+        with source.admin_session() as run_command:
+            run_command(b"use-db %b %b" % (DATABASE, TOKEN))
+            run_command(b"create-user " + _LOGIN)
+            run_command(b"set-permissions %b s *" % _LOGIN.split()[0])
+        line = Line(source, delay)
+        end.callback(line.close)
+        yield Pair(source, receiver, line)
+
+
+def run(bench: Bench) -> Iterator[Row]:
+    """Give the rows of the group ``links``."""
+    yield from _writes(bench)
+    yield from _delay(bench)
+    yield from _large(bench)
+
+
+# -- writes ----------------------------------------------------------------------------------------
+
+
+def _write_turn(bench: Bench, node: Node, costs: list[float]) -> float:
+    """Write one key after the other; return the median wait for an answer in microseconds.
+
+    :param costs: gets the microseconds of processor time for a write.
+    """
+    batches = random_sets(node.dialect, 1, SMALL, SMALL, random.Random(len(costs)))
+    with closing_all(node.connect(1)) as (writer,):
+        # A session with a concern of its own takes no fast path.
+        if not ask(writer, b"write-concern primary\n", 1).startswith(b"ok"):
+            raise ServerError("the concern was refused")
+        before = processor_seconds(node)
+        channel = Channel(writer, batches, record=True)
+        times = bench.engine.drive([channel], bench.settings.seconds / 2).times
+    costs.append((processor_seconds(node) - before) * 1e6 / len(times))
+    return statistics.median(times) * 1e6
+
+
+def _writes(bench: Bench) -> Iterator[Row]:
+    with bench.node() as plain, pair(bench, SMALL, LONG_LINE) as sites:
+        fill(bench, plain, SMALL)
+        sites.link(sites.line.url)
+        for name, words in (("long", f"{LONG_LINE * 1e3:.0f} ms long"), ("down", "down")):
+            bench.say(f"writes while the link is {words}")
+            if name == "down":
+                sites.line.close()
+            ours, theirs = list[float](), list[float]()
+
+            def linked(costs: list[float] = ours) -> float:
+                wait = _write_turn(bench, sites.source, costs)
+                # The last rounds must not take time from the turn of the other node.
+                until_idle(sites.source, sites.receiver)
+                return wait
+
+            turns: list[Turn] = [linked, partial(_write_turn, bench, plain, theirs)]
+            title = f"Median wait of a write, link {words}, beside no link"
+            yield Row(f"links-write-{name}", title, "µs", *take_turns(turns, bench.settings.rounds))
+            costs = Side(ours[1:]), Side(theirs[1:])
+            yield Row(f"links-write-{name}-cost", "  processor time", "µs", *costs)
+
+
+def _delay(bench: Bench) -> Iterator[Row]:
+    bench.say(f"from a write to its event at the other site, {RATE} writes a second")
+    with pair(bench, SMALL) as sites:
+        nodes = sites.source, sites.receiver
+        sites.link(sites.source.http_url)
+        with closing_all([one for node in nodes for one in node.connect(1)]) as (writer, watcher):
+            # A round carries only the last value of a key, so a key is written once a second.
+            keys = [key_of(at) for at in range(RATE)]
+            ask(watcher, b"".join(b"watch %b\n" % key for key in keys), len(keys))
+            before = [processor_seconds(node) for node in nodes]
+            times = lag.moments(writer, watcher, RATE, bench.settings.seconds * 5, keys)
+            delays = [event - sent for sent, _, event in times]
+            used = [processor_seconds(node) - one for node, one in zip(nodes, before, strict=True)]
+    for name, share in (("p50", 0.5), ("p99", 0.99)):
+        title = f"Write to event at the other site, {RATE} writes/s, {name}"
+        yield Row(f"links-event-{name}", title, "ms", Side([percentile(delays, share) * 1e3]))
+    for end, seconds in zip(("source", "receiver"), used, strict=True):
+        side = Side([seconds * 1e6 / len(delays)])
+        yield Row(f"links-event-{end}", f"  processor time of a write, {end}", "µs", side)
+
+
+# -- a large database ------------------------------------------------------------------------------
+
+
+class Waits(NamedTuple):
+    """What a client has seen that pings a node.
+
+    :ivar work: the most processor time of the node between a ping and its answer, in ms.
+    :ivar clock: the longest wait by the clock, in ms.
+    :ivar memory: the most that the node had, in bytes.
+    """
+
+    work: float
+    clock: float
+    memory: int
+
+
+def _ping(node: Node, pipe: Connection) -> None:
+    # On another core the probe may be held up while the node works on, and that would count.
+    pin(0, node.cores or own_cores())
+    most = Waits(0.0, 0.0, 0)
+    with closing_all(node.connect(1)) as (probe,):
+        pipe.send(None)
+        while not pipe.poll(0.001):
+            begin = time.monotonic()
+            work = cost([node], partial(ask, probe, b"ping\n", 2), 1_000)
+            clock = (time.monotonic() - begin) * 1e3
+            most = Waits(
+                max(most.work, work), max(most.clock, clock), max(most.memory, node.memory())
+            )
+    pipe.send(most)
+
+
+def waits_during(work: Callable[[], object], nodes: Sequence[Node]) -> list[Waits]:
+    """Do some work, while each node is pinged by a process of its own."""
+    context, pipes = multiprocessing.get_context("fork"), list[Connection]()
+    with ExitStack() as end:
+        for node in nodes:
+            ours, theirs = context.Pipe()
+            process = context.Process(target=_ping, args=(node, theirs))
+            process.start()
+            end.callback(process.join)
+            end.callback(process.kill)
+            theirs.close()
+            ours.recv()
+            pipes.append(end.enter_context(ours))
+        work()
+        for pipe in pipes:
+            pipe.send(None)
+        return [pipe.recv() for pipe in pipes]
+
+
+def _first_round(bench: Bench, sites: Pair) -> Iterator[Row]:
+    keys, nodes = bench.settings.keys, (sites.source, sites.receiver)
+    bench.say(f"first round of {keys:,} keys")
+    until_idle(*nodes)
+    before = [(node.memory(), processor_seconds(node)) for node in nodes]
+    begin = time.monotonic()
+    waits = waits_during(partial(sites.link, sites.line.url), nodes)
+    yield Row("links-first", f"First round of {keys:,} keys", "s", Side([time.monotonic() - begin]))
+    for at, end in enumerate(("source", "receiver")):
+        name, used = f"links-first-{end}", processor_seconds(nodes[at]) - before[at][1]
+        yield Row(f"{name}-cost", f"  processor time, {end}", "s", Side([used]))
+        yield Row(f"{name}-wait", f"  longest wait, {end}", "ms", Side([waits[at].work]))
+        yield Row(f"{name}-clock", "  the same by the clock", "ms", Side([waits[at].clock]))
+    grown = [one.memory - memory for one, (memory, _) in zip(waits, before, strict=True)]
+    yield Row("links-first-memory", "  memory on top, source", "MB", Side([grown[0] / 1e6]))
+    yield Row("links-first-key", "  memory of a key, receiver", "B", Side([grown[1] / keys]))
+    read_some(bench, sites.receiver)
+
+
+def _catch_up(bench: Bench, sites: Pair, keys: int, costs: list[float]) -> Turn:
+    """Return a turn that changes keys while the line is cut. It gives the milliseconds from the
+    return of the line until the receiver has them.
+
+    :param costs: gets the milliseconds of processor time that both sites took for that.
+    """
+    nodes, chance = (sites.source, sites.receiver), random.Random(keys)
+
+    def turn() -> float:
+        sites.line.cut()
+        changed = [key_of(one) for one in chance.sample(range(keys), CHANGES)]
+        with closing_all([one for node in nodes for one in node.connect(1)]) as (writer, watcher):
+            ask(watcher, b"".join(b"watch %b\n" % key for key in changed), CHANGES)
+            ask(writer, b"".join(b"set %b %d\n" % (key, len(costs)) for key in changed), CHANGES)
+            until_idle(*nodes)
+            events = lag.Counted(watcher, lag.EVENT)
+            begin, before = time.monotonic(), sum(map(processor_seconds, nodes))
+            sites.line.heal()
+            while len(events.times) < CHANGES:
+                events.read()
+        sites.settle()
+        costs.append((sum(map(processor_seconds, nodes)) - before) * 1e3)
+        return (events.times[-1] - begin) * 1e3
+
+    return turn
+
+
+def _large(bench: Bench) -> Iterator[Row]:
+    keys = bench.settings.keys
+    with pair(bench, keys) as large, pair(bench, SMALL) as small:
+        yield from _first_round(bench, large)
+        bench.say(f"catching up with {CHANGES:,} changes")
+        small.link(small.line.url)
+        ours, theirs = list[float](), list[float]()
+        turns = [_catch_up(bench, large, keys, ours), _catch_up(bench, small, SMALL, theirs)]
+        title = f"Catch up with {CHANGES:,} changes, {keys:,} keys beside {SMALL:,}"
+        yield Row("links-catch-up", title, "ms", *take_turns(turns, bench.settings.rounds))
+        costs = Side(ours[1:]), Side(theirs[1:])
+        yield Row("links-catch-up-cost", "  processor time of both sites", "ms", *costs)

@@ -1,0 +1,1 @@
+"""What all benchmarks use: servers, load generators, figures and reports."""

@@ -1,0 +1,388 @@
+"""Thousands of simulated pages in one thread, each doing what the module for pages would do.
+
+A page opens a WebSocket, logs in as an anonymous visitor with the name of a session, numbers its
+writes, and answers pings. After a lost connection it backs off, and returns with its token and its
+position. It decodes only answers; of the changes it keeps the last message, for its position.
+"""
+
+from __future__ import annotations
+
+import heapq
+import json
+import random
+import re
+import select
+import socket
+import sys
+import time
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+from benchmarks.harness.servers import DATABASE, ServerError
+from benchmarks.harness.wire import frame
+from benchmarks.web_pages.reconnect import UPGRADE
+
+PAGES_OF_AN_ADDRESS = 50
+"""This is well below the new anonymous users that the README's rules allow an address."""
+
+# These seconds are those of nuntwist/web/connection.js.
+OPEN, SILENCE, ANSWER = 5.0, 35.0, 10.0
+FIRST_RETRY, LAST_RETRY = 0.25, 15.0
+RENEW = 1.0
+
+_HANDSHAKE = UPGRADE % (b"/v1/ws?database=" + DATABASE)
+_MASK = b"\x5a\xa5\x0f\xf0"
+_CHANGES = b'{"jsonrpc":"2.0","method":"changes"'
+_POSITION = re.compile(rb'"position":"([^"]*)"')
+_TEXT, _CLOSE, _PING, _PONG = 0x81, 0x88, 0x89, 0x8A
+_NO_PORT_YET = 24
+"""``IP_BIND_ADDRESS_NO_PORT`` of Linux, without which each ``bind`` searches for a free port."""
+
+Params = Mapping[str, object]
+Answered = Callable[[Any], None]
+"""Takes a whole answer, which has a ``result`` or an ``error``."""
+
+
+def _epoll() -> object:
+    """Return an epoll object, whose events have the same bits as those of ``poll``. The module
+    ``selectors`` cannot limit the events of one call."""
+    if sys.platform == "linux":
+        return select.epoll()
+    else:
+        raise ServerError("a crowd of pages needs Linux")
+
+
+class Page:
+    """One page, over one connection after another.
+
+    :ivar on_changes: if set, it is called with each message ``changes``.
+    """
+
+    def __init__(self, audience: Audience, number: int) -> None:
+        self.number = number
+        self.user = ""
+        self.on_changes: Callable[[bytes], None] | None = None
+        self._audience = audience
+        self._session = random.randbytes(16).hex()
+        self._token: str | None = None
+        self._last_changes = b""
+        self._position = ""
+        self._failures = 0
+        self._last_id = self._last_write = 0
+        self._is_present = False
+        self._writes: dict[int, tuple[str, Params, Answered]] = {}
+        """The unanswered writes by their numbers."""
+        self._last_sent = 0
+        self._socket: socket.socket | None = None
+        self._forget_connection()
+
+    def _forget_connection(self) -> None:
+        self._input = self._output = b""
+        self._is_open = self._is_ready = self._is_checked = False
+        self._asked: dict[int, Answered] = {}
+        self._missing = 0
+        self._heard = 0.0
+
+    # -- the connection ----------------------------------------------------------------------
+
+    def open(self) -> None:
+        """Begin to connect."""
+        group = self.number // PAGES_OF_AN_ADDRESS
+        self._socket = own = socket.socket()
+        own.setblocking(False)
+        own.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        own.setsockopt(socket.IPPROTO_IP, _NO_PORT_YET, 1)
+        own.bind((f"127.1.{group // 250}.{group % 250 + 1}", 0))
+        own.connect_ex(self._audience.address)
+        self._heard = self._audience.now
+        self._output = _HANDSHAKE
+        self._audience.sockets[own.fileno()] = self
+        self._audience.poller.register(own, select.POLLIN | select.POLLOUT)
+
+    def close(self) -> None:
+        """Hang up."""
+        if self._socket is not None:
+            del self._audience.sockets[self._socket.fileno()]
+            self._socket.close()
+            self._socket = None
+        self._audience.current.discard(self)
+        self._forget_connection()
+
+    def _reconnect(self, why: str, least: float = 0.0) -> None:
+        if self._socket is None:
+            return
+        self._audience.note_loss(why, self._is_open)
+        self.close()
+        if found := _POSITION.search(self._last_changes):
+            self._position = found[1].decode()
+        most = min(LAST_RETRY, FIRST_RETRY * 2**self._failures)
+        self._failures += 1
+        self._audience.later(least + random.random() * most, self.open)
+
+    def check_silence(self) -> None:
+        """Ask a silent node for a sign of life, and leave one that gives none."""
+        silence = self._audience.now - self._heard
+        if not self._is_ready:
+            patience = SILENCE if self._is_open else min(SILENCE, OPEN * (1 + self._failures))
+            if silence > patience:
+                self._reconnect("gave up")
+        elif self._is_checked and silence > SILENCE + ANSWER:
+            self._reconnect("gave up")
+        elif silence > SILENCE and not self._is_checked:
+            self._is_checked = True
+            self._ask("watch", {"patterns": []}, self._checked)
+
+    def _checked(self, _: object) -> None:
+        self._is_checked = False
+
+    def _send(self, data: bytes) -> None:
+        was_waiting = bool(self._output)
+        self._output += data
+        if not was_waiting:
+            self.flush(was_waiting)
+
+    def flush(self, was_waiting: bool = True) -> None:
+        """Send what the socket takes."""
+        if self._socket is None:
+            return
+        try:
+            self._output = self._output[self._socket.send(self._output) :]
+        except BlockingIOError:
+            pass
+        except OSError:
+            self._reconnect("closed")
+            return
+        if bool(self._output) != was_waiting:
+            events = select.POLLIN | (select.POLLOUT if self._output else 0)
+            self._audience.poller.modify(self._socket, events)
+
+    def read(self) -> None:
+        """Take what has arrived."""
+        own = self._socket
+        if own is None:
+            return
+        try:
+            data = own.recv(1 << 16)
+        except BlockingIOError:
+            return
+        except OSError:
+            data = b""
+        if not data:
+            self._reconnect("closed")
+            return
+        data, at = self._input + data, 0
+        if not self._is_open:
+            at = self._read_handshake(data)
+        end = len(data)
+        while self._is_open and end - at >= 2:
+            size, start = data[at + 1], at + 2
+            if size >= 126:
+                start += 2 if size == 126 else 8
+                size = int.from_bytes(data[at + 2 : start])
+            if start + size > end:
+                break
+            self._read_frame(data[at], data[start : start + size])
+            at = start + size
+        if self._socket is own:
+            self._input = data[at:]
+
+    def _read_handshake(self, data: bytes) -> int:
+        """Return how many bytes belong to the answer to the handshake, once it is whole."""
+        head, is_whole, _ = data.partition(b"\r\n\r\n")
+        if not is_whole:
+            return 0
+        if not head.startswith(b"HTTP/1.1 101"):
+            self._audience.refusals["handshake"] += 1
+            self._reconnect("closed")
+            return 0
+        self._is_open, self._heard = True, self._audience.now
+        login = {"database": DATABASE.decode(), "session": self._session}
+        self._ask("login", login | ({"token": self._token} if self._token else {}), self._logged_in)
+        return len(head) + 4
+
+    def _read_frame(self, kind: int, payload: bytes) -> None:
+        if kind == _TEXT:
+            self._heard = self._audience.now
+            if payload.startswith(_CHANGES):
+                if b'"position"' in payload:
+                    self._last_changes = payload
+                if self.on_changes is not None:
+                    self.on_changes(payload)
+            else:
+                self._read_message(json.loads(payload))
+        elif kind == _PING:
+            self._send(bytes([_PONG]) + frame(payload, _MASK)[1:])
+        elif kind == _CLOSE:
+            self._send(bytes([_CLOSE]) + frame(payload[:2], _MASK)[1:])
+            self._reconnect("closed")
+
+    def _read_message(self, message: Any) -> None:
+        error = message.get("error", {}).get("data", {})
+        if error:
+            self._audience.refusals[error["kind"]] += 1
+        if error.get("retry") or message.get("method") == "ended":
+            self._reconnect("sent away")
+        elif answered := self._asked.pop(message.get("id"), None):
+            answered(message)
+
+    # -- the session -------------------------------------------------------------------------
+
+    def _ask(self, method: str, params: Params, answered: Answered) -> None:
+        self._last_id += 1
+        self._asked[self._last_id] = answered
+        request = {"jsonrpc": "2.0", "id": self._last_id, "method": method, "params": params}
+        self._send(frame(json.dumps(request, separators=(",", ":")).encode(), _MASK))
+
+    def _logged_in(self, answer: Any) -> None:
+        if "error" in answer:
+            self._reconnect("sent away", answer["error"]["data"].get("retry_after_ms", 0) / 1000)
+            return
+        is_first = not self.user
+        self.user = answer["result"]["user"]
+        self._token = answer["result"].get("token", self._token)
+        self._is_ready = True
+        for once in tuple(self._writes):
+            self._send_write(once)
+        watches, has_name = self._audience.watches, self._audience.has_names
+        self._missing = len(watches) + (has_name and (is_first or self._is_present))
+        if self._is_present:
+            self._renew()
+        for watch in watches:
+            since = {"since": self._position} if self._position else {}
+            self._ask("watch", {**watch, **since}, self._watched)
+        if has_name and is_first:
+            self.write("set", self._name(), self._named)
+        elif has_name and not self._is_present:
+            # The first write of the name is still unanswered, and was repeated above.
+            self._missing += 1
+
+    def _name(self) -> Params:
+        return {"key": f"online/{self.user}", "value": f"Guest {self.number}", "ephemeral": True}
+
+    def _renew(self) -> None:
+        connection = self._socket
+
+        def again() -> None:
+            # A later connection renews the key by itself.
+            if self._socket is connection:
+                self._renew()
+
+        def answered(answer: Any) -> None:
+            if "error" in answer:
+                self._audience.later(RENEW, again)
+            else:
+                self._count_down()
+
+        self._ask("set", {**self._name(), "renew": True}, answered)
+
+    def _named(self, answer: Any) -> None:
+        if "result" in answer:
+            self._is_present = True
+            self._count_down()
+
+    def _watched(self, answer: Any) -> None:
+        if "result" in answer:
+            self._position, self._last_changes = answer["result"]["position"], b""
+            self._count_down()
+
+    def _count_down(self) -> None:
+        self._missing -= 1
+        if not self._missing:
+            self._failures = 0
+            self._audience.current.add(self)
+
+    def write(self, method: str, params: Params, answered: Answered) -> None:
+        """Make a numbered write, which is repeated on each connection until it is answered."""
+        self._last_write += 1
+        self._writes[self._last_write] = method, params, answered
+        self._send_write(self._last_write)
+
+    def _send_write(self, once: int) -> None:
+        if not self._is_ready:
+            return
+        method, params, _ = self._writes[once]
+        numbers = {
+            "once": once,
+            "answered": min(self._writes) - 1,
+            "again": once <= self._last_sent,
+        }
+        self._last_sent = max(self._last_sent, once)
+        self._ask(method, {**params, **numbers}, lambda answer: self._writes.pop(once)[2](answer))
+
+
+class Audience:
+    """The pages of one node, and the loop that drives them.
+
+    :param address: of the node's HTTP port.
+    :param watches: the parameters of each ``watch`` of a page.
+    :param has_names: whether each page sets an ephemeral key below ``online/``.
+    :ivar current: the pages whose watches are answered and whose name is set, on this connection.
+    :ivar losses: how often an open connection ended, by the reason: the node ``closed`` it, the
+        page was ``sent away`` by an error, or it ``gave up`` on a silent node.
+    :ivar refusals: the errors that pages got, by kind.
+    """
+
+    def __init__(
+        self, address: tuple[str, int], count: int, watches: Sequence[Params], has_names: bool
+    ) -> None:
+        self.address = address
+        self.watches = watches
+        self.has_names = has_names
+        self.now = time.monotonic()
+        self.poller: Any = _epoll()
+        self.sockets: dict[int, Page] = {}
+        self.current: set[Page] = set()
+        self.losses: Counter[str] = Counter()
+        self.refusals: Counter[str] = Counter()
+        self.pages = [Page(self, number) for number in range(count)]
+        self._timers: list[tuple[float, int, Callable[[], object]]] = []
+        self._timers_made = 0
+        self.later(1.0, self._check_silence)
+
+    def close(self) -> None:
+        """Hang up all pages."""
+        for page in self.pages:
+            page.close()
+        self.poller.close()
+
+    def is_current(self) -> bool:
+        """Whether all pages are."""
+        return len(self.current) == len(self.pages)
+
+    def note_loss(self, why: str, was_open: bool) -> None:
+        """Count the end of a connection. An attempt to connect that fails is not counted."""
+        self.losses[why] += was_open
+
+    def later(self, seconds: float, call: Callable[[], object]) -> None:
+        """Let the loop make a call after some time."""
+        self._timers_made += 1
+        heapq.heappush(self._timers, (time.monotonic() + seconds, self._timers_made, call))
+
+    def arrive(self, seconds: float) -> None:
+        """Let the pages connect evenly over some time, once the loop runs."""
+        for page in self.pages:
+            self.later(seconds * page.number / len(self.pages), page.open)
+
+    def run(self, seconds: float, until: Callable[[], bool] = lambda: False) -> float:
+        """Drive the pages until a condition holds or the time is over; return how long that was."""
+        begin = self.now = time.monotonic()
+        timers, sockets = self._timers, self.sockets
+        while self.now < begin + seconds and not until():
+            while timers[0][0] <= self.now:
+                heapq.heappop(timers)[2]()
+            # Few events at a time keep the timers punctual during a delivery to all pages.
+            ready = self.poller.poll(min(0.01, timers[0][0] - self.now), 128)
+            self.now = time.monotonic()
+            for descriptor, events in ready:
+                page = sockets[descriptor]
+                if events & select.POLLOUT:
+                    page.flush()
+                if events & ~select.POLLOUT:
+                    page.read()
+        return time.monotonic() - begin
+
+    def _check_silence(self) -> None:
+        for page in tuple(self.sockets.values()):
+            page.check_silence()
+        self.later(1.0, self._check_silence)

@@ -1,0 +1,58 @@
+"""An earlier revision beside this one: the same measures, in turns, in the same run."""
+
+from __future__ import annotations
+
+import io
+import subprocess
+import tarfile
+from collections.abc import Iterator
+from pathlib import Path
+
+from benchmarks import run_k6
+from benchmarks.harness.bench import Bench
+from benchmarks.harness.figures import Row
+from benchmarks.single_node import growth, processor, throughput
+from benchmarks.web_pages import crowd
+
+
+class UnknownRevision(Exception):
+    """Git does not know the revision; the text is its own sentence."""
+
+
+def unpack(tree: Path, revision: str, directory: Path) -> str:
+    """Put the files of a revision into a directory; give its short id.
+
+    ``git archive`` and no worktree: it leaves nothing behind in the repository.
+
+    :raise UnknownRevision: there is none of that name.
+    """
+    archive = _git(tree, "archive", "--format=tar", revision)
+    with tarfile.open(fileobj=io.BytesIO(archive)) as files:
+        files.extractall(directory, filter="data")
+    return _git(tree, "rev-parse", "--short", f"{revision}^{{commit}}").decode().strip()
+
+
+def _git(tree: Path, *words: str) -> bytes:
+    ran = subprocess.run(["git", *words], cwd=tree, capture_output=True)
+    if ran.returncode:
+        raise UnknownRevision(ran.stderr.decode(errors="replace").strip())
+    return ran.stdout
+
+
+def run(bench: Bench, earlier: Path, name: str, groups: set[str]) -> Iterator[Row]:
+    """Give the rows of the groups that can be compared, for this tree and an earlier one.
+
+    :param earlier: where that revision was unpacked.
+    :param name: what to call it.
+    """
+    if groups & set(throughput.TITLES):
+        with bench.node() as ours, bench.node(earlier, name) as theirs:
+            yield from throughput.run(bench, ours, theirs, groups)
+    if "k6" in groups:
+        yield from run_k6.rows(bench, earlier)
+    if "processor" in groups:
+        yield from processor.beside(bench, earlier)
+    if "crowd" in groups:
+        yield from crowd.run(bench, earlier)
+    if "growth" in groups:
+        yield from growth.run(bench, earlier)

@@ -1,0 +1,200 @@
+"""The load generator: what drives a server, the same code for every server.
+
+A :class:`Channel` is a connection with a ring of batches encoded beforehand.  ``drive`` lets
+every channel send a batch, wait for the whole answer (counted in newlines) and send the next;
+``deliver`` sends once a round and waits until every listener has its event.
+
+Both loops are in ``load.c``, which is compiled at run time: loops in Python would fill a core
+before Redis does, and that would flatter the node.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import shutil
+import socket
+import subprocess
+from array import array
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from benchmarks.harness.wire import Ring
+
+CAPACITY = 4_000_000
+"""The most round trip times kept of one run."""
+
+
+class LoadError(Exception):
+    """The server closed a connection, fell silent or gave answers of a wrong size."""
+
+
+@dataclass
+class Channel:
+    """A connection and what it sends.
+
+    :ivar socket: connected, past its greeting and login, nothing waiting in it.
+    :ivar ring: what it sends; a ring without batches only listens (for ``deliver``).
+    :ivar start: the first batch, so that not all connections send the same at once.
+    :ivar limit: batches to send; 0 for as many as there is time for.
+    :ivar record: whether its round trip times are kept.
+    :ivar paced: whether it sends at the ticks of the run instead of at once.
+    """
+
+    socket: socket.socket
+    ring: Ring
+    start: int = 0
+    limit: int = 0
+    record: bool = False
+    paced: bool = False
+
+
+@dataclass(frozen=True)
+class Outcome:
+    """What a run of ``drive`` did.
+
+    :ivar seconds: from the first send to the last answer.
+    :ivar batches: for each channel, the batches answered.
+    :ivar received: for each channel, the bytes that came.
+    :ivar times: round trip times of the channels that record, in seconds.
+    """
+
+    seconds: float
+    batches: Sequence[int]
+    received: Sequence[int]
+    times: Sequence[float]
+
+
+def check(channels: Sequence[Channel], outcome: Outcome) -> None:
+    """Compare the bytes that came with those that had to.
+
+    :raise LoadError: they differ, so some answers were not what was asked for.
+    """
+    for channel, batches, received in zip(channels, outcome.batches, outcome.received, strict=True):
+        if channel.ring.size and received != batches * channel.ring.size:
+            raise LoadError(
+                f"{batches} batches were answered with {received} bytes "
+                f"instead of {batches * channel.ring.size}"
+            )
+
+
+class _Channel(ctypes.Structure):
+    """``struct channel`` of load.c."""
+
+    _fields_ = (
+        ("data", ctypes.c_char_p),
+        ("offsets", ctypes.c_void_p),
+        ("batches", ctypes.c_long),
+        ("next", ctypes.c_long),
+        ("newlines", ctypes.c_long),
+        ("limit", ctypes.c_long),
+        ("missing", ctypes.c_long),
+        ("done", ctypes.c_long),
+        ("bytes", ctypes.c_long),
+        ("sent", ctypes.c_double),
+        ("fd", ctypes.c_int),
+        ("record", ctypes.c_int),
+        ("paced", ctypes.c_int),
+        ("waiting", ctypes.c_int),
+        ("mark", ctypes.c_char),
+    )
+
+
+_FAILURES = {-1: "the server closed a connection", -2: "no answer for a minute"}
+
+
+class Engine:
+    """The two loops of ``load.c``.
+
+    :param library: the result of :func:`compile_loops`.
+    """
+
+    def __init__(self, library: Path) -> None:
+        self._library = ctypes.CDLL(str(library))
+        self._times = (ctypes.c_float * CAPACITY)()
+
+    def drive(self, channels: Sequence[Channel], seconds: float, tick: float = 0.0) -> Outcome:
+        """Drive channels for some seconds, or until those with a limit have reached it.
+
+        :param tick: seconds between the batches of a paced channel (a millisecond or more).
+        :raise LoadError: if the server closes a connection, falls silent or answers wrongly.
+        """
+        table, keep = _table(channels)
+        recorded, elapsed = ctypes.c_long(), ctypes.c_double()
+        status = self._library.drive(
+            table,
+            len(channels),
+            ctypes.c_double(seconds),
+            ctypes.c_double(tick),
+            self._times,
+            ctypes.c_long(CAPACITY),
+            ctypes.byref(recorded),
+            ctypes.byref(elapsed),
+        )
+        _raise_for(status)
+        del keep
+        outcome = Outcome(
+            elapsed.value,
+            [entry.done for entry in table],
+            [entry.bytes for entry in table],
+            self._times[: recorded.value],
+        )
+        check(channels, outcome)
+        return outcome
+
+    def deliver(self, channels: Sequence[Channel], rounds: int) -> Sequence[float]:
+        """Give for each round the seconds from the write to the last channel's answer.
+
+        :raise LoadError: if the server closes a connection or falls silent.
+        """
+        table, keep = _table(channels)
+        _raise_for(self._library.deliver(table, len(channels), rounds, self._times))
+        del keep
+        return self._times[:rounds]
+
+
+def _raise_for(status: int) -> None:
+    if status:
+        raise LoadError(_FAILURES.get(status, "epoll cannot be used"))
+
+
+def _table(channels: Sequence[Channel]) -> tuple[ctypes.Array[_Channel], list[object]]:
+    """Give the channels as C knows them, and what must stay alive as long as they do."""
+    table = (_Channel * len(channels))()
+    rings: dict[int, tuple[bytes, array[int]]] = {}
+    for entry, channel in zip(table, channels, strict=True):
+        ring = channel.ring
+        if id(ring) not in rings:
+            offsets = array("l", [0])
+            for batch in ring.batches:
+                offsets.append(offsets[-1] + len(batch))
+            rings[id(ring)] = (b"".join(ring.batches), offsets)
+        data, offsets = rings[id(ring)]
+        entry.data = data
+        entry.offsets = offsets.buffer_info()[0]
+        entry.batches = len(ring.batches)
+        entry.next = channel.start % max(1, len(ring.batches))
+        entry.newlines = ring.newlines
+        entry.mark = ring.mark
+        entry.limit = channel.limit
+        entry.fd = channel.socket.fileno()
+        entry.record = channel.record
+        entry.paced = channel.paced
+    return table, [rings]
+
+
+def compile_loops(directory: Path) -> Path:
+    """Compile ``load.c`` into a directory and return the path of the library.
+
+    :raise LoadError: if there is no C compiler, or if it fails.
+    """
+    compiler = shutil.which("cc") or shutil.which("gcc") or shutil.which("clang")
+    if compiler is None:
+        raise LoadError("the load generator needs a C compiler (Debian: apt install gcc)")
+    library = directory / "load.so"
+    source = Path(__file__).with_name("load.c")
+    command = [compiler, "-O3", "-shared", "-fPIC", "-o", str(library), str(source)]
+    done = subprocess.run(command, capture_output=True, text=True)
+    if done.returncode:
+        raise LoadError(f"load.c cannot be compiled: {done.stderr.strip()}")
+    return library

@@ -1,0 +1,302 @@
+"""Processor time of one operation, which other work on the machine disturbs less than a rate.
+
+A *load* connects to the last of some nodes. It yields a function that runs one turn, and returns
+the microseconds that all those nodes took for an operation. A row compares two loads that take
+turns: REST with WebSocket, or the same load on this tree and on an earlier revision.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import random
+import socket
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import TypeAlias
+
+from benchmarks.harness import sets
+from benchmarks.harness.bench import Bench
+from benchmarks.harness.figures import Row, Side
+from benchmarks.harness.load import Channel
+from benchmarks.harness.servers import DATABASE, TOKEN, Node, closing_all
+from benchmarks.harness.wire import Request, Ring, key_of, once, ring, value_of
+from benchmarks.single_node import fanout, throughput
+from benchmarks.web_pages import json_dialect
+
+Turn: TypeAlias = Callable[[], float]
+Load: TypeAlias = Callable[[Bench, Sequence[Node]], AbstractContextManager[Turn]]
+Command: TypeAlias = Callable[[Node, bytes, int, int], Request]
+"""Takes the node, a key, the number of the command, and that of the first one in its batch."""
+
+KEYS = 10_000
+WATCHERS = 200
+"""They answer no pings, so a row has to end within half a minute."""
+_HEAD = b"%b /v1/db/%b/%b HTTP/1.1\r\nHost: 127.0.0.1\r\nAuthorization: Bearer %b\r\n"
+
+
+def processor_seconds(node: Node) -> float:
+    """Return the processor time of a node. ``/proc`` counts it only in steps of 10 ms."""
+    return seconds_of_process(node.pid)
+
+
+def seconds_of_process(pid: int) -> float:
+    """Return the processor time of any process."""
+    clock = ctypes.c_int()
+    if error := ctypes.CDLL(None).clock_getcpuclockid(pid, ctypes.byref(clock)):
+        raise OSError(error, f"the processor time of the process {pid} cannot be read")
+    return time.clock_gettime(clock.value)
+
+
+def cost(nodes: Sequence[Node], work: Callable[[], object], operations: int) -> float:
+    """Do some work; return the microseconds that the nodes took for each of its operations."""
+    before = sum(map(processor_seconds, nodes))
+    work()
+    return (sum(map(processor_seconds, nodes)) - before) * 1e6 / operations
+
+
+def until_idle(*nodes: Node) -> None:
+    """Wait until nodes have ended their work in the background, such as a snapshot."""
+    while cost(nodes, partial(time.sleep, 0.2), 1) > 5_000:
+        pass
+
+
+# -- commands --------------------------------------------------------------------------------------
+
+
+def _set(node: Node, key: bytes, at: int, first: int) -> Request:
+    return node.dialect.set(key, value_of(at))
+
+
+def _web_set(node: Node, key: bytes, at: int, first: int) -> Request:
+    return node.web_dialect.set(key, value_of(at))
+
+
+def _get(node: Node, key: bytes, at: int, first: int) -> Request:
+    return node.dialect.get(key)
+
+
+def _increment(node: Node, key: bytes, at: int, first: int) -> Request:
+    return Request(b"increment n%b 1\n" % key, 1, 4)
+
+
+def _numbered(method: str, prefix: str = "", **params: object) -> Command:
+    """Return a write of the JSON dialect as the module sends it."""
+
+    def command(node: Node, key: bytes, at: int, first: int) -> Request:
+        name = prefix + key.decode()
+        return Request(
+            json_dialect.framed(method, key=name, **params, once=at + 1, answered=first), 1, 0
+        )
+
+    return command
+
+
+def _put(node: Node, key: bytes, at: int, first: int) -> Request:
+    head = _HEAD % (b"PUT", DATABASE, b"keys/" + key, TOKEN)
+    body = b'Content-Type: application/json\r\nContent-Length: 22\r\n\r\n"%b"' % value_of(at)
+    # The quotes are those of the ETag and of {"version":"…"}; a problem has another number.
+    return Request(head + body, 6, 0)
+
+
+# -- loads -----------------------------------------------------------------------------------------
+
+
+def _classic(node: Node, count: int) -> list[socket.socket]:
+    return node.connect(count)
+
+
+def _web(node: Node, count: int) -> list[socket.socket]:
+    return node.connect_web(count)
+
+
+def _json(node: Node, count: int) -> list[socket.socket]:
+    return [json_dialect.connect(node) for _ in range(count)]
+
+
+def _http(node: Node, count: int) -> list[socket.socket]:
+    return [node.open_http() for _ in range(count)]
+
+
+_MARKS: dict[object, bytes] = {
+    _classic: b"\n",
+    _web: b"\n",
+    _json: json_dialect.HYPHEN,
+    _http: b'"',
+}
+
+
+def _commands(
+    connect: Callable[[Node, int], list[socket.socket]],
+    command: Command,
+    depth: int = 1,
+    clients: int = 20,
+    share: int = 20,
+) -> Load:
+    """Return a load in which clients share a ring of commands, and each sends its part once.
+
+    :param share: a turn has ``Settings.deliveries`` divided by this many commands.
+    """
+
+    @contextmanager
+    def load(bench: Bench, nodes: Sequence[Node]) -> Iterator[Turn]:
+        chance, each = (
+            random.Random(1),
+            max(1, bench.settings.deliveries // share // clients // depth),
+        )
+        requests = [
+            command(nodes[-1], key_of(chance.randrange(KEYS)), at, at - at % depth)
+            for at in range(each * clients * depth)
+        ]
+        batches = replace(ring(requests, depth), mark=_MARKS[connect])
+
+        def turn() -> float:
+            # A number that comes again is refused, so each turn has new sessions.
+            with closing_all(connect(nodes[-1], clients)) as opened:
+                channels = [Channel(one, batches, at * each, each) for at, one in enumerate(opened)]
+                return cost(nodes, partial(bench.engine.drive, channels, 3600.0), len(requests))
+
+        yield turn
+
+    return load
+
+
+def _classic_watchers(node: Node) -> tuple[list[socket.socket], Ring]:
+    return node.connect_web(WATCHERS, b"watch fan/1"), Ring([], 0, fanout.EVENT_LINES, 0)
+
+
+def _json_watchers(node: Node) -> tuple[list[socket.socket], Ring]:
+    return [json_dialect.connect(node, "fan/*") for _ in range(WATCHERS)], Ring(
+        [], 0, 3, 0, json_dialect.HYPHEN
+    )
+
+
+def _streams(node: Node) -> tuple[list[socket.socket], Ring]:
+    streams = _http(node, WATCHERS)
+    for stream in streams:
+        request = _HEAD % (b"GET", DATABASE, b"events?watch=fan/*", TOKEN) + b"\r\n"
+        json_dialect.call(stream, request, b'"reset":')
+    # An event has two closing braces. The position that keeps a quiet stream alive has none.
+    return streams, Ring([], 0, 2, 0, b"}")
+
+
+def _deliveries(watch: Callable[[Node], tuple[list[socket.socket], Ring]]) -> Load:
+    """Return a load in which one client writes a key, and waits until all watchers have it."""
+
+    @contextmanager
+    def load(bench: Bench, nodes: Sequence[Node]) -> Iterator[Turn]:
+        node = nodes[-1]
+        watchers, event = watch(node)
+        rounds = max(1, bench.settings.deliveries // 25 // WATCHERS)
+        with closing_all([*node.connect(1), *watchers]) as (writer, *_):
+            channels = [Channel(writer, once(node.dialect.set(b"fan/1", value_of(1))))]
+            channels += [Channel(watcher, event) for watcher in watchers]
+            yield partial(
+                cost, nodes, partial(bench.engine.deliver, channels, rounds), rounds * WATCHERS
+            )
+
+    return load
+
+
+_ONCE = _numbered("set", value=value_of(1).decode())
+_ALONE = partial(_commands, clients=1, share=200)
+PAIRS: dict[str, tuple[str, Load, Load]] = {
+    "rest": ("REST PUT beside a set with once", _ALONE(_http, _put), _ALONE(_json, _ONCE)),
+    "rest-20": (
+        "  from 20 connections",
+        _commands(_http, _put, share=100),
+        _commands(_json, _ONCE, share=100),
+    ),
+    "events": (
+        "Server-sent event beside a WebSocket delivery",
+        _deliveries(_streams),
+        _deliveries(_json_watchers),
+    ),
+    "once-1": ("Set with once beside classic", _commands(_json, _ONCE), _commands(_web, _web_set)),
+    "once-16": (
+        "  depth 16",
+        _commands(_json, _ONCE, 16, share=5),
+        _commands(_web, _web_set, 16, share=5),
+    ),
+}
+"""The rows of one node: a title, a load, and the load that it is compared with."""
+LOADS: dict[str, tuple[str, Load]] = {
+    "set-1": ("Classic set, depth 1", _commands(_classic, _set)),
+    "set-16": ("  depth 16", _commands(_classic, _set, 16, share=5)),
+    "get-1": ("Classic get, depth 1", _commands(_classic, _get)),
+    "get-16": ("  depth 16", _commands(_classic, _get, 16, share=5)),
+    "fanout": ("Delivery to a classic watcher", _deliveries(_classic_watchers)),
+    "fanout-json": ("Delivery to a JSON watcher", _deliveries(_json_watchers)),
+    "events": ("Server-sent event", _deliveries(_streams)),
+    "once": ("JSON set with once", _commands(_json, _ONCE, share=50)),
+    "rest": ("REST PUT", _ALONE(_http, _put)),
+    "increment": ("Classic increment, depth 16", _commands(_classic, _increment, 16)),
+    "increment-json": (
+        "JSON increment with once",
+        _commands(_json, _numbered("increment", "n"), share=100),
+    ),
+    "merge": (
+        "JSON merge with once",
+        _commands(_json, _numbered("merge", value={"votes": 1}), share=100),
+    ),
+}
+"""The rows beside an earlier revision."""
+FORWARDED: dict[str, tuple[str, Load]] = {
+    "forwarded": ("Classic set at a secondary, both nodes", _commands(_classic, _set, share=100)),
+    "forwarded-json": ("  JSON set with once", _commands(_json, _ONCE, share=100)),
+}
+"""The same, for loads that go to the secondary of a set of two."""
+
+
+# -- rows ------------------------------------------------------------------------------------------
+
+
+def take_turns(turns: Sequence[Turn], rounds: int) -> list[Side]:
+    """Run some turns in rotation; return the figures of each."""
+    figures: list[list[float]] = [[] for _ in turns]
+    order = list(zip(turns, figures, strict=True))
+    for _ in range(rounds + 1):
+        for turn, kept in order:
+            kept.append(turn())
+        # The load that goes first may find colder caches.
+        order.reverse()
+    # The first turn only warms the node up.
+    return [Side(kept[1:]) for kept in figures]
+
+
+def _row(bench: Bench, name: str, title: str, *players: tuple[Load, Sequence[Node]]) -> Row:
+    """Let loads take turns, each on its own nodes."""
+    bench.say(f"processor time: {name}")
+    with ExitStack() as prepared:
+        turns = [prepared.enter_context(load(bench, nodes)) for load, nodes in players]
+        return Row(name, title, "µs", *take_turns(turns, bench.settings.rounds))
+
+
+def run(bench: Bench) -> Iterator[Row]:
+    """Give the rows that compare two loads on one node."""
+    for name, (title, *loads) in PAIRS.items():
+        # Each load has a node of its own, because both may watch the same key.
+        with bench.node() as first, bench.node() as second:
+            players = [(load, [node]) for load, node in zip(loads, (first, second), strict=True)]
+            yield _row(bench, f"processor-{name}", title, *players)
+
+
+def beside(bench: Bench, earlier: Path) -> Iterator[Row]:
+    """Give the rows that compare this tree with an earlier one.
+
+    :param earlier: where that revision was unpacked.
+    """
+    for count, loads in ((1, LOADS), (2, FORWARDED)):
+        # Release 1.0.0 has another default.
+        same = {"NUN_WRITE_CONCERN": "majority"} if count > 1 else {}
+        with (
+            sets.nodes(bench, count, same) as ours,
+            sets.nodes(bench, count, same, earlier) as theirs,
+        ):
+            for nodes in (ours, theirs):
+                throughput.fill(bench, nodes[0], KEYS)
+            for name, (title, load) in loads.items():
+                yield _row(bench, f"earlier-{name}", title, (load, ours), (load, theirs))

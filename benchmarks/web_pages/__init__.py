@@ -1,0 +1,1 @@
+"""Benchmarks of what web pages do: writes under rules, watches, crowds and attacks."""

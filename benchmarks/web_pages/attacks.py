@@ -1,0 +1,213 @@
+"""Visitors who try to stall a node with the README's rules, and what an honest client notices.
+
+The traffic is that of ``tests/support/inputs/attacks.py``. A wait is the processor time that the
+honest client's node uses between a request and its answer, so nodes that share a core do not count
+for each other.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import statistics
+import time
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+
+from benchmarks.harness import sets
+from benchmarks.harness.bench import Bench
+from benchmarks.harness.figures import Row, Side
+from benchmarks.harness.servers import DATABASE, PASSWORD, TOKEN, USER, Node, ServerError
+from benchmarks.single_node.processor import processor_seconds, until_idle
+from tests.support.inputs import attacks
+from tests.support.inputs.attacks import HONEST, HOSTILE, Caller, HonestReader, Outcomes
+from tests.support.inputs.board import BOARD_RULES
+
+FLOODERS = 16
+WATCH_MEMORY = 256 << 20
+"""The bytes that all watches may take with the default of ``NUN_MAX_CONNECTIONS``."""
+
+
+def parts(bench: Bench) -> Iterator[Iterator[Row]]:
+    """Give the rows of each attack. Each has nodes of its own, so one may fail alone."""
+    for attack in (_costly, _costly_in_a_set, _windows, _tree, _bounds, _patches, _logins):
+        yield attack(bench)
+
+
+class _Board:
+    """Nodes with the README's rules, the primary first. Their clients are closed with them."""
+
+    def __init__(self, nodes: Sequence[Node], stack: contextlib.ExitStack) -> None:
+        self.nodes = nodes
+        self._stack = stack
+
+    def connect(self, source: str, place: int = 0, /, **login: str) -> Caller:
+        """Log in at a node."""
+        caller = Caller(self.nodes[place].http_address, DATABASE.decode(), source, **login)
+        return self._stack.enter_context(caller)
+
+    def admin(self) -> Caller:
+        """Log in as the admin."""
+        return self.connect(HONEST, user=USER, token=PASSWORD)
+
+    def stranger(self) -> Caller:
+        """Connect from the attacker's address, without a login."""
+        return self._stack.enter_context(Caller(self.nodes[0].http_address, None, HOSTILE))
+
+    def reader(self, place: int = 0) -> HonestReader:
+        """Make an honest visitor of a node."""
+        clock = partial(processor_seconds, self.nodes[place])
+        return HonestReader(self.connect(HONEST, place), clock)
+
+    def work(self) -> list[float]:
+        """Return the processor time of each node so far."""
+        return [processor_seconds(node) for node in self.nodes]
+
+
+@contextlib.contextmanager
+def _board(bench: Bench, title: str, cards: int, size: int = 1) -> Iterator[_Board]:
+    bench.say(title)
+    with sets.nodes(bench, size) as nodes, contextlib.ExitStack() as stack:
+        board = _Board(nodes, stack)
+        with board.admin() as admin:
+            admin.result("set_rules", text=BOARD_RULES)
+            attacks.put_cards(admin, cards)
+        for node in nodes[1:]:
+            sets.wait_until(partial(sets.follows, nodes[0], node), "a node to follow")
+        yield board
+
+
+def _wait(
+    bench: Bench,
+    reader: HonestReader,
+    pick: Callable[[list[float]], float],
+    outcomes: Outcomes,
+) -> Side:
+    """Sum up the waits of a reader in milliseconds, with the outcomes of the attack as notes.
+
+    :raise ServerError: the reader was refused or closed.
+    """
+    bench.say(f"the attack got {dict(outcomes)}, and the honest reader {len(reader.waits)} answers")
+    if reader.failure is not None:
+        raise ServerError(f"an honest reader has failed: {reader.failure}")
+    notes = {"honest answers": float(len(reader.waits)), **outcomes}
+    return Side([pick(reader.waits) * 1000], notes=notes)
+
+
+def _flood(bench: Bench, callers: Sequence[Caller], calls: Sequence[attacks.Call]) -> Outcomes:
+    end = time.monotonic() + 2.5 * bench.settings.seconds
+    return attacks.flood(callers, calls, lambda: time.monotonic() > end)
+
+
+def _costly(bench: Bench) -> Iterator[Row]:
+    for name, where, sources in (
+        ("one", "1 address", [HOSTILE] * FLOODERS),
+        ("many", f"{FLOODERS} addresses", [f"127.3.{n}.1" for n in range(FLOODERS)]),
+        ("own", "the reader's address", [HONEST] * FLOODERS),
+    ):
+        title = f"Costly requests from {where}"
+        with _board(bench, title, 1000) as board:
+            callers = [board.connect(source) for source in sources]
+            with board.reader() as reader:
+                outcomes = _flood(bench, callers, attacks.COSTLY)
+        side = _wait(bench, reader, statistics.median, outcomes)
+        yield Row(f"hostile-costly-{name}", f"{title}: median wait of a reader", "ms", side)
+
+
+def _costly_in_a_set(bench: Bench) -> Iterator[Row]:
+    title = "Costly requests through a secondary"
+    with _board(bench, title, 1000, 3) as board:
+        callers = [board.connect(HOSTILE, 1) for _ in range(FLOODERS)]
+        with board.reader(0) as at_primary, board.reader(1) as at_secondary:
+            outcomes = _flood(bench, callers, attacks.COSTLY_FORWARDED)
+    for name, reader in (("secondary", at_secondary), ("primary", at_primary)):
+        side = _wait(bench, reader, statistics.median, outcomes)
+        yield Row(f"hostile-costly-{name}", f"{title}: median wait at the {name}", "ms", side)
+
+
+def _windows(bench: Bench) -> Iterator[Row]:
+    users, cards = max(1, bench.settings.hostile * 3 // 1000), 49
+    title = f"{users * 200:,} windows and {cards} votes at once, three nodes"
+    with _board(bench, title, cards, 3) as board:
+        callers, outcomes = attacks.open_windows(board.connect, users, 200)
+        voter = board.connect(HONEST)
+        with attacks.reading(callers):
+            until_idle(board.nodes[0])
+            epoch, begin = board.nodes[0].state()["epoch"], board.work()[0]
+            with board.reader() as reader:
+                outcomes += attacks.vote_for_all(voter, cards)
+                _until_done(board.nodes[0])
+            work = board.work()[0] - begin
+            sets.primary_of(list(board.nodes))
+            elections = max(node.state()["epoch"] for node in board.nodes) - epoch
+    # A primary that has lost its role may refuse the reader, and the elections show that.
+    longest = max(reader.waits, default=work)
+    bench.say(f"the attack got {dict(outcomes)}; the honest reader: {reader.failure or 'ok'}")
+    side = Side([longest * 1000], notes={"work": work * 1000, **outcomes})
+    yield Row("hostile-windows", f"{title}: longest wait of a reader", "ms", side)
+    share = Side([100 * longest / work])
+    yield Row("hostile-windows-share", f"{title}: that wait, of all the work", "%", share)
+    yield Row("hostile-windows-elections", f"{title}: elections", "", Side([elections]))
+
+
+def _until_done(node: Node) -> None:
+    """Wait until a node does little more than answer the honest reader."""
+    while True:
+        before = processor_seconds(node)
+        time.sleep(0.3)
+        if processor_seconds(node) - before < 0.03:
+            return
+
+
+def _tree(bench: Bench) -> Iterator[Row]:
+    title = "A tree against a recursive schema"
+    with _board(bench, title, 1) as board:
+        outcomes = board.admin().attempt(
+            [("set_rules", {"text": BOARD_RULES + attacks.TREE_RULES})]
+        )
+        visitor = board.connect(HOSTILE)
+        with board.reader() as reader:
+            # Each further level doubles the time and the memory of a node that validates it.
+            outcomes += attacks.write_tree(visitor, 12)
+    side = _wait(bench, reader, max, outcomes)
+    yield Row("hostile-tree", f"{title}: longest wait of a reader", "ms", side)
+
+
+def _bounds(bench: Bench) -> Iterator[Row]:
+    title = "Queries with long bounds fill the memory"
+    with _board(bench, title, 20) as board:
+        callers, outcomes = attacks.fill_memory(board.connect, WATCH_MEMORY)
+        with attacks.reading(callers):
+            logins: dict[str, Callable[[], Caller]] = {
+                "admin": board.admin,
+                "token": partial(board.connect, HONEST, token=TOKEN.decode()),
+                "visitor": partial(board.connect, HONEST),
+            }
+            refused = {name: float(not attacks.can_watch(one)) for name, one in logins.items()}
+            memory = board.nodes[0].memory()
+    bench.say(f"the attack got {dict(outcomes)}")
+    what = "of the admin, a token and a visitor, cannot watch"
+    side = Side([sum(refused.values())], notes={**refused, **outcomes})
+    yield Row("hostile-bounds-refused", f"{title}: {what}", "clients", side)
+    yield Row("hostile-bounds-memory", f"{title}: memory of the node", "MB", Side([memory / 1e6]))
+
+
+def _patches(bench: Bench) -> Iterator[Row]:
+    title = "Refused merges of 1 MB"
+    with _board(bench, title, 1) as board:
+        visitor = board.connect(HOSTILE)
+        with board.reader() as reader:
+            outcomes = attacks.merge_large_patches(visitor, bench.settings.rounds)
+    side = _wait(bench, reader, max, outcomes)
+    yield Row("hostile-patches", f"{title}: longest wait of a reader", "ms", side)
+
+
+def _logins(bench: Bench) -> Iterator[Row]:
+    title = f"{bench.settings.hostile:,} logins with a malformed token"
+    with _board(bench, title, 1) as board:
+        (node,) = board.nodes
+        before = node.log.count("\n")
+        outcomes = attacks.log_in_badly(board.stranger, DATABASE.decode(), bench.settings.hostile)
+        until_idle(node)
+        lines = node.log.count("\n") - before
+    bench.say(f"the attack got {dict(outcomes)}")
+    yield Row("hostile-logins", f"{title}: logged", "lines", Side([lines], notes={**outcomes}))

@@ -1,0 +1,363 @@
+"""A whole event with the README's page: a crowd arrives, votes, and returns after a restart.
+
+Each page shows its name, and watches the number of pages, a few names and the top 20 cards. So
+every writer is also a watcher. Each phase has a time limit, and a node that collapses gets the
+figures that it has reached by then: a wait that has not ended counts as long as it has lasted.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import random
+import re
+import signal
+import statistics
+import threading
+import time
+import urllib.request
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from benchmarks.harness.audience import Audience, Page, Params
+from benchmarks.harness.bench import Bench, Player
+from benchmarks.harness.figures import Row, Side, percentile
+from benchmarks.harness.servers import DATABASE, PASSWORD, TOKEN, USER, Node, ServerError
+from tests.support.inputs.attacks import Caller, put_cards
+from tests.support.inputs.board import BOARD_RULES
+
+TOP = 20
+CARDS = 100
+TOP_CARDS: Params = {
+    "query": {"pattern": "cards/*", "order_by": "votes", "reverse": True, "limit": TOP}
+}
+WATCHES: Sequence[Params] = (
+    TOP_CARDS,
+    {"query": {"pattern": "online/*", "count": True}},
+    {"query": {"pattern": "online/*", "limit": 5}},
+)
+ARRIVALS, LONGEST_ARRIVAL = 250, 60.0
+"""Pages arrive at this rate a second, and faster if they would need more than these seconds."""
+VOTES = 200
+"""Votes a second. A small crowd makes fewer, because the rules limit the rate of each user."""
+SAMPLES = 50
+"""So many pages decode their changes, to measure the delay of a delivery."""
+PROBE_PAUSE = 0.05
+IDLE_WATCHERS = 1000
+QUIET = 0.3
+"""Seconds between two writes to idle watchers."""
+
+_VOTES_OF_CARD = re.compile(rb'"key":"cards/(\d+)","value":\{[^}]*"votes":(\d+)')
+
+
+def run(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
+    """Give the rows of the group ``crowd``.
+
+    :param earlier: the source tree of a revision to measure beside this one.
+    """
+    ours = list(_event(bench, None))
+    if earlier is None:
+        yield from ours
+    else:
+        for row, theirs in zip(ours, list(_event(bench, earlier)), strict=True):
+            yield replace(row, redis=theirs.ours)
+    trees = [None] if earlier is None else [None, earlier]
+    yield _idle_watchers(bench, trees, "query", "the top 20", TOP_CARDS)
+    yield _idle_watchers(bench, trees, "pattern", "a pattern", {"patterns": ["cards/*"]})
+
+
+@contextlib.contextmanager
+def _board(bench: Bench, tree: Path | None) -> Iterator[Node]:
+    """A node with the README's rules and some cards."""
+    with bench.node(tree) as node:
+        with Caller(node.http_address, DATABASE.decode(), user=USER, token=PASSWORD) as admin:
+            admin.result("set_rules", text=BOARD_RULES)
+            put_cards(admin, CARDS)
+        yield node
+
+
+# -- the event -------------------------------------------------------------------------------------
+
+
+def _event(bench: Bench, tree: Path | None) -> Iterator[Row]:
+    count = bench.settings.pages
+    with (
+        _board(bench, tree) as node,
+        contextlib.closing(Audience(node.http_address, count, WATCHES, True)) as audience,
+    ):
+        for phase in (_arrive, _vote, _restart):
+            for row in phase(bench, node, audience):
+                row = replace(row, name=f"crowd-{row.name}", title=f"{count:,} pages {row.title}")
+                bench.say(f"{row.title}: {row.ours.figure:.4g} {row.unit}")
+                yield row
+        bench.say(f"connections lost: {dict(+audience.losses)}; errors: {dict(audience.refusals)}")
+        notes = {
+            name: float(times) for name, times in (audience.losses + audience.refusals).items()
+        }
+        closed = Side([audience.losses["closed"]], notes=notes)
+        yield Row("crowd-closed", f"{count:,} pages: closed by the running node", "pages", closed)
+
+
+def _patience(bench: Bench) -> float:
+    """Return the seconds for which a phase may overrun."""
+    return max(10.0, bench.settings.pages / 500)
+
+
+def _arrive(bench: Bench, node: Node, audience: Audience) -> Iterator[Row]:
+    seconds = min(LONGEST_ARRIVAL, len(audience.pages) / ARRIVALS)
+    bench.say(f"{len(audience.pages):,} pages arrive in {seconds:g} s at the process {node.pid}")
+    audience.arrive(seconds)
+    with _probes(node) as probes:
+        took = bench.sample(
+            node, partial(audience.run, seconds + _patience(bench), audience.is_current)
+        )
+    side = Side([took.figure], took.cpu, took.generator)
+    yield Row("arrival", f"arrive in {seconds:g} s: until all are current", "s", side)
+    yield Row("arrival-missing", "arrive: not current by then", "pages", _missing(audience))
+    yield from _rows_of_probes(probes, "arrival", "arrive")
+
+
+def _vote(bench: Bench, node: Node, audience: Audience) -> Iterator[Row]:
+    seconds = bench.settings.seconds * 10
+    rate = min(VOTES, len(audience.pages) / 2)
+    bench.say(f"they vote {rate:g} times a second for {seconds:g} s")
+    ballot = _Ballot(audience, rate, seconds)
+    with _probes(node) as probes:
+        busy = bench.sample(node, partial(audience.run, seconds))
+        audience.run(_patience(bench), ballot.is_over)
+    done = Side([100 * len(ballot.waits) / ballot.planned], busy.cpu, busy.generator)
+    yield Row("votes", f"vote {rate:g} times a second: votes done", "%", done)
+    yield Row("votes-undone", "vote: not done", "votes", Side([ballot.planned - len(ballot.waits)]))
+    yield Row("answer", "vote: wait for the answer, p99", "ms", _p99(ballot.all_waits()))
+    yield Row("delivery", "vote: delay of a delivery, p99", "ms", _p99(ballot.all_delays()))
+    yield from _rows_of_probes(probes, "votes", "vote")
+    yield Row("core", "vote: share of a core", "%", Side([100 * busy.cpu]))
+    ballot.close()
+
+
+def _restart(bench: Bench, node: Node, audience: Audience) -> Iterator[Row]:
+    bench.say("the node is stopped and started")
+    before, losses, child = node.memory(), audience.losses.copy(), node.child
+    if child is None:
+        raise ServerError("the node is not running")
+    begin = time.monotonic()
+    node.send_signal(signal.SIGTERM)
+    stop = audience.run(2 * _patience(bench), lambda: child.poll() is not None)
+    node.stop(signal.SIGKILL)
+    node.launch()
+    audience.run(_patience(bench), lambda: not audience.current)
+    # The stop closes every page, which is not a fault.
+    audience.losses = losses
+    bench.say(f"they return to the process {node.pid}")
+    back = bench.sample(node, partial(audience.run, 3 * _patience(bench), audience.is_current))
+    whole = Side([time.monotonic() - begin], back.cpu, back.generator)
+    yield Row("stop", "and a restart: the stop", "s", Side([stop]))
+    yield Row("restart", "and a restart: from SIGTERM until all are current", "s", whole)
+    yield Row("restart-missing", "and a restart: not current by then", "pages", _missing(audience))
+    yield Row("memory-before", "and a restart: memory before", "MB", Side([before / 1e6]))
+    yield Row("memory-after", "and a restart: memory after", "MB", Side([node.memory() / 1e6]))
+
+
+def _missing(audience: Audience) -> Side:
+    return Side([len(audience.pages) - len(audience.current)])
+
+
+def _p99(seconds: Sequence[float]) -> Side:
+    notes = {"median": statistics.median(seconds) * 1000, "worst": max(seconds) * 1000}
+    return Side([percentile(seconds, 0.99) * 1000], notes=notes)
+
+
+def _cast(page: Page, card: int, answered: Callable[[Any], None]) -> None:
+    page.write("set", {"key": f"votes/{card:04}/{page.user}", "value": True}, answered)
+
+
+class _Ballot:
+    """Votes at a steady rate, whether earlier ones are answered or not.
+
+    All votes go to the cards that begin in the top 20, so each changes the window of every page. A
+    page has seen the n-th vote for a card when it gets that card with at least n votes.
+
+    :ivar waits: for the answers to the votes that were done, in seconds.
+    """
+
+    def __init__(self, audience: Audience, rate: float, seconds: float) -> None:
+        voters = [page for page in audience.pages if page in audience.current] or audience.pages
+        random.shuffle(voters := list(voters))
+        self.planned = min(int(rate * seconds), TOP * len(voters))
+        self.waits: list[float] = []
+        self._unanswered: dict[int, float] = {}
+        self._cast = 0
+        self._delays: list[float] = []
+        self._times: dict[int, list[float]] = {card: [] for card in range(CARDS - TOP, CARDS)}
+        self._seen = {
+            page: dict.fromkeys(self._times, 0) for page in voters[:: -(-len(voters) // SAMPLES)]
+        }
+        for page, seen in self._seen.items():
+            page.on_changes = partial(self._see, seen)
+        first_cards = [random.randrange(TOP) for _ in voters]
+        for number in range(self.planned):
+            turn, place = divmod(number, len(voters))
+            card = CARDS - TOP + (first_cards[place] + turn) % TOP
+            due = time.monotonic() + number / rate
+            audience.later(number / rate, partial(self._vote, number, voters[place], card, due))
+
+    def _vote(self, number: int, page: Page, card: int, due: float) -> None:
+        def answered(answer: Any) -> None:
+            del self._unanswered[number]
+            if "result" in answer:
+                self.waits.append(time.monotonic() - due)
+            else:
+                self._times[card].remove(due)
+
+        self._cast += 1
+        self._unanswered[number] = due
+        self._times[card].append(due)
+        _cast(page, card, answered)
+
+    def _see(self, seen: dict[int, int], message: bytes) -> None:
+        now = time.monotonic()
+        for name, number in _VOTES_OF_CARD.findall(message):
+            card, votes = int(name), int(number)
+            if card in seen and votes > seen[card]:
+                self._delays += [now - due for due in self._times[card][seen[card] : votes]]
+                seen[card] = votes
+
+    def _unseen(self) -> Iterator[float]:
+        for seen in self._seen.values():
+            for card, times in self._times.items():
+                yield from times[seen[card] :]
+
+    def is_over(self) -> bool:
+        """Whether every vote is answered, and each page of the sample has seen them all."""
+        return self._cast == self.planned and not self._unanswered and not any(self._unseen())
+
+    def all_waits(self) -> list[float]:
+        """Return the waits for answers, including those that go on."""
+        now = time.monotonic()
+        return [*self.waits, *(now - due for due in self._unanswered.values())] or [0.0]
+
+    def all_delays(self) -> list[float]:
+        """Return the delays of deliveries, including those that have not happened yet."""
+        now = time.monotonic()
+        return [*self._delays, *(now - due for due in self._unseen())] or [0.0]
+
+    def close(self) -> None:
+        """Stop decoding changes."""
+        for page in self._seen:
+            page.on_changes = None
+
+
+# -- other clients meanwhile -----------------------------------------------------------------------
+
+
+class _Probe(threading.Thread):
+    """Repeats a request in a thread, so that its waits do not include the backlog of the pages."""
+
+    def __init__(self, request: Callable[[], object]) -> None:
+        super().__init__(daemon=True)
+        self._request = request
+        self.waits: list[float] = []
+        self._waits: list[float] = []
+        self._asked: float | None = None
+        self._ending = threading.Event()
+
+    def run(self) -> None:
+        while not self._ending.is_set():
+            # After a failure the wait goes on, until a request succeeds.
+            self._asked = asked = self._asked or time.monotonic()
+            with contextlib.suppress(OSError):
+                self._request()
+                self._waits.append(time.monotonic() - asked)
+                self._asked = None
+            self._ending.wait(PROBE_PAUSE)
+
+    def end(self) -> None:
+        """Stop asking."""
+        self._ending.set()
+        asked = self._asked
+        self.waits = [*self._waits, time.monotonic() - asked if asked else 0.0]
+
+
+@contextlib.contextmanager
+def _probes(node: Node) -> Iterator[dict[str, _Probe]]:
+    """A back end that reads a key, and a supervisor that asks for ``/healthz``."""
+    callers: list[Caller] = []
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+    def get() -> None:
+        login = {"token": TOKEN.decode()}
+        caller = callers.pop() if callers else Caller(node.http_address, DATABASE.decode(), **login)
+        caller.result("get", key="cards/0000")
+        callers.append(caller)
+
+    def health() -> None:
+        with opener.open(f"{node.http_url}/healthz", timeout=60) as answer:
+            answer.read()
+
+    probes = {"get": _Probe(get), "healthz": _Probe(health)}
+    for probe in probes.values():
+        probe.start()
+    try:
+        yield probes
+    finally:
+        for probe in probes.values():
+            probe.end()
+        for caller in callers:
+            caller.close()
+
+
+def _rows_of_probes(probes: dict[str, _Probe], phase: str, title: str) -> Iterator[Row]:
+    for name, probe in probes.items():
+        worst = Side([max(probe.waits) * 1000], notes={"p99": percentile(probe.waits, 0.99) * 1000})
+        what = "a get" if name == "get" else "/healthz"
+        yield Row(f"{phase}-{name}", f"{title}: longest wait of {what}", "ms", worst)
+
+
+# -- one write to idle watchers --------------------------------------------------------------------
+
+
+def _idle_watchers(
+    bench: Bench, trees: Sequence[Path | None], name: str, what: str, watch: Params
+) -> Row:
+    count = min(IDLE_WATCHERS, bench.settings.pages)
+    title = f"From a single write to the last of {count:,} idle watchers of {what}"
+    bench.say(title)
+    with contextlib.ExitStack() as stack:
+        players: list[Player] = []
+        for tree in trees:
+            node = stack.enter_context(_board(bench, tree))
+            audience = Audience(node.http_address, count, [watch], False)
+            stack.callback(audience.close)
+            audience.arrive(count / 1000)
+            audience.run(30, audience.is_current)
+            if not audience.is_current():
+                raise ServerError(f"only {len(audience.current)} of {count} pages could watch")
+            votes = itertools.product(range(CARDS - TOP, CARDS), audience.pages)
+            players.append((node, partial(_single_votes, audience, votes)))
+        return Row(f"crowd-idle-{name}", title, "ms", *bench.turns(players))
+
+
+def _single_votes(audience: Audience, votes: Iterator[tuple[int, Page]]) -> float:
+    """Let some pages vote, one at a time; return the median milliseconds until all have heard."""
+    unaware: set[Page] = set()
+
+    def hear(page: Page, _: bytes) -> None:
+        unaware.discard(page)
+
+    for page in audience.pages:
+        page.on_changes = partial(hear, page)
+    times = []
+    for _ in range(5):
+        audience.run(QUIET)
+        card, page = next(votes)
+        unaware.update(audience.pages)
+        begin = time.monotonic()
+        _cast(page, card, lambda _: None)
+        audience.run(10, lambda: not unaware)
+        if unaware:
+            raise ServerError(f"{len(unaware)} idle watchers have not heard of a vote in 10 s")
+        times.append(time.monotonic() - begin)
+    return statistics.median(times) * 1000

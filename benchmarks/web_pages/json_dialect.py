@@ -1,0 +1,308 @@
+"""The JSON dialect: sets beside the classic ones, watchers of patterns, and much work at once.
+
+Its frames have no newlines, so the generator counts hyphens: a version has one, a position two, and
+an error none.
+"""
+
+from __future__ import annotations
+
+import json
+import random
+import re
+import selectors
+import signal
+import socket
+import statistics
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from benchmarks.harness.bench import Bench, Player
+from benchmarks.harness.figures import Row, Side, percentile
+from benchmarks.harness.load import Channel
+from benchmarks.harness.servers import (
+    DATABASE,
+    PATIENCE,
+    TOKEN,
+    Node,
+    ServerError,
+    ask,
+    closing_all,
+)
+from benchmarks.harness.wire import (
+    KEY_SPACE,
+    Request,
+    Ring,
+    frame,
+    key_of,
+    once,
+    random_sets,
+    resp,
+    ring,
+    value_of,
+)
+from benchmarks.single_node import fanout, throughput
+from benchmarks.web_pages import reconnect
+
+WATCHERS = 1_000
+HYPHEN = b"-"
+_SENT = re.compile(rb'"value":"at([0-9.]+)')
+
+
+def message(method: str, **params: Any) -> bytes:
+    """A request, as browsers write it."""
+    request = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
+    return json.dumps(request, separators=(",", ":")).encode()
+
+
+def framed(method: str, **params: Any) -> bytes:
+    """A request in a frame."""
+    return frame(message(method, **params), b"\x5a\xa5\x0f\xf0")
+
+
+def login(**names: str) -> bytes:
+    """The first request."""
+    return framed("login", database=DATABASE.decode(), token=TOKEN.decode(), **names)
+
+
+def call(page: socket.socket, request: bytes, end: bytes = b'"result"') -> bytes:
+    """Send a request, and read until a text has come; gives the last bytes.
+
+    :raise ServerError: an error has come.
+    """
+    page.sendall(request)
+    data = b""
+    while end not in data:
+        more = page.recv(1 << 18)
+        data = data[-200:] + more
+        if not more or b'"error"' in data:
+            raise ServerError(f"a page got {data[-200:]!r}")
+    return data
+
+
+def connect(node: Node, *patterns: str) -> socket.socket:
+    """A WebSocket that has logged in, and watches some patterns."""
+    page = node.open_web()
+    call(page, reconnect.UPGRADE % b"/v1/ws", b"\r\n\r\n")
+    call(page, login(session=f"{random.getrandbits(64):x}"))
+    for at in range(0, len(patterns), 1_000):
+        call(page, framed("watch", patterns=patterns[at : at + 1_000]))
+    return page
+
+
+def run(bench: Bench, group: str) -> Iterator[Row]:
+    """Give the rows of a group; each measure has a node of its own."""
+    for measure in GROUPS[group]:
+        bench.say(f"JSON dialect: {measure.__name__.replace('_', ' ').strip()}")
+        with bench.node() as node:
+            yield from measure(bench, node)
+
+
+# -- sets ------------------------------------------------------------------------------------------
+
+
+def _sets(bench: Bench, node: Node) -> Iterator[Row]:
+    throughput.fill(bench, node, KEY_SPACE)
+    chance, count = random.Random(1), bench.settings.connections
+
+    def sets(depth: int, is_numbered: bool) -> Ring:
+        requests = []
+        for at in range(throughput.COMMANDS):
+            key, value = key_of(chance.randrange(KEY_SPACE)).decode(), value_of(at).decode()
+            numbers = {"once": at + 1, "answered": at - at % depth} if is_numbered else {}
+            requests.append(Request(framed("set", key=key, value=value, **numbers), 1, 0))
+        return replace(ring(requests, depth), mark=HYPHEN)
+
+    def ours(batches: Ring) -> float:
+        # The ring must not wrap: a number that comes again is refused.
+        return throughput.drive(bench, [connect(node) for _ in range(count)], batches, 2)
+
+    def classic(batches: Ring) -> float:
+        return throughput.drive(bench, node.connect_web(count), batches)
+
+    for depth in bench.settings.web_depths:
+        lines = random_sets(node.web_dialect, depth, KEY_SPACE, throughput.COMMANDS, chance)
+        turns = [partial(ours, sets(depth, one)) for one in (False, True)]
+        plain, numbered, other = bench.turns([(node, t) for t in (*turns, partial(classic, lines))])
+        yield Row(f"json-{depth}", f"JSON set beside classic, depth {depth}", "/s", plain, other)
+        yield Row(f"json-once-{depth}", "  numbered, as the module sends it", "/s", numbered, other)
+
+
+def _many_patterns(bench: Bench, node: Node) -> Iterator[Row]:
+    patterns = [f"key:{'x' * (number % 50)}/{number}/*" for number in range(10_000)]
+    batches = random_sets(node.dialect, 100, KEY_SPACE, KEY_SPACE, random.Random(1))
+    with connect(node, *patterns):
+        speed = throughput.drive(bench, node.connect(10), batches)
+    yield Row("patterns", "A set beside 10,000 patterns", "µs", Side([1e6 / speed]))
+
+
+# -- watchers --------------------------------------------------------------------------------------
+
+
+def _fan_out(bench: Bench, node: Node) -> Iterator[Row]:
+    def turn(channels: list[Channel], is_ours: bool, is_paced: bool) -> float:
+        for channel in channels[1:] if is_ours else ():
+            channel.socket.sendall(fanout.PONG)
+        rounds = bench.settings.deliveries // WATCHERS
+        if not is_paced:
+            return WATCHERS * rounds / sum(bench.engine.deliver(channels, rounds))
+        times: list[float] = []
+        for _ in range(rounds):
+            due = time.monotonic() + 0.01
+            times += bench.engine.deliver(channels, 1)
+            time.sleep(max(0.0, due - time.monotonic()))
+        return statistics.median(times) * 1000
+
+    with (
+        bench.redis() as redis,
+        closing_all(
+            [*node.connect(1), *(connect(node, "fan/*") for _ in range(WATCHERS))]
+        ) as pages,
+        closing_all(
+            [*redis.connect(1), *redis.subscribe(WATCHERS, b"fan")] if redis else []
+        ) as rest,
+    ):
+        write = once(node.dialect.set(b"fan/1", value_of(1)))
+        publish = once(Request(resp(b"PUBLISH", b"fan", value_of(1)), 1, 0))
+        change, published = Ring([], 0, 3, 0, HYPHEN), Ring([], 0, fanout.MESSAGE_LINES, 0)
+        ours = [Channel(one, change if at else write) for at, one in enumerate(pages)]
+        theirs = [Channel(one, published if at else publish) for at, one in enumerate(rest)]
+        for is_paced, name, title, unit in (
+            (False, "patterns-fanout", "Fan-out, 1,000 watchers of a pattern", "/s"),
+            (True, "patterns-latency", "  write to last delivery, 100 writes/s", "ms"),
+        ):
+            players: list[Player] = [(node, partial(turn, ours, True, is_paced))]
+            if redis is not None:
+                players.append((redis, partial(turn, theirs, False, is_paced)))
+            yield Row(name, title, unit, *bench.turns(players))
+
+
+def _stalled_reader(bench: Bench, node: Node) -> Iterator[Row]:
+    """The watchers are in 100 rooms. The stalled one watches all of them."""
+    grown: list[float] = []
+
+    def turn(has_stalled: bool) -> float:
+        with closing_all([connect(node, "room/*")] if has_stalled else []):
+            before = node.memory()
+            # The buffers of the system take some megabytes.
+            for _ in range(800):
+                ask(writer, b"set room/none %b\n" % (b"x" * 10_000), 1)
+            p99 = percentile(_delays(writer, pages, bench.settings.seconds), 0.99)
+            grown.extend([(node.memory() - before) / 1e6] * has_stalled)
+        return p99 * 1000
+
+    with (
+        closing_all([connect(node, f"room/{at % 100}/*") for at in range(WATCHERS)]) as pages,
+        closing_all(node.connect(1)) as (writer,),
+    ):
+        without, stalled = bench.turns([(node, partial(turn, one)) for one in (False, True)])
+    yield Row(
+        "patterns-stalled-p99", "p99 of watchers, one stalled beside none", "ms", stalled, without
+    )
+    yield Row("patterns-stalled-memory", "  the node grows by", "MB", Side([max(grown)]))
+
+
+def _delays(writer: socket.socket, pages: list[socket.socket], seconds: float) -> list[float]:
+    """Write 1,000 times a second; gives the seconds from each write to each of its watchers."""
+    delays: list[float] = []
+    with selectors.DefaultSelector() as poller:
+        for page in pages:
+            page.sendall(fanout.PONG)
+            poller.register(page, selectors.EVENT_READ, page)
+        begin = time.monotonic()
+        for at in range(int(seconds * 1000)):
+            time.sleep(max(0.0, begin + at / 1000 - time.monotonic()))
+            ask(writer, b"set room/%d/k at%f%b\n" % (at % 100, time.monotonic(), b"x" * 500), 1)
+            while len(delays) < (at + 1) * len(pages) // 100:
+                if time.monotonic() > begin + PATIENCE:
+                    raise ServerError("a change did not arrive")
+                for ready, _ in poller.select(1.0):
+                    sent = _SENT.findall(ready.data.recv(1 << 16))
+                    delays += [time.monotonic() - float(one) for one in sent]
+    return delays
+
+
+# -- much at once ----------------------------------------------------------------------------------
+
+
+def _beside(bench: Bench, node: Node, work: Callable[[], object]) -> tuple[float, list[float], int]:
+    """Let another client write during some work.
+
+    :return: the seconds of the work, the milliseconds of each write, and the growth of the node.
+    """
+    waits: list[float] = []
+    with closing_all(node.connect(1)) as (other,), ThreadPoolExecutor(1) as thread:
+        probe = Channel(other, once(node.dialect.set(b"probe", b"1")), record=True, paced=True)
+        most = before = node.memory()
+        begin, done = time.monotonic(), thread.submit(work)
+        while not waits or not done.done():
+            waits += [one * 1000 for one in bench.engine.drive([probe], 0.05, 0.002).times]
+            most = max(most, node.memory())
+        done.result()
+    return time.monotonic() - begin, waits, most - before
+
+
+def _return_after_a_kill(bench: Bench, node: Node) -> Iterator[Row]:
+    """Each page has missed up to 20 changes of its 1,000 keys, among 2,000 of other keys."""
+    count, positions = bench.settings.hostile, []
+    with connect(node) as page, closing_all(node.connect(1)) as (writer,):
+        ask(writer, b"".join(b"set cards/%d old\n" % at for at in range(1_000)), 1_000)
+        for at in range(20):
+            answer = call(page, framed("watch", patterns=[]))
+            positions.append(json.loads(answer[2:])["result"]["position"])
+            ask(writer, b"set other 1\n" * 100 + b"set cards/%d new\n" % at, 101)
+    node.stop(signal.SIGKILL)
+    node.start()
+    watches = [framed("watch", patterns=["cards/*"], since=one) for one in positions]
+    requests = [login(session=str(at)) + watches[at % 20] for at in range(count)]
+    with closing_all([]) as sockets:
+        come = partial(reconnect.come_back, node, requests, sockets, b"/v1/ws", b'"reset":false}}')
+        began = node.cpu()
+        seconds, waits, _ = _beside(bench, node, come)
+        share = (node.cpu() - began) / seconds
+    yield Row("resume", f"{count:,} pages back from their positions", "s", Side([seconds], share))
+    yield Row("resume-p99", "  p99 of other writes", "ms", Side([percentile(waits, 0.99)]))
+    yield Row("resume-wait", "  longest wait of another write", "ms", Side([max(waits)]))
+
+
+def _first_state(bench: Bench, node: Node) -> Iterator[Row]:
+    throughput.fill(bench, node, KEY_SPACE)
+    with closing_all([connect(node) for _ in range(10)]) as pages:
+
+        def load() -> None:
+            for page in pages:
+                page.sendall(framed("watch", patterns=["key:*"]))
+            for page in pages:
+                call(page, b"")
+
+        seconds, waits, grown = _beside(bench, node, load)
+    yield Row(
+        "resume-first", "First state of 100,000 keys, each of 10 pages", "s", Side([seconds / 10])
+    )
+    yield Row("resume-first-memory", "  memory for each", "KB", Side([grown / 10e3]))
+    yield Row("resume-first-wait", "  longest wait of another write", "ms", Side([max(waits)]))
+
+
+def _expiry(bench: Bench, node: Node) -> Iterator[Row]:
+    with connect(node) as page:
+        begin = time.monotonic() + 8.0
+        for at in range(0, KEY_SPACE, 500):
+            ttl = int((begin + at / KEY_SPACE - time.monotonic()) * 1000)
+            sets = [{"key": f"k{at + n}", "value": 1, "ttl_ms": ttl} for n in range(500)]
+            call(page, framed("transaction", operations=sets), b"]}}")
+        call(page, framed("watch", patterns=[f"k{KEY_SPACE - 1}"]))
+        time.sleep(max(0.0, begin - time.monotonic()))
+        seconds, waits, _ = _beside(bench, node, lambda: call(page, b"", b"expired"))
+    yield Row("expiry", "100,000 keys due in one second: all gone", "s", Side([seconds]))
+    yield Row("expiry-wait", "  longest wait of another write", "ms", Side([max(waits)]))
+
+
+GROUPS = {
+    "json": (_sets,),
+    "patterns": (_many_patterns, _fan_out, _stalled_reader),
+    "resume": (_return_after_a_kill, _first_state),
+    "expiry": (_expiry,),
+}

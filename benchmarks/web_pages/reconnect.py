@@ -1,0 +1,144 @@
+"""How long it takes until thousands of clients are back after a node was killed.
+
+All connect at once over WebSocket, log in, watch a key, and count as back when all that is
+answered. The node has just been started again, so it has not yet seen the token: it is checked at
+its full cost, once for all who wait for it. Then the same with signed tokens, a different one for
+each client, where the key that they are checked with has to be opened first.
+"""
+
+from __future__ import annotations
+
+import selectors
+import signal
+import socket
+import time
+from collections.abc import Iterator
+
+import jwt
+
+from benchmarks.harness.bench import Bench
+from benchmarks.harness.figures import Row, Side
+from benchmarks.harness.servers import DATABASE, TOKEN, Node, ServerError, closing_all
+from benchmarks.harness.wire import frame
+
+SECRET = "reconnecting-clients-have-signed-tokens"
+_MASK = b"\x5a\xa5\x0f\xf0"
+UPGRADE = (
+    b"GET %b HTTP/1.1\r\nHost: bench\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
+    b"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13\r\n\r\n"
+)
+_BACK = b"\x81\x04ok \n" * 2
+PATIENCE = 120.0
+
+
+def run(bench: Bench) -> Iterator[Row]:
+    """Give the rows of the group ``reconnect``."""
+    count = bench.settings.hostile
+    bench.say(f"{count:,} clients come back")
+    with bench.node() as node:
+        with node.admin_session() as ask:
+            ask(b"use-db %b %b" % (DATABASE, TOKEN))
+            ask(b"set-signing-keys keep " + SECRET.encode())
+        for name, title, login in (
+            ("reconnect", "one token", _with_token),
+            ("reconnect-signed", "a signed token each", _with_signed_token),
+        ):
+            node.stop(signal.SIGKILL)
+            node.start(node.listens)
+            began = node.cpu()
+            watch = frame(b"watch news", _MASK)
+            requests = [frame(login(number), _MASK) + watch for number in range(count)]
+            with closing_all([]) as sockets:
+                seconds = come_back(node, requests, sockets, b"/", _BACK)
+            share = (node.cpu() - began) / seconds
+            yield Row(name, f"{count:,} clients back, {title}", "s", Side([seconds], share))
+
+
+def _with_token(_: int) -> bytes:
+    return b"use-db %b %b" % (DATABASE, TOKEN)
+
+
+def _with_signed_token(number: int) -> bytes:
+    claims = {
+        "db": DATABASE.decode(),
+        "sub": f"visitor-{number}",
+        "exp": time.time() + 3600,
+        "permissions": "r =news",
+    }
+    return b"use-db %b jwt %b" % (DATABASE, jwt.encode(claims, SECRET).encode())
+
+
+def come_back(
+    node: Node, logins: list[bytes], sockets: list[socket.socket], path: bytes, end: bytes
+) -> float:
+    """Connect a client for each login, all at once; gives the seconds until the last is back.
+
+    :param logins: the frames of each.
+    :param sockets: takes the connections, which the caller closes.
+    :param end: the last bytes of the answers.
+    :raise ServerError: one was refused, or they were not back in time.
+    """
+    poller = selectors.DefaultSelector()
+    begin = time.monotonic()
+    try:
+        missing, left = len(logins), logins[::-1]
+        while missing:
+            # Each goes on as soon as it can, while others still connect.
+            for _ in range(min(20, len(left))):
+                client = _Client(node.web_address, left.pop(), path, end)
+                sockets.append(client.socket)
+                poller.register(client.socket, selectors.EVENT_READ | selectors.EVENT_WRITE, client)
+            if time.monotonic() > begin + PATIENCE:
+                raise ServerError(f"{missing} clients are not back after {PATIENCE} s")
+            for ready, _ in poller.select(0.0 if left else 1.0):
+                client = ready.data
+                if client.go_on():
+                    poller.modify(client.socket, selectors.EVENT_READ, client)
+                if client.is_back:
+                    poller.unregister(client.socket)
+                    missing -= 1
+        return time.monotonic() - begin
+    finally:
+        poller.close()
+
+
+class _Client:
+    """One that comes back.
+
+    :ivar is_back: whether it is logged in and watches.
+    """
+
+    def __init__(self, address: tuple[str, int], login: bytes, path: bytes, end: bytes) -> None:
+        self._path, self._end = path, end
+        self.socket = socket.socket()
+        self.socket.setblocking(False)
+        self.socket.connect_ex(address)
+        self.is_back = False
+        self._login = login
+        self._said = False
+        self._heard = b""
+
+    def go_on(self) -> bool:
+        """Send what is due, and take what has come.
+
+        :return: whether it only waits from now on.
+        :raise ServerError: it was refused.
+        """
+        if not self._said:
+            self.socket.sendall(UPGRADE % self._path)
+            self._said = True
+            return True
+        data = self.socket.recv(4096)
+        if not data:
+            raise ServerError("a client that came back was cut off")
+        self._heard += data
+        head, end, rest = self._heard.partition(b"\r\n\r\n")
+        if self._login and end:
+            if not head.startswith(b"HTTP/1.1 101"):
+                raise ServerError(f"a client that came back got {head[:100]!r}")
+            self.socket.sendall(self._login)
+            self._login = b""
+        if b"error" in rest:
+            raise ServerError(f"a client that came back got {rest[:100]!r}")
+        self.is_back = rest.endswith(self._end)
+        return False

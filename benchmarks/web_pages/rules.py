@@ -1,0 +1,221 @@
+"""What rules cost: the processor time of writes, counts and deliveries of visitors, and how long
+other clients wait while a replica set works on a million keys for them."""
+
+from __future__ import annotations
+
+import random
+import socket
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from dataclasses import replace
+from functools import partial
+from itertools import count
+from typing import Any
+
+import jwt
+
+from benchmarks.harness import sets
+from benchmarks.harness.bench import Bench
+from benchmarks.harness.figures import Row, Side
+from benchmarks.harness.load import Channel
+from benchmarks.harness.servers import DATABASE, PASSWORD, TOKEN, USER, Node, ask, closing_all
+from benchmarks.harness.wire import Request, Ring, once, ring
+from benchmarks.single_node.processor import Turn, cost, take_turns, until_idle
+from benchmarks.web_pages import json_dialect, reconnect
+
+SECRET = "0123456789abcdef0123456789abcdef"
+CLIENTS = 20
+FEW_VOTES = 1_000
+COUNTS = 'counts = { votes = "votes/{id}/*" }'
+RULES = """
+auth.upload = "1000MiB/second"
+
+[keys."questions/{id}"]
+list = "anyone"
+create = "anyone"
+update = ["owner", "role moderator"]
+delete = ["owner", "role moderator"]
+rate = "100000/second"
+owner = "author"
+created = "at"
+counts = { votes = "votes/{id}/*" }
+order_by = ["votes"]
+schema.type = "object"
+schema.required = ["text"]
+schema.additionalProperties = false
+schema.properties.text = { type = "string", maxLength = 280 }
+
+[keys."votes/{question}/{user}"]
+read = "{user}"
+create = "{user} and exists questions/{question}"
+delete = "{user}"
+rate = "100000/second"
+schema = { const = true }
+"""
+"""The rules of a page for questions, with limits that a benchmark does not reach."""
+QUESTION = {"text": "Why is the sky blue?"}
+_ASK = b'{"text":"Why?"}'
+_WAIT_SECONDS = 600.0
+Write = Callable[[int, int], tuple[str, dict[str, Any]]]
+"""Takes the number of a client and that of its write; gives the method and its parameters."""
+
+
+def _page(node: Node, **login: str) -> socket.socket:
+    page = node.open_web()
+    json_dialect.call(page, reconnect.UPGRADE % b"/v1/ws", b"\r\n\r\n")
+    session = f"{random.getrandbits(64):x}"
+    json_dialect.call(
+        page, json_dialect.framed("login", database=DATABASE.decode(), session=session, **login)
+    )
+    return page
+
+
+def _visitor(node: Node, number: int) -> socket.socket:
+    claims = {"db": DATABASE.decode(), "sub": str(number), "exp": time.time() + 3600}
+    return _page(node, token=jwt.encode(claims, SECRET))
+
+
+def _back_end(node: Node, number: int) -> socket.socket:
+    return json_dialect.connect(node)
+
+
+def _set_rules(node: Node, text: str = RULES) -> None:
+    with _page(node, user=USER, token=PASSWORD) as admin:
+        json_dialect.call(admin, json_dialect.framed("set_rules", text=text))
+
+
+def _admit_visitors(node: Node, text: str = RULES) -> None:
+    with node.admin_session() as run:
+        run(b"use-db %b %b" % (DATABASE, TOKEN))
+        run(b"set-signing-keys keep " + SECRET.encode())
+    _set_rules(node, text)
+
+
+def _fill(bench: Bench, node: Node, form: bytes, value: bytes, keys: int) -> None:
+    batches = ring([node.dialect.set(form % at, value) for at in range(keys)], 100)
+    with closing_all(node.connect(1)) as (writer,):
+        bench.engine.drive([Channel(writer, batches, 0, len(batches.batches))], 3600.0)
+
+
+# -- processor time --------------------------------------------------------------------------------
+
+
+def _writes(
+    bench: Bench, node: Node, connect: Callable[[Node, int], socket.socket], write: Write
+) -> Turn:
+    """Return a turn in which each client makes its numbered writes, one at a time."""
+    each = 2 * max(1, bench.settings.deliveries // 200 // CLIENTS)
+    turns = count()
+
+    def turn() -> float:
+        first, requests = next(turns) * each, []
+        for client in range(CLIENTS):
+            for at in range(each):
+                method, params = write(client, first + at)
+                requests.append(
+                    Request(json_dialect.framed(method, **params, once=at + 1, answered=at), 1, 0)
+                )
+        batches = replace(ring(requests, 1), mark=json_dialect.HYPHEN)
+        with closing_all([connect(node, client) for client in range(CLIENTS)]) as opened:
+            channels = [Channel(one, batches, at * each, each) for at, one in enumerate(opened)]
+            return cost([node], partial(bench.engine.drive, channels, 3600.0), len(requests))
+
+    return turn
+
+
+def _question(client: int, number: int) -> tuple[str, dict[str, Any]]:
+    return "set", {"key": f"questions/{client}.{number}", "value": QUESTION}
+
+
+def _vote(client: int, number: int) -> tuple[str, dict[str, Any]]:
+    key = f"votes/0/signed:{client}"
+    return ("remove", {"key": key}) if number % 2 else ("set", {"key": key, "value": True})
+
+
+def _questions(bench: Bench, ours: Node, other: Node) -> Row:
+    _admit_visitors(ours)
+    turns = [_writes(bench, ours, _visitor, _question), _writes(bench, other, _back_end, _question)]
+    title = "A visitor's question beside a set without rules"
+    return Row("rules-write", title, "µs", *take_turns(turns, bench.settings.rounds))
+
+
+def _votes(bench: Bench, ours: Node, other: Node) -> Row:
+    for node, votes in ((ours, bench.settings.keys), (other, FEW_VOTES)):
+        _fill(bench, node, b"votes/0/u%d", b"true", votes)
+        _admit_visitors(node)
+        _fill(bench, node, b"questions/%d", _ASK, 100)
+        until_idle(node)
+    turns = [_writes(bench, node, _visitor, _vote) for node in (ours, other)]
+    title = f"A vote among {bench.settings.keys:,} beside one among {FEW_VOTES:,}"
+    return Row("rules-vote", title, "µs", *take_turns(turns, bench.settings.rounds))
+
+
+def _deliveries(bench: Bench, ours: Node, other: Node) -> Row:
+    rounds, turns = max(1, bench.settings.deliveries // 20 // json_dialect.WATCHERS), list[Turn]()
+    with ExitStack() as opened:
+        for node, connect in ((ours, _visitor), (other, _back_end)):
+            _admit_visitors(node)
+            writer = opened.enter_context(node.connect(1)[0])
+            channels = [Channel(writer, once(node.dialect.set(b"questions/1", _ASK)))]
+            for number in range(json_dialect.WATCHERS):
+                page = opened.enter_context(connect(node, number))
+                json_dialect.call(page, json_dialect.framed("watch", patterns=["questions/*"]))
+                channels.append(Channel(page, Ring([], 0, 3, 0, json_dialect.HYPHEN)))
+            deliver = partial(bench.engine.deliver, channels, rounds)
+            turns.append(partial(cost, [node], deliver, rounds * json_dialect.WATCHERS))
+        title = "A delivery to visitors beside sessions with one token"
+        return Row("rules-delivery", title, "µs", *take_turns(turns, bench.settings.rounds))
+
+
+# -- waits -----------------------------------------------------------------------------------------
+
+
+def _wait(node: Node, name: str, title: str, work: Callable[[], object]) -> Iterator[Row]:
+    """Give the time of some work, and the longest wait of another client of a node meanwhile."""
+    longest = 0.0
+    with closing_all(node.connect(1)) as (other,), ThreadPoolExecutor(1) as threads:
+        began, working = time.monotonic(), threads.submit(work)
+        while not longest or not working.done():
+            asked = time.monotonic()
+            ask(other, b"get other\n", 2)
+            longest = max(longest, time.monotonic() - asked)
+            time.sleep(0.001)
+        working.result()
+        yield Row(f"rules-{name}", title, "ms", Side([(time.monotonic() - began) * 1e3]))
+    yield Row(f"rules-{name}-wait", "  longest wait of another client", "ms", Side([longest * 1e3]))
+
+
+def _waits(bench: Bench) -> Iterator[Row]:
+    keys = bench.settings.keys
+    with sets.nodes(bench, 2) as (primary, secondary):
+        _fill(bench, primary, b"questions/%07d", _ASK, keys)
+        _admit_visitors(primary, RULES.replace(COUNTS, ""))
+        sets.wait_until(partial(sets.follows, primary, secondary), "the secondary to follow")
+        for node in (primary, secondary):
+            until_idle(node)
+        with _visitor(secondary, 0) as page:
+            page.settimeout(_WAIT_SECONDS)
+            for name, query in (("query", {}), ("order_by", {"order_by": "votes"})):
+                request = json_dialect.framed("get", pattern="questions/*", limit=20, **query)
+                title = f"A visitor's first {name} of {keys:,} keys at a secondary"
+                yield from _wait(secondary, name, title, partial(json_dialect.call, page, request))
+
+        def recount() -> None:
+            _set_rules(primary)
+            with closing_all(secondary.connect(1)) as (reader,):
+                last = b"get questions/%07d\n" % (keys - 1)
+                sets.wait_until(lambda: b"votes" in ask(reader, last, 2), "counts", _WAIT_SECONDS)
+
+        yield from _wait(secondary, "recount", "New rules that give each of them a count", recount)
+
+
+def run(bench: Bench) -> Iterator[Row]:
+    """Give the rows of the group."""
+    for measure in (_questions, _deliveries, _votes):
+        bench.say(f"rules: {measure.__name__.strip('_')}")
+        with bench.node() as ours, bench.node() as other:
+            yield measure(bench, ours, other)
+    bench.say("rules: waits")
+    yield from _waits(bench)

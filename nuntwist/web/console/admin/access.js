@@ -1,0 +1,37 @@
+// The view Access: the rules of a database, the latest refusals, and its users and tokens.
+
+import { fill, h } from "../ui/dom.js";
+import { tabs } from "./panels.js";
+import { question } from "./question.js";
+import { refusalsCard } from "./refusals.js";
+import { rulesCard } from "./rules.js";
+import { card, heading } from "../ui/ui.js";
+import { usersCard } from "./users.js";
+
+/** @import { Context, View } from "../views.js" */
+
+/** @param {Context} context */
+function rulesTab(context) {
+  const text = "The saved rules answer, with the data as they are now. Nothing is written.";
+  const asking = card({ title: "May this user do that?", text }, question(context));
+  return h("div", { class: "with-aside" }, rulesCard(context), asking);
+}
+
+/** @type {View} */
+export const accessView = {
+  name: "access",
+  title: "Access",
+  icon: "shield",
+  needsDatabase: true,
+  show(context) {
+    fill(
+      context.root,
+      heading("Access", `Who may read and write ${context.database}, and who was refused.`),
+      tabs(context, "access", [
+        ["", "Rules", rulesTab],
+        ["refusals", "Refusals", refusalsCard],
+        ["users", "Users and tokens", usersCard],
+      ]),
+    );
+  },
+};

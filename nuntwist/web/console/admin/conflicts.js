@@ -1,0 +1,187 @@
+// Open conflicts: those between linked sites, and those that wait for an arbiter.
+// Values stay text from the node to the decision, so that long numbers keep their digits.
+
+import { h } from "../ui/dom.js";
+import { coloured, faultOf, indented } from "../ui/json.js";
+import { ask, moment, panel, withId } from "./panels.js";
+import { command } from "../session.js";
+import { badge, button, dialog, empty, field, form, number, submitButton, toast } from "../ui/ui.js";
+
+/** @import { Database } from "../../nuntwist.js" */
+/** @import { Context } from "../views.js" */
+/** @typedef {{label: string, text: string, isCurrent: boolean, time?: number}} Choice */
+/** The conflict of an arbiter has an `id`; that of a link has none.
+ * @typedef {{database: string, key: string, version: string, id?: string, choices: Choice[]}} Conflict */
+
+const REFRESH_MS = 10_000;
+const SHOWN = 10;
+const LONGEST_SHOWN = 2_000;
+const IN_RESOLUTION = "-2";
+
+/** Parse the answer of `conflicts`, and leave the value of each candidate as JSON text.
+ * @param {string} text */
+function withValuesAsText(text) {
+  let [quoted, end, start, depth] = ["", 0, -1, 0];
+  for (const { 0: token, index } of text.matchAll(
+    /\{"value":|"[^"\\]*(?:\\.[^"\\]*)*"|[[\]{},]/g,
+  )) {
+    if (start < 0) {
+      if (token === '{"value":') start = index + token.length;
+    } else if (token === "," && !depth) {
+      quoted += text.slice(end, start) + JSON.stringify(text.slice(start, index));
+      [end, start] = [index, -1];
+    } else depth += Number("[{".includes(token[0])) - Number("]}".includes(token[0]));
+  }
+  return JSON.parse(quoted + text.slice(end));
+}
+
+/** Read the first conflicts between the sites of a database.
+ * @param {Database} admin @param {string} database @returns {Promise<[Conflict[], boolean]>} them,
+ *   and whether there are more */
+async function ofLinks(admin, database) {
+  /** @typedef {{value: string, time: number, local: boolean}} Candidate */
+  /** @type {{total: number, conflicts: {key: string, version: string, winner: Candidate,
+   *   losers: Candidate[]}[]}} */
+  const { total, conflicts } = withValuesAsText(await ask(admin, "conflicts", database));
+  const first = conflicts.slice(0, SHOWN).map(({ key, version, winner, losers }) => {
+    const choices = [winner, ...losers].map(({ value, time, local }, at) => {
+      return { label: local ? "This site" : "Another site", text: value, time, isCurrent: !at };
+    });
+    return { database, key, version, choices };
+  });
+  return [first, total > first.length];
+}
+
+/** Read the oldest conflict of each of the first keys that wait for an arbiter. Unlike `debug
+ * pending-conflicts`, a query has a limit.
+ * @param {Database} db @param {string} database @returns {Promise<[Conflict[], boolean]>} */
+async function ofArbiter(db, database) {
+  /** @type {Map<string, Conflict>} */
+  const found = new Map();
+  for (let after, more = true; more; ) {
+    const page = await db.request("get", { pattern: "$conflicts_*", limit: SHOWN, after });
+    [after, more] = [page.next, page.more];
+    for (const { value } of page.entries) {
+      // Both values follow the key with a space between them. A decided conflict does not match.
+      const [, id, version, key, both] =
+        `${value}`.match(/^resolve (\d+) [^ ]+ (-?\d+) ([^ ]+) (.*)/s) ?? [];
+      if (!id || found.has(key)) continue;
+      if (found.size === SHOWN) return [[...found.values()], true];
+      const [, state, current] = (await ask(db, "get-safe", key)).match(/^(\S+) ?(.*)/s) ?? [];
+      // The conflicts of a link are offered to arbiters too, and are listed already.
+      if (state !== IN_RESOLUTION) continue;
+      // A later conflict names the one before it in the place of the first value.
+      const first = both.startsWith(`$conflicts_${key}_`) ? both.split(" ", 1)[0] : current;
+      const isKnown = both.startsWith(`${first} `);
+      const choices = [
+        { label: "Stored value", text: current, isCurrent: true },
+        {
+          label: isKnown ? "Conflicting write" : "An earlier value, then the conflicting write",
+          text: isKnown ? both.slice(first.length + 1) : both,
+          isCurrent: false,
+        },
+      ];
+      found.set(key, { database, key, version, id, choices });
+    }
+  }
+  return [[...found.values()], false];
+}
+
+/** Give a key its decided value. It fails if somebody else has decided meanwhile.
+ * @param {Context} context @param {Conflict} conflict @param {string} text */
+async function decide({ session }, { database, key, version, id }, text) {
+  if (id) {
+    if (/\n|;$/.test(text)) throw new Error("An arbiter's value is one line, with no ; at its end");
+    await command(session.admin, `resolve ${id} ${database} ${key} ${version} ${text}`);
+  } else {
+    // The text must be one value, or it could add members to the request.
+    const fault = faultOf(text);
+    if (fault) throw new Error(`The value is not JSON. ${fault.message}`);
+    const rest = JSON.stringify({ key, if_version: version, keep_ttl: true }).slice(1);
+    await session.rest(database, "set", { body: `{"value":${text},${rest}` });
+  }
+  toast("The conflict is decided.");
+}
+
+/** @param {Conflict} conflict @param {(text: string) => Promise<void>} choose */
+function conflictCard({ database, key, id, choices }, choose) {
+  const edit = () => {
+    const area = h("textarea", { rows: 8, spellcheck: "false" }, new Text(choices[0].text));
+    const submit = async () => {
+      await choose(area.value);
+      box.close();
+    };
+    const hint = id ? "It is stored as this text, on one line." : "Write it as JSON.";
+    const end = h("div", { class: "row end" }, submitButton("Decide"));
+    const box = dialog(`Decide ${key}`, form(submit, field("Value", area, hint), end));
+    area.focus();
+  };
+  /** @param {Choice} choice @param {number} at */
+  const side = ({ label, text, time, isCurrent }, at) =>
+    h(
+      "div",
+      { class: "candidate", role: "group", "aria-label": `${label} of ${key}` },
+      h(
+        "div",
+        { class: "row" },
+        h("span", { class: "strong" }, label),
+        time && h("span", { class: "hint" }, moment(time)),
+        isCurrent && badge("Clients read this", "good"),
+      ),
+      h(
+        "pre",
+        {},
+        id || text.length > LONGEST_SHOWN ? text.slice(0, LONGEST_SHOWN) : coloured(indented(text)),
+        text.length > LONGEST_SHOWN && `… (${number(text.length)} characters)`,
+      ),
+      withId(
+        `${database} ${key} ${at}`,
+        button("Keep this value", () => choose(text)),
+      ),
+    );
+  const why = id ? "The key waits for an arbiter." : "Linked sites wrote it at the same time.";
+  return h(
+    "section",
+    { class: "card" },
+    h(
+      "header",
+      {},
+      h("div", {}, h("h2", {}, h("code", {}, key)), h("p", {}, `In ${database}. ${why}`)),
+      withId(
+        `${database} ${key}`,
+        button("Write another value", edit, { kind: "quiet", icon: "code" }),
+      ),
+    ),
+    h("div", { class: "columns" }, choices.map(side)),
+  );
+}
+
+/** Make the list of the open conflicts of all databases. @param {Context} context */
+export function conflictsPanel(context) {
+  const { session, signal } = context;
+  const load = async () => {
+    const lists = [];
+    for (const { name, is_linked, strategy } of session.databases) {
+      if (is_linked) lists.push(await ofLinks(session.admin, name));
+      if (strategy !== "arbiter") continue;
+      const db = session.connect(name);
+      lists.push(await ofArbiter(db, name).finally(() => db.close()));
+    }
+    return { conflicts: lists.flatMap(([found]) => found), more: lists.some(([, more]) => more) };
+  };
+  /** @type {ReturnType<typeof panel>} */
+  const listed = panel(signal, REFRESH_MS, load, ({ conflicts, more }) => {
+    const text =
+      "A conflict arises when linked sites write a key at the same time, or when a write needs an arbiter.";
+    const cards = conflicts.map((one) =>
+      conflictCard(one, (value) => decide(context, one, value).finally(listed.refresh)),
+    );
+    return h(
+      "div",
+      { class: "stack wide" },
+      cards.length ? cards : h("div", { class: "card" }, empty("check", "No open conflicts", text)),
+      more && h("p", { class: "hint" }, "More conflicts appear here as you decide these."),
+    );
+  });
+  return listed.element;
+}

@@ -1,0 +1,116 @@
+// The list of databases, and the form that makes one. A first visit begins here.
+
+import { fill, h } from "../ui/dom.js";
+import { command } from "../session.js";
+import {
+  badge,
+  button,
+  card,
+  dialog,
+  explain,
+  field,
+  form,
+  heading,
+  input,
+  number,
+  submitButton,
+  table,
+  toast,
+} from "../ui/ui.js";
+
+/** @import { Context, View } from "../views.js" */
+
+const STARTER_RULES = `# Visitors of your pages need no token. They may do only what these rules allow.
+
+[auth]
+anonymous = "60/hour"  # So many new visitors may come from one address.
+
+# Everybody reads the notes and adds some. Only its author changes or removes a note.
+[keys."notes/{id}"]
+list = "anyone"
+create = "anyone"
+update = "owner"
+delete = "owner"
+owner = "author"
+rate = "30/minute"
+max_bytes = "2KiB"
+`;
+
+/** Make the form that creates a database and then shows how to connect to it.
+ * @param {Context} context */
+function creation({ session, link }) {
+  const name = input({ required: true, placeholder: "my-app", pattern: "[^\\s]+" });
+  const withRules = h("input", { type: "checkbox", checked: true });
+  const submit = async () => {
+    const database = name.value;
+    const bytes = crypto.getRandomValues(new Uint8Array(16));
+    const token = Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
+    await command(session.admin, `create-db ${database} ${token}`);
+    session.tokens.set(database, token);
+    if (withRules.checked) {
+      const db = session.connect(database);
+      // The token is shown only once, so a failure here must not keep the user from it.
+      await db
+        .request("set_rules", { text: STARTER_RULES })
+        .catch((error) => toast(`The rules were not set. ${explain(error)}`, "bad"));
+      db.close();
+    }
+    await session.refresh();
+    location.hash = link("connect", { db: database });
+  };
+  const hint = "Visitors can read and add notes/…, and change their own. All else needs the token.";
+  return form(
+    submit,
+    field("Name", name, "It has no spaces. Clients name it when they connect."),
+    h(
+      "label",
+      { class: "choice" },
+      withRules,
+      h("span", {}, "Add starter rules", h("span", { class: "hint" }, hint)),
+    ),
+    h("div", { class: "row end" }, submitButton("Create database")),
+  );
+}
+
+/** @type {View} */
+export const databasesView = {
+  name: "databases",
+  title: "Databases",
+  icon: "database",
+  needsDatabase: false,
+  async show(context) {
+    const { root, session, link } = context;
+    await session.refresh();
+    if (!session.databases.length) {
+      const text = "A database holds keys with JSON values, and tells its clients of each change.";
+      root.classList.add("narrow");
+      fill(
+        root,
+        heading("Welcome to nuntwist", "The node is running. It has no database yet."),
+        card({ title: "Create your first database", text }, creation(context)),
+      );
+      return;
+    }
+    const create = () => dialog("New database", creation(context)).querySelector("input")?.focus();
+    const rows = session.databases.map((one) => [
+      h("a", { href: link("data", { db: one.name }), class: "strong" }, one.name),
+      number(one.keys),
+      number(one.sessions),
+      [
+        one.has_rules ? badge("Rules", "good") : badge("Tokens only"),
+        one.is_linked && badge("Linked", "info"),
+      ],
+      one.strategy,
+    ]);
+    const columns = ["Name", "Keys", "Sessions", "Access", "Conflict strategy"];
+    fill(
+      root,
+      heading(
+        "Databases",
+        "Each has its own keys, tokens and rules.",
+        button("New database", create, { icon: "plus", kind: "primary" }),
+      ),
+      h("div", { class: "card" }, table("Databases", columns, rows)),
+    );
+  },
+};

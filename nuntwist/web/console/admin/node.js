@@ -1,0 +1,155 @@
+// The view Node: the load, the members and the links, the sessions, and the open conflicts.
+
+import { backupButton } from "./backup.js";
+import { charts } from "./charts.js";
+import { conflictsPanel } from "./conflicts.js";
+import { fill, h } from "../ui/dom.js";
+import { ask, below, clipped, duration, moment, panel, records, tabs, withId } from "./panels.js";
+import { sessionsCard } from "./sessions.js";
+import { badge, card, counted, heading, notice, number, size } from "../ui/ui.js";
+
+/** @import { Context, View } from "../views.js" */
+/** @typedef {{address: string, role: string, is_self: boolean, connected: boolean, member: boolean,
+ *   index: number | null, lag: number | null, differs: boolean}} Member */
+/** @typedef {{replicas: Member[], primary: string | null, epoch: number, behind: number | null,
+ *   log_bytes: number, log_failing: boolean, not_serving: string | null,
+ *   obstacle: string | null,
+ *   stopped: string | null}} SetState */
+/** @typedef {{name: string, direction: string, user: string, connected: boolean, lag: number,
+ *   last_contact: number | null, problem: string | null}} Link */
+/** @typedef {{database: string, conflicts: number, links: Link[]}} Links */
+
+const REFRESH_MS = 3_000;
+const ROLES = ["Primary", "Secondary", "StartingUp", "Reader"];
+
+/** @param {SetState} state @param {Member} one */
+function memberRow(state, one) {
+  const lag = one.is_self ? state.behind : one.lag;
+  const isPrimary = one.role === "Primary";
+  const isJoining = !one.member && one.role !== "Reader" && state.replicas.length > 1;
+  const reached = one.connected ? badge("Connected", "good") : badge("Not reached", "bad");
+  return [
+    h("span", { class: "line" }, clipped(one.address), one.is_self && badge("This node")),
+    // A node that is not reached may have any role.
+    one.connected ? badge(one.role.replace("Up", ""), isPrimary ? "info" : undefined) : "–",
+    [
+      reached,
+      isJoining && badge("No vote yet", "warn"),
+      one.differs && badge("Data differ", "bad"),
+    ],
+    // Without a lag, the index of another node is only that at which it has connected.
+    one.index === null || (lag === null && !one.is_self) ? "–" : number(one.index),
+    h(
+      "span",
+      { class: "line" },
+      lag === null || isPrimary ? "–" : lag ? counted(lag, "operation") : "In sync",
+    ),
+  ];
+}
+
+/** @param {SetState} state */
+function membersCard(state) {
+  const { replicas, epoch, log_bytes, behind } = state;
+  const rank = (/** @type {Member} */ one) => ROLES.indexOf(one.role);
+  const rows = replicas.toSorted((a, b) => rank(a) - rank(b)).map((one) => memberRow(state, one));
+  const what = replicas.length > 1 ? `The set is in epoch ${epoch}.` : "This node is alone.";
+  const primary = "Only the primary knows the lag of all nodes.";
+  return card(
+    { title: "Members and readers", text: `${what} The log here takes ${size(log_bytes)}.` },
+    records("Members and readers", ["Address", "Role", "State", "Log index", "Lag"], rows),
+    behind !== null && h("p", { class: "hint foot" }, primary),
+  );
+}
+
+/** @param {Context} context @param {Links[] | null} reports null if there is no primary */
+function linksCard({ link }, reports) {
+  const rows = (reports ?? []).flatMap(({ database, links }) =>
+    links.map((one) => [
+      clipped(database),
+      [
+        clipped(one.name),
+        below(`${one.direction === "out" ? "This" : "The other"} site dials, as ${one.user}`),
+      ],
+      [
+        one.connected ? badge("Connected", "good") : badge("Down", "bad"),
+        one.problem && below(h("span", { class: "prose" }, one.problem)),
+      ],
+      h("span", { class: "line" }, one.last_contact === null ? "Never" : moment(one.last_contact)),
+      h(
+        "span",
+        { class: "line" },
+        one.lag >= 1 ? duration(one.lag) : one.connected ? "In sync" : "–",
+      ),
+    ]),
+  );
+  const open = (reports ?? []).reduce((sum, one) => sum + one.conflicts, 0);
+  const href = link("node", { tab: "conflicts" });
+  const decide = withId(
+    "decide",
+    h("a", { class: "button", href }, `Decide ${counted(open, "conflict")}`),
+  );
+  const none = reports
+    ? ["No database is linked. ", h("code", {}, "nun-db link add"), " links one with another site."]
+    : "The primary runs the links, and there is none now.";
+  return card(
+    { title: "Links to other sites", actions: [open > 0 && decide] },
+    rows.length
+      ? records("Links", ["Database", "Other site", "State", "Last contact", "Lag"], rows)
+      : h("p", { class: "muted" }, none),
+  );
+}
+
+/** @param {SetState} state */
+function troubles({ not_serving, obstacle, stopped, log_failing }) {
+  const disk = "The disk is full or broken, so writes fail. See the log of the node.";
+  return [
+    not_serving && notice("bad", `The data here may be out of date: ${not_serving}.`),
+    obstacle && !not_serving && !log_failing && notice("bad", `Writes fail: ${obstacle}.`),
+    stopped && notice("bad", `This node does not follow its set: ${stopped}`),
+    log_failing && notice("bad", disk),
+  ];
+}
+
+/** @param {Context} context */
+function overview(context) {
+  const { db, session, signal } = context;
+  const alarms = h("div", { class: "problem stack" });
+  const load = async () => {
+    /** @type {SetState} */
+    const state = JSON.parse(await ask(db, "cluster-state", "json"));
+    const linked = session.databases.filter((one) => one.is_linked);
+    // This command goes to the primary, and would wait for one.
+    if (linked.length && !state.primary) return { state, reports: null };
+    const texts = await Promise.all(linked.map(({ name }) => ask(db, "link-state", name)));
+    return { state, reports: texts.map((text) => /** @type {Links} */ (JSON.parse(text))) };
+  };
+  const { element } = panel(signal, REFRESH_MS, load, ({ state, reports }) => {
+    const now = fill(h("div"), troubles(state).filter(Boolean));
+    if (now.textContent !== alarms.textContent) fill(alarms, [...now.children]);
+    return h("div", { class: "stack wide" }, membersCard(state), linksCard(context, reports));
+  });
+  return [alarms, charts(context), element];
+}
+
+/** @type {View} */
+export const nodeView = {
+  name: "node",
+  title: "Node",
+  icon: "server",
+  needsDatabase: false,
+  show(context) {
+    fill(
+      context.root,
+      heading(
+        "Node",
+        "The load and the clients of this node, its set, and its links.",
+        backupButton(context),
+      ),
+      tabs(context, "node", [
+        ["", "Overview", overview],
+        ["sessions", "Sessions", sessionsCard],
+        ["conflicts", "Conflicts", conflictsPanel],
+      ]),
+    );
+  },
+};

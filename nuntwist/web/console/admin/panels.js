@@ -1,0 +1,142 @@
+// The parts that the views Access and Node share: tabs, and panels that ask the node again and again.
+
+import { fill, h } from "../ui/dom.js";
+import { command } from "../session.js";
+import { badge, explain, isCancelled, notice, repeat, table } from "../ui/ui.js";
+
+/** @import { Database } from "../../nuntwist.js" */
+/** @import { Child } from "../ui/dom.js" */
+/** @import { Context } from "../views.js" */
+
+/** Run a classic command that takes only words; gives its answer without the first word.
+ * @param {Database} db @param {string[]} words */
+export async function ask(db, ...words) {
+  if (words.some((word) => /[ \n]/.test(word))) throw new Error("A name cannot have spaces");
+  // Without the last space, the node would drop a semicolon at the end of a name.
+  const [answer = ""] = await command(db, `${words.join(" ")} `);
+  return answer.replace(/^\S+ ?/, "");
+}
+
+/** Make the tabs of a view, and the content of the one that the address names.
+ * @param {Context} context @param {string} view
+ * @param {[name: string, title: string, make: (context: Context) => Child | Child[]][]} all The
+ *   name of the first one is empty. */
+export function tabs(context, view, all) {
+  const chosen = all.find(([name]) => name === context.params.get("tab")) ?? all[0];
+  const links = all.map(([tab, title]) =>
+    h(
+      "a",
+      { href: context.link(view, { tab }), "aria-current": tab === chosen[0] && "page" },
+      title,
+    ),
+  );
+  return [
+    h("nav", { class: "subviews", "aria-label": "Sections" }, links),
+    chosen[2](context),
+  ].flat();
+}
+
+/** Make a box that loads its data now and then, and is drawn again when they have changed. It
+ * keeps its scroll position, and the focus on a control with the same `data-id`.
+ * @template T
+ * @param {AbortSignal} signal ends it @param {number} ms the time between two loads
+ * @param {() => Promise<T>} load @param {(data: T) => Child | Child[]} draw */
+export function panel(signal, ms, load, draw) {
+  const problem = h("div", { class: "problem" });
+  const content = h("div", { class: "content" }, h("p", { class: "loading muted" }, "Loading…"));
+  let shown = "";
+  let latest = 0;
+  /** @param {T} data */
+  const redraw = (data) => {
+    const focused = content.contains(document.activeElement) ? document.activeElement : null;
+    /** @param {Element} element */
+    const idOf = (element) => element.getAttribute("data-id") ?? element.ariaLabel;
+    const places = [...content.querySelectorAll(".scroll")].map((one) => one.scrollLeft);
+    fill(content, draw(data));
+    content.querySelectorAll(".scroll").forEach((one, at) => (one.scrollLeft = places[at] ?? 0));
+    if (!focused || !idOf(focused)) return;
+    const same = [...content.querySelectorAll("*")].find((one) => idOf(one) === idOf(focused));
+    if (same instanceof HTMLElement) same.focus({ preventScroll: true });
+  };
+  const refresh = async () => {
+    const turn = ++latest;
+    try {
+      const data = await load();
+      if (turn !== latest) return;
+      fill(problem);
+      const text = JSON.stringify(data);
+      if (text !== shown) redraw(data);
+      shown = text;
+    } catch (/** @type {any} */ error) {
+      // The shell tells of a lost connection.
+      if (isCancelled(error) || error.kind === "outcome_unknown" || turn !== latest) return;
+      if (!shown) fill(content);
+      // A screen reader would announce each new notice.
+      if (problem.textContent !== explain(error)) fill(problem, notice("bad", explain(error)));
+    }
+  };
+  repeat(ms, signal, refresh);
+  return { element: h("div", { class: "panel flush" }, problem, content), refresh };
+}
+
+/** Make a table whose rows become blocks on a phone, where each cell names its column.
+ * @param {Parameters<typeof table>} parts */
+export function records(...parts) {
+  const element = table(...parts);
+  element.classList.add("records");
+  for (const cell of element.querySelectorAll("td")) cell.dataset.column = parts[1][cell.cellIndex];
+  return element;
+}
+
+/** Name a control of a row, so that it keeps the focus when its panel is drawn again.
+ * @param {string | number} id @param {HTMLElement} control */
+export function withId(id, control) {
+  control.dataset.id = `${id}`;
+  return control;
+}
+
+/** Write a number of seconds in its largest unit. @param {number} seconds */
+export function duration(seconds) {
+  if (seconds < 60) return `${Math.max(0, Math.round(seconds))} s`;
+  if (seconds < 3_600) return `${Math.floor(seconds / 60)} min`;
+  return seconds < 86_400
+    ? `${Math.floor(seconds / 3_600)} h`
+    : `${Math.floor(seconds / 86_400)} d`;
+}
+
+/** Write the time of day, with the date if that is not today. @param {number} seconds since 1970 */
+export function moment(seconds) {
+  const date = new Date(seconds * 1000);
+  const isToday = date.toDateString() === new Date().toDateString();
+  const day = isToday ? "" : `${date.toLocaleDateString("en", { dateStyle: "medium" })}, `;
+  return day + date.toLocaleTimeString("en", { hourCycle: "h23" });
+}
+
+/** Show a text of a client on one line; the whole of a long one is in its tooltip.
+ * @param {string} text */
+export const clipped = (text) => h("code", { class: "clipped", title: text }, text);
+
+/** Put a smaller line below the content of a cell. @param {Child | Child[]} text */
+export const below = (text) => h("span", { class: "hint" }, text);
+
+const STANDINGS = {
+  admin: "Admin",
+  token: "Database token",
+  user: "User",
+  visitor: "Visitor",
+  nobody: "Not logged in",
+};
+/** @typedef {{standing: keyof typeof STANDINGS, user: string | null, address: string}} Client */
+
+/** Show who a client is, with its address. @param {Client} client @param {boolean} [isSelf] */
+export const who = ({ standing, user, address }, isSelf) => [
+  h(
+    "span",
+    { class: "line" },
+    user === null ? STANDINGS[standing] : clipped(user),
+    isSelf && badge("You", "info"),
+  ),
+  below(
+    h("span", { class: "line" }, user === null ? address : `${STANDINGS[standing]} · ${address}`),
+  ),
+];

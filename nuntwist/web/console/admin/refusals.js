@@ -1,0 +1,124 @@
+// The latest refusals, and why each has happened.
+
+import { h } from "../ui/dom.js";
+import { ask, below, clipped, moment, panel, records, who, withId } from "./panels.js";
+import { ACTIONS, question } from "./question.js";
+import { badge, button, card, counted, dialog, empty, explain, notice } from "../ui/ui.js";
+
+/** @import { Client } from "./panels.js" */
+/** @import { Context } from "../views.js" */
+/** @typedef {Client & {database: string | null, roles: string[], request: string, time: number,
+ *   key: string | null, kind: string, reason: string, action: string | null, count: number,
+ *   template: string | null}} Refusal */
+
+const REFRESH_MS = 3_000;
+
+/** Find the action to ask about. The rules say only `write` to a visitor who may not know whether
+ * the key exists. @param {Context} context @param {Refusal} refusal */
+async function actionOf({ db }, { action, request, key }) {
+  if (action && ACTIONS.includes(action)) return action;
+  if (request === "remove") return "delete";
+  if (request === "publish") return request;
+  const found = await db.request("get", { key }).catch(() => ({}));
+  return found.version ? "update" : "create";
+}
+
+/** Say which limit of a rule a write has broken, and name its setting where that is known.
+ * @param {Refusal} refusal @returns {[text: string, setting: string]} */
+function brokenLimit({ kind, reason }) {
+  if (kind === "too_large") return ["The value is longer than max_bytes allows.", "max_bytes"];
+  if (kind !== "rate_limited") return ["The value is not what the rule allows.", ""];
+  // The limit on the bytes that a user uploads has the same kind, but is not part of the rule.
+  const setting = reason.startsWith("the rate") ? "rate" : "";
+  return ["The visitor has written too much in a short time, and may try again later.", setting];
+}
+
+/** Say what decides a refusal that no condition of the rules has caused.
+ * @param {Context} context @param {Refusal} refusal */
+async function advice({ db, link }, refusal) {
+  const { request, standing, user, kind, database, template } = refusal;
+  const users = h("a", { href: link("access", { tab: "users" }) }, "Users and tokens");
+  if (template !== null) {
+    const [text, setting] = brokenLimit(refusal);
+    return [text, " ", h("a", { href: link("access", { template, setting }) }, "Show the rule")];
+  }
+  if (kind === "not_found")
+    return ["The client names ", h("code", {}, database), " as its database."];
+  if (kind === "rate_limited") return ["The client has tried too often. It may try again later."];
+  if (kind === "too_large") return ["The request is over a limit or a quota of the node."];
+  if (request === "login") {
+    return ["A client needs a valid token, or rules that let visitors in. See ", users, "."];
+  }
+  if (standing === "nobody") return ["The client has to log in to a database first."];
+  if (standing === "visitor") return ["Only an admin or a client with a token may ask for this."];
+  const list = await ask(db, "get-permissions", user ?? "all");
+  const has = list === "<Empty>" ? "no permission list" : ["the permissions ", h("code", {}, list)];
+  return [user === null ? "The token has " : "This user has ", has, " under ", users, "."].flat();
+}
+
+/** Open a dialog that explains a refusal. @param {Context} context @param {Refusal} refusal */
+async function explainRefusal(context, refusal) {
+  const { user, roles, key, request, reason, action, standing, kind } = refusal;
+  const title = "Why was this refused?";
+  const facts = h(
+    "p",
+    {},
+    h("code", { class: "strong" }, `${request} ${key ?? ""}`),
+    below(`${moment(refusal.time)} · ${explain(reason)}`),
+  );
+  if (standing !== "visitor" || kind !== "forbidden" || action === null || key === null) {
+    return dialog(title, facts, notice("info", await advice(context, refusal)));
+  }
+  const given = { user: user ?? "", roles, key, action: await actionOf(context, refusal) };
+  const asking = question(context, given);
+  const text = "The rules and the data as they are now give this answer for the action alone:";
+  dialog(title, facts, h("p", { class: "hint" }, text), asking);
+  asking.requestSubmit();
+}
+
+/** Make the card with the refusals. @param {Context} context */
+export function refusalsCard(context) {
+  const { db, session, database, signal } = context;
+  const load = async () => {
+    /** @type {{refusals: Refusal[]}} */
+    const { refusals } = await db.request("refusals", {}, { signal });
+    const { counters, replicas } = JSON.parse(await ask(db, "cluster-state", "json"));
+    // A client that has misspelt the database may be the one that the user is looking for.
+    const others = session.databases.map(({ name }) => name).filter((name) => name !== database);
+    const own = refusals.filter((one) => !others.includes(one.database ?? ""));
+    return { own, pages: counters.pages_refused, isAlone: replicas.length < 2 };
+  };
+  /** @param {Refusal} one */
+  const row = (one) => [
+    [
+      h("span", { class: "line" }, moment(one.time)),
+      one.count > 1 && badge(`${one.count} times`, "warn"),
+    ],
+    who(one),
+    h(
+      "span",
+      { class: "line" },
+      badge(one.request),
+      clipped(one.key ?? (one.request === "login" ? (one.database ?? "") : "")),
+    ),
+    h("div", { class: "prose" }, explain(one.reason)),
+    withId(
+      JSON.stringify({ ...one, time: 0, count: 0 }),
+      button("Why?", () => explainRefusal(context, one)),
+    ),
+  ];
+  const origins =
+    "because of their origin or host. The log of the node names them; see NUN_ALLOWED_ORIGINS.";
+  const nothing = "When a login, a read or a write is refused, it appears here with its reason.";
+  const elsewhere = "Each node and each worker lists only the refusals of its own clients.";
+  const { element } = panel(signal, REFRESH_MS, load, ({ own, pages, isAlone }) => [
+    pages > 0 &&
+      notice("warn", `The node has also refused ${counted(pages, "request")} of pages ${origins}`),
+    own.length
+      ? records("Refusals", ["Time", "Who", "Request", "Reason", "Details"], own.map(row))
+      : empty("shield", "Nobody was refused", nothing),
+    !isAlone && h("p", { class: "hint foot" }, elsewhere),
+  ]);
+  const text = "The node keeps the last 100 since its start, without values or tokens.";
+  return card({ title: "Latest refusals", text }, element);
+}

@@ -1,0 +1,106 @@
+// The sessions of the node, a page at a time.
+
+import { h } from "../ui/dom.js";
+import { below, clipped, moment, panel, records, who, withId } from "./panels.js";
+import { badge, button, card, confirm, counted, empty, input, number, size, toast } from "../ui/ui.js";
+
+/** @import { Client } from "./panels.js" */
+/** @import { Context } from "../views.js" */
+/** @typedef {Client & {id: number, since: number, dialect: string, database: string | null,
+ *   watches: number, watching: string[], backlog: number, is_self: boolean}} Report */
+
+const PAGE = 25;
+const REFRESH_MS = 3_000;
+const COLUMNS = ["Who", "Database", "Watches", "Backlog", "Connected at", "Actions"];
+
+/** Make the card with the sessions. @param {Context} context */
+export function sessionsCard({ db, signal }) {
+  const search = input({
+    type: "search",
+    "aria-label": "Find sessions",
+    placeholder: "User, address or database",
+  });
+  const slow = h("input", { type: "checkbox" });
+  /** The `after` of each page up to the one that is shown. */
+  let pages = [0];
+  /** @param {number[]} wanted */
+  const turnTo = (wanted) => {
+    pages = wanted;
+    return listed.refresh();
+  };
+  /** @param {Report} one */
+  const disconnect = async ({ id, user, address }) => {
+    const text = [
+      h("code", {}, user ? `${user} at ${address}` : address),
+      " may connect again. To keep it out, change its token or the rules.",
+    ];
+    if (!(await confirm("Disconnect this session?", text, "Disconnect"))) return;
+    await db.request("disconnect", { id });
+    toast("The session was disconnected.");
+    await listed.refresh();
+  };
+  /** @param {Report} one */
+  const row = (one) => {
+    const unnamed = one.watches - one.watching.length;
+    const none = (/** @type {string} */ text) => h("span", { class: "muted" }, text);
+    return [
+      who(one, one.is_self),
+      [
+        one.database === null ? none("–") : clipped(one.database),
+        below(one.dialect === "json" ? "JSON" : "Classic"),
+      ],
+      one.watches
+        ? [clipped(one.watching.join("  ")), unnamed > 0 && below(`and ${number(unnamed)} more`)]
+        : none("None"),
+      one.backlog ? badge(size(one.backlog), "warn") : none("None"),
+      h("span", { class: "line" }, moment(one.since)),
+      !one.is_self &&
+        withId(
+          one.id,
+          button("Disconnect", () => disconnect(one)),
+        ),
+    ];
+  };
+  const load = async () => {
+    const params = {
+      limit: PAGE,
+      after: pages.at(-1),
+      match: search.value.trim(),
+      backlog: slow.checked,
+    };
+    /** @type {{total: number, sessions: Report[], next: number | null}} */
+    const page = await db.request("sessions", params, { signal });
+    return { ...page, place: pages.length };
+  };
+  /** @type {ReturnType<typeof panel>} */
+  const listed = panel(signal, REFRESH_MS, load, ({ total, sessions, next, place }) => [
+    sessions.length
+      ? records("Sessions", COLUMNS, sessions.map(row))
+      : empty("search", "No such session", "No session of this node fits what you ask for."),
+    h(
+      "div",
+      { class: "row foot" },
+      h(
+        "span",
+        { class: "hint grow" },
+        `${number(sessions.length)} of ${counted(total, "session")}`,
+        place > 1 && ` · page ${place}`,
+      ),
+      place > 1 &&
+        withId(
+          "back",
+          button("Previous", () => turnTo(pages.slice(0, place - 1)), { icon: "back" }),
+        ),
+      next !== null &&
+        withId(
+          "on",
+          button("Next", () => turnTo([...pages.slice(0, place), next]), { icon: "forward" }),
+        ),
+    ),
+  ]);
+  for (const control of [search, slow]) control.addEventListener("input", () => turnTo([0]));
+  const text =
+    "Each node and each worker lists its own. The backlog is output that a client has not read.";
+  const actions = [h("label", { class: "choice" }, slow, "Only with a backlog"), search];
+  return card({ title: "Sessions", text, actions }, listed.element);
+}

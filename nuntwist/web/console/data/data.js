@@ -1,0 +1,274 @@
+// The view Data: the tree of prefixes, and one live page of keys. All its state is in the address:
+// `prefix`, `order`, `reverse`, the cursor `after`, and the `key` that is open in the editor.
+
+import { fill, h, icon } from "../ui/dom.js";
+import { Editor } from "./editor.js";
+import { exportKeys } from "./export.js";
+import { KeyTable } from "./key-table.js";
+import { cursorAfter, watchPage, within } from "./paging.js";
+import { Tree } from "./tree.js";
+import { button, counted, empty, explain, heading, input, newId, number } from "../ui/ui.js";
+
+/** @import { Page } from "./paging.js" */
+/** @import { Context, View } from "../views.js" */
+/** @typedef {{prefix: string, order: string, reverse: string, after: string}} Place */
+
+const PAGE_KEYS = 50;
+
+class Data {
+  #context;
+  #tree;
+  /** @type {Place} */
+  #place = { prefix: "", order: "", reverse: "", after: "" };
+  /** It ends the watches of the place. @type {AbortController | undefined} */
+  #life;
+  /** @type {Page | undefined} */
+  #page;
+  /** @type {KeyTable | undefined} */
+  #table;
+  /** @type {number | undefined} */
+  #total;
+  /** The pages that were visited in this order, by their cursor: how many keys come before each,
+   * and the cursor of the page before it. @type {Map<string, {skipped: number, back: string}>} */
+  #visited = new Map();
+  /** @type {{key: string, editor: Editor} | undefined} */
+  #editing;
+  #prefix = input({ "aria-label": "Prefix", placeholder: "Keys that begin with…" });
+  #members = h("datalist", { id: newId() });
+  #order = input({
+    "aria-label": "Order by",
+    placeholder: "Order by…",
+    list: this.#members.id,
+  });
+  #reverse = button("Descending", () => this.#go({ reverse: this.#place.reverse ? "" : "1" }), {
+    icon: "sort",
+    hideLabel: true,
+  });
+  #body = h("div", { class: "scroll grow", tabindex: 0, role: "group", "aria-label": "Keys" });
+  #summary = h("span", { class: "grow muted" });
+  #back = button(
+    "Previous",
+    () => this.#go({ after: this.#visited.get(this.#place.after)?.back ?? "" }),
+    { icon: "back" },
+  );
+  #next = button("Next", () => this.#goOn(), { icon: "forward" });
+
+  /** @param {Context} context */
+  constructor(context) {
+    this.#context = context;
+    this.#tree = new Tree(context);
+    /** @param {Event} event */
+    const onsubmit = (event) => {
+      event.preventDefault();
+      const prefix = this.#prefix.value.trim().replace(/\*$/, "");
+      this.#go({ prefix, order: this.#order.value.trim() });
+    };
+    const toolbar = h(
+      "form",
+      { class: "toolbar", onsubmit },
+      h("div", { class: "search" }, icon("search"), this.#prefix),
+      this.#order,
+      this.#members,
+      this.#reverse,
+      h("button", { class: "button" }, "Show"),
+    );
+    this.#order.addEventListener("focus", () =>
+      fill(
+        this.#members,
+        this.#table?.members.map((value) => h("option", { value })),
+      ),
+    );
+    const footer = h("div", { class: "footer" }, this.#summary, this.#back, this.#next);
+    this.#next.classList.add("trailing");
+    const { session, database, link } = context;
+    const hasRules = session.databases.find(({ name }) => name === database)?.has_rules;
+    const check = link("access", { check: "values" });
+    context.root.classList.add("tall");
+    fill(
+      context.root,
+      heading(
+        "Data",
+        `The keys of ${context.database}, as they are now.`,
+        hasRules && h("a", { class: "button", href: check }, "Check values"),
+        button("Export", () => exportKeys(context, this.#place.prefix), { icon: "download" }),
+        button("New key", () => this.#add(), { icon: "plus", kind: "primary" }),
+      ),
+      h(
+        "div",
+        { class: "browser" },
+        this.#tree.element,
+        h("div", { class: "card sheet" }, toolbar, this.#body, footer),
+      ),
+    );
+  }
+
+  /** Show what an address names. @param {URLSearchParams} params */
+  update(params) {
+    const [prefix, order, reverse, after, key] = ["prefix", "order", "reverse", "after", "key"].map(
+      (name) => params.get(name) ?? "",
+    );
+    const place = { prefix, order, reverse, after };
+    const differs = JSON.stringify(place) !== JSON.stringify(this.#place);
+    if (JSON.stringify({ ...this.#place, after }) !== JSON.stringify(place)) this.#visited.clear();
+    this.#place = place;
+    if (differs || !this.#life) this.#load();
+    if (key !== this.#editing?.key) this.#edit(key);
+  }
+
+  /** @param {Partial<Place>} change Unless it has a cursor, it leads to the first page. */
+  #go(change) {
+    location.hash = this.#context.link("data", { ...this.#place, after: "", ...change });
+  }
+
+  async #goOn() {
+    const page = this.#page;
+    const place = this.#place;
+    const after = page && (await cursorAfter(this.#context.db, place.prefix, this.#query(), page));
+    if (!page || place !== this.#place) return;
+    if (!after) return void (this.#next.disabled = true);
+    this.#visited.set(after, { skipped: this.#skipped() + page.entries.size, back: place.after });
+    this.#go({ after });
+  }
+
+  /** The number of keys before this page; NaN if the page was opened by its address. */
+  #skipped() {
+    return this.#place.after ? (this.#visited.get(this.#place.after)?.skipped ?? NaN) : 0;
+  }
+
+  #query() {
+    const { order, reverse, after } = this.#place;
+    return {
+      order_by: order || undefined,
+      reverse: !!reverse,
+      after: after || undefined,
+      limit: PAGE_KEYS,
+    };
+  }
+
+  #add() {
+    new Editor(this.#context, { prefix: this.#place.prefix, onClose: () => {} });
+  }
+
+  /** @param {string} key It is empty to close the editor. */
+  #edit(key) {
+    if (!key) return void this.#editing?.editor.cancel();
+    this.#editing?.editor.close();
+    const { link, signal } = this.#context;
+    const onClose = () => {
+      if (this.#editing?.editor !== editor || signal.aborted) return;
+      this.#editing = undefined;
+      history.replaceState(null, "", link("data", this.#place));
+    };
+    const editor = new Editor(this.#context, { key, prefix: "", onClose });
+    this.#editing = { key, editor };
+  }
+
+  #load() {
+    const { db } = this.#context;
+    const { prefix, order, reverse } = this.#place;
+    this.#life?.abort();
+    const { signal } = (this.#life = within(this.#context.signal));
+    this.#page = this.#total = undefined;
+    this.#prefix.value = prefix;
+    this.#order.value = order;
+    this.#reverse.ariaPressed = String(!!reverse);
+    this.#tree.select(prefix);
+    this.#body.ariaBusy = "true";
+    this.#body.scrollTop = 0;
+    const waiting = order ? "Sorting… This takes some seconds for many keys." : "Loading…";
+    fill(this.#summary, waiting);
+    this.#table = undefined;
+    /** @param {Page} page */
+    const onPage = (page) => {
+      this.#page = page;
+      this.#body.ariaBusy = null;
+      if (!page.entries.size) {
+        this.#table = undefined;
+        fill(this.#body, this.#nothing());
+      } else {
+        this.#table ??= this.#newTable();
+        this.#table.show(page);
+      }
+      this.#showFooter();
+    };
+    /** @param {any} error */
+    const onError = (error) => {
+      this.#life?.abort();
+      this.#body.ariaBusy = null;
+      this.#next.disabled = this.#back.disabled = true;
+      const again = button("Try again", () => this.#load());
+      fill(this.#body, empty("alert", "These keys cannot be shown", explain(error), again));
+      fill(this.#summary);
+    };
+    /** @param {number} total */
+    const onCount = (total) => {
+      this.#total = total;
+      this.#showFooter();
+    };
+    watchPage(db, prefix, this.#query(), { signal, onPage, onError });
+    signal.addEventListener("abort", db.watch(`${prefix}*`, { count: true }, onCount, onError));
+  }
+
+  #newTable() {
+    const { order, reverse } = this.#place;
+    const table = new KeyTable({
+      order,
+      isReversed: !!reverse,
+      hrefOf: (key) => this.#context.link("data", { ...this.#place, key }),
+      onOrder: (by) => this.#go({ order: by, reverse: by === order && !reverse ? "1" : "" }),
+    });
+    const hadFocus = this.#body.contains(document.activeElement);
+    fill(this.#body, table.element);
+    if (hadFocus) this.#body.focus();
+    return table;
+  }
+
+  #nothing() {
+    const { prefix, after } = this.#place;
+    if (after) {
+      const first = button("Show the first page", () => this.#go({}));
+      return empty("table", "No further keys", "This page is behind the last key.", first);
+    }
+    const add = button("Add a key", () => this.#add(), { icon: "plus" });
+    if (prefix) return empty("search", "No such keys", `No key begins with ${prefix}`, add);
+    const connect = h(
+      "a",
+      { class: "button", href: this.#context.link("connect") },
+      "Connect a client",
+    );
+    return empty(
+      "table",
+      "No keys yet",
+      "Keys appear here as soon as a client writes them.",
+      add,
+      connect,
+    );
+  }
+
+  #showFooter() {
+    if (!this.#page || this.#total === undefined) return;
+    const { entries, more } = this.#page;
+    const skipped = this.#skipped();
+    const last = skipped + entries.size;
+    const range = Number.isNaN(last)
+      ? number(entries.size)
+      : `${number(skipped + 1)}–${number(last)}`;
+    const isAll = !entries.size || entries.size === this.#total;
+    fill(this.#summary, !isAll && `${range} of `, counted(this.#total, "key"));
+    this.#back.disabled = !this.#place.after;
+    this.#next.disabled = !more || isAll;
+  }
+}
+
+/** @type {View} */
+export const dataView = {
+  name: "data",
+  title: "Data",
+  icon: "table",
+  needsDatabase: true,
+  show(context) {
+    const data = new Data(context);
+    data.update(context.params);
+    return (/** @type {URLSearchParams} */ params) => data.update(params);
+  },
+};

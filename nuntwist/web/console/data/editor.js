@@ -1,0 +1,273 @@
+// The panel that adds, edits or removes one key.
+//
+// It reads and writes by REST, which keeps the digits of numbers. Save names the version that the
+// user has seen, so it cannot overwrite somebody else's change unless the user asks for that.
+
+import { fill, h } from "../ui/dom.js";
+import { coloured, preview } from "../ui/json.js";
+import {
+  button,
+  confirm,
+  dialog,
+  explain,
+  field,
+  form,
+  input,
+  isCancelled,
+  notice,
+  submitButton,
+  toast,
+} from "../ui/ui.js";
+import { ValueBox } from "./value-box.js";
+
+/** @import { Context } from "../views.js" */
+/** A key as it was read; null stands for a missing key.
+ * @typedef {{json: string, version: string, expiry: string} | null} Entry */
+
+/** A key that changes all the time is read again after this pause. */
+const REREAD_MS = 250;
+
+/** Say when a key ends by itself; gives an empty text if it does not.
+ * @param {Context} context @param {string} key */
+async function expiryOf({ db }, key) {
+  const { expires, ephemeral } = await db.request("lifetime", { key });
+  if (expires !== null) return `It expires on ${new Date(expires * 1000).toLocaleString("en-GB")}.`;
+  return ephemeral ? "It ends with the session that wrote it." : "";
+}
+
+export class Editor {
+  /** The entry on which the text in the box is based; undefined before the first read.
+   * @type {Entry | undefined} */
+  #base;
+  /** The newer entry of which the user is warned, if any. @type {Entry | undefined} */
+  #newer;
+  #newerValue = h("p", { class: "mono" });
+  #context;
+  #key;
+  #life = new AbortController();
+  /** The write that is on its way. Its own change must not be taken for somebody else's.
+   * @type {Promise<unknown> | undefined} */
+  #writing;
+  #box = new ValueBox();
+  #name = input({ class: "mono", required: true });
+  #news = h("div", { class: "problem", role: "status" });
+  #expiry = h("p", { class: "hint" });
+  #seconds = input({ type: "number", min: 1, value: 3600, required: true });
+  #secondsField = field("Seconds", this.#seconds);
+  #ttl = h("select", { onchange: () => this.#showTtl() });
+  #fields = h("div", { class: "stack fields" });
+  #form;
+  #panel;
+
+  /** @param {Context} context
+   * @param {{key?: string, prefix: string, onClose: () => void}} what Without a `key`, it adds one
+   *   whose name begins with `prefix`. */
+  constructor(context, { key, prefix, onClose }) {
+    this.#context = context;
+    this.#key = key;
+    this.#name.value = key ?? prefix;
+    this.#name.readOnly = key !== undefined;
+    fill(
+      this.#ttl,
+      key && h("option", { value: "keep" }, "Leave as it is"),
+      h("option", { value: "never" }, "Never expires"),
+      h("option", { value: "after" }, "Expires after…"),
+    );
+    fill(
+      this.#fields,
+      field("Key", this.#name),
+      this.#news,
+      this.#box.element,
+      h("div", { class: "pair" }, field("TTL", this.#ttl), this.#secondsField, this.#expiry),
+    );
+    this.#form = form(
+      () => this.#save(false),
+      this.#fields,
+      h(
+        "div",
+        { class: "row" },
+        key && button("Remove", () => this.#remove(), { icon: "trash" }),
+        h("span", { class: "grow" }),
+        button("Cancel", () => this.cancel()),
+        submitButton("Save"),
+      ),
+    );
+    this.#panel = dialog(key ? "Edit key" : "New key", this.#form);
+    this.#panel.classList.add("drawer");
+    this.#panel.addEventListener("cancel", (event) => {
+      event.preventDefault();
+      this.cancel();
+    });
+    this.#panel.addEventListener("keydown", (event) => {
+      if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) this.#form.requestSubmit();
+    });
+    this.#panel.addEventListener("close", () => {
+      this.#life.abort();
+      onClose();
+    });
+    const { signal } = this.#life;
+    addEventListener("beforeunload", (event) => this.#box.isChanged && event.preventDefault(), {
+      signal,
+    });
+    this.#showTtl();
+    if (key) this.#follow(key);
+    else {
+      this.#take(null);
+      this.#name.focus();
+    }
+  }
+
+  close() {
+    this.#panel.close();
+  }
+
+  #showTtl() {
+    this.#secondsField.hidden = this.#seconds.disabled = this.#ttl.value !== "after";
+  }
+
+  /** Close the panel, after a question if typed text would be lost. */
+  async cancel() {
+    const text = "What you have typed is not saved.";
+    if (!this.#box.isChanged || (await confirm("Discard your changes?", text, "Discard")))
+      this.close();
+  }
+
+  /** Read the key now, and again after each change. @param {string} key */
+  #follow(key) {
+    const { signal } = this.#life;
+    let isStale = false;
+    let isReading = false;
+    /** @param {any} error */
+    const fail = (error) => {
+      if (isCancelled(error)) return;
+      const again = h("div", { class: "row" }, button("Read it again", reread));
+      this.#tell(notice("bad", explain(error), again));
+    };
+    const reread = async () => {
+      isStale = true;
+      if (isReading) return;
+      isReading = true;
+      while (isStale && !signal.aborted) {
+        isStale = false;
+        await this.#read(key).catch(fail);
+        await new Promise((resolve) => setTimeout(resolve, REREAD_MS));
+      }
+      isReading = false;
+    };
+    this.#box.element.inert = true;
+    this.#tell(h("p", { class: "muted" }, "Loading…"));
+    // A classic client can make a key that ends in *, and its watch would be that of a pattern.
+    const stop = key.endsWith("*")
+      ? this.#context.db.watch(`${key}*`, { equal: key, limit: 1 }, reread, fail)
+      : this.#context.db.watch(key, reread, fail);
+    signal.addEventListener("abort", stop);
+  }
+
+  /** @param {string} key */
+  async #read(key) {
+    const { session, database } = this.#context;
+    const { signal } = this.#life;
+    /** @type {Entry} */
+    let entry = null;
+    try {
+      const answer = await session.rest(database, `keys?${new URLSearchParams({ key })}`, {
+        signal,
+      });
+      const version = `${answer.headers.get("ETag")}`.replace(/^W\/|"/g, "");
+      const json = (await answer.text()).trim();
+      entry = { json, version, expiry: await expiryOf(this.#context, key) };
+    } catch (/** @type {any} */ error) {
+      if (error.kind !== "not_found") throw error;
+    }
+    await this.#writing?.catch(() => {});
+    if (this.#panel.open) this.#compare(entry);
+  }
+
+  /** Show what the node has now, without touching what the user has typed. @param {Entry} entry */
+  #compare(entry) {
+    const isFirst = this.#base === undefined;
+    fill(this.#expiry, entry && (entry.expiry || "It has no TTL now."));
+    if (isFirst || (entry && !this.#box.isChanged && entry.version !== this.#base?.version)) {
+      this.#take(entry);
+      if (!entry) this.#tell(notice("info", "There is no such key. Saving creates it."));
+      if (isFirst) this.#box.focus();
+    } else if (entry?.version === this.#base?.version) this.#tell();
+    else this.#warn(entry);
+  }
+
+  /** Replace the news above the value. @param {HTMLElement} [news] */
+  #tell(news) {
+    this.#newer = undefined;
+    fill(this.#news, news);
+  }
+
+  /** Let the user decide between their text and a newer entry. @param {Entry} entry */
+  #warn(entry) {
+    fill(this.#newerValue, entry && coloured(preview(JSON.parse(entry.json))));
+    // The buttons stay while the key goes on changing, so that they can be clicked.
+    if (this.#newer === undefined || !this.#newer !== !entry) {
+      const load = button("Load the new value", () => this.#take(this.#newer ?? null));
+      const overwrite = button(entry ? "Overwrite with mine" : "Create it again", () =>
+        this.#save(true).catch((error) => this.#complain(error)),
+      );
+      const what = entry ? "has changed" : "was removed or has expired";
+      const title = h("strong", {}, `This key ${what} since you opened it.`);
+      const choices = h("div", { class: "row" }, entry && load, overwrite);
+      this.#tell(notice("warn", title, this.#newerValue, choices));
+    }
+    this.#newer = entry;
+  }
+
+  /** Show a failure where the form shows its own; a toast would be behind the panel.
+   * @param {any} [error] Without one, the last failure is taken away. */
+  #complain(error) {
+    const place = /** @type {Element} */ (this.#form.querySelector(":scope > .problem"));
+    fill(place, error && notice("bad", explain(error)));
+  }
+
+  /** @param {Entry} entry */
+  #take(entry) {
+    this.#base = entry;
+    this.#box.set(entry?.json ?? "{}");
+    this.#box.element.inert = false;
+    this.#tell();
+    this.#complain();
+  }
+
+  /** Write, and close the panel.
+   * @param {string} method @param {object} params @param {string} [json] the value */
+  async #write(method, params, json) {
+    const { session, database } = this.#context;
+    const head = JSON.stringify({ key: this.#key ?? this.#name.value, ...params });
+    const body = json === undefined ? head : `${head.slice(0, -1)},"value":${json}}`;
+    try {
+      await (this.#writing = session.rest(database, method, { body }).then(() => this.close()));
+    } catch (/** @type {any} */ error) {
+      if (error.kind !== "conflict") throw error;
+      const why = this.#key ? "the key has changed meanwhile" : "this key exists already";
+      throw new Error(`Nothing was written, because ${why}`);
+    }
+  }
+
+  /** @param {boolean} isForced whether the user wants to replace whatever the key has now */
+  async #save(isForced) {
+    if (this.#base === undefined) throw new Error("The key has not been read yet");
+    const condition = this.#base ? { if_version: this.#base.version } : { if_exists: false };
+    const ttl = {
+      keep: { keep_ttl: true },
+      after: { ttl_ms: this.#seconds.valueAsNumber * 1000 },
+    }[this.#ttl.value];
+    if (!this.#form.reportValidity()) return;
+    await this.#write("set", { ...ttl, ...(!isForced && condition) }, this.#box.get());
+    toast("Saved.");
+  }
+
+  async #remove() {
+    const text = [h("code", {}, this.#key), " and its value are removed. This cannot be undone."];
+    if (!(await confirm("Remove this key?", text, "Remove key"))) return;
+    await this.#write("remove", {}).then(
+      () => toast("Removed."),
+      (error) => this.#complain(error),
+    );
+  }
+}

@@ -1,0 +1,130 @@
+// The tree of prefixes with their counts. Only the open levels are read.
+
+import { arrange, fill, h, icon } from "../ui/dom.js";
+import { cursorAfter, watchPage, within } from "./paging.js";
+import { button, explain, number } from "../ui/ui.js";
+
+/** @import { Page } from "./paging.js" */
+/** @import { Context } from "../views.js" */
+/** @typedef {{item: HTMLElement, count: HTMLElement, life: AbortController}} Branch */
+
+/** The keys and prefixes of a level that are read at a time. */
+const LEVEL_ITEMS = 100;
+
+export class Tree {
+  element = h("nav", { class: "tree card", "aria-label": "Prefixes" });
+  #context;
+  #current = "";
+
+  /** @param {Context} context */
+  constructor(context) {
+    this.#context = context;
+    const count = h("span", { class: "count" });
+    const all = this.#link("", icon("database"), "All keys", count);
+    fill(this.element, h("div", { class: "flush" }, all, this.#level("", context.signal)));
+    // The table asks the same node, and shows the error if there is one.
+    const stop = context.db.watch(
+      "*",
+      { count: true },
+      (keys) => fill(count, number(keys)),
+      () => {},
+    );
+    context.signal.addEventListener("abort", stop);
+  }
+
+  /** Mark the prefix that the table shows. @param {string} prefix */
+  select(prefix) {
+    this.#current = prefix;
+    for (const link of this.element.querySelectorAll("a")) {
+      link.ariaCurrent = link.dataset.prefix === prefix ? "true" : null;
+    }
+  }
+
+  /** @param {string} prefix @param {Element} picture @param {string} name @param {Element} count */
+  #link(prefix, picture, name, count) {
+    const href = this.#context.link("data", { prefix });
+    const current = prefix === this.#current && "true";
+    return h(
+      "a",
+      { href, title: prefix || undefined, "data-prefix": prefix, "aria-current": current },
+      picture,
+      h("span", { class: "grow" }, name),
+      count,
+    );
+  }
+
+  /** @param {string} parent @param {string} prefix @param {AbortSignal} signal @returns {Branch} */
+  #branch(parent, prefix, signal) {
+    const life = within(signal);
+    const count = h("span", { class: "count" });
+    const below = h("div");
+    /** @type {AbortController | undefined} */
+    let opened;
+    const toggle = () => {
+      opened?.abort();
+      opened = opened ? undefined : within(life.signal);
+      arrow.ariaExpanded = String(!!opened);
+      fill(below, opened && this.#level(prefix, opened.signal));
+    };
+    const arrow = h(
+      "button",
+      {
+        type: "button",
+        "aria-label": `Prefixes in ${prefix}`,
+        "aria-expanded": "false",
+        onclick: toggle,
+      },
+      icon("forward"),
+    );
+    const link = this.#link(prefix, icon("folder"), prefix.slice(parent.length, -1) || "/", count);
+    const rest = this.#current.startsWith(prefix) ? this.#current.slice(prefix.length) : "";
+    if (rest.includes("/")) toggle();
+    return { item: h("li", {}, h("div", { class: "branch" }, arrow, link), below), count, life };
+  }
+
+  /** @param {string} prefix @param {AbortSignal} signal */
+  #level(prefix, signal) {
+    const { db } = this.#context;
+    const list = h("ul");
+    const note = h("p", { class: "hint" });
+    /** @type {Map<string, Branch>} */
+    const branches = new Map();
+    /** @type {{shallow: true, limit: number, after?: string}} */
+    const query = { shallow: true, limit: LEVEL_ITEMS };
+    /** @type {Page} */
+    let shown;
+    let life = within(signal);
+    /** @param {Page} page */
+    const onPage = (page) => {
+      shown = page;
+      for (const [name, branch] of branches) {
+        if (!page.prefixes.has(name) && branches.delete(name)) branch.life.abort();
+      }
+      const items = [...page.prefixes].map(([name, keys]) => {
+        const branch = branches.get(name) ?? this.#branch(prefix, name, signal);
+        branches.set(name, branch);
+        fill(branch.count, number(keys));
+        return branch.item;
+      });
+      arrange(list, items);
+      const isPart = page.more || query.after;
+      fill(note, !items.length && (isPart ? "These keys have no prefixes." : "No prefixes here."));
+      further.hidden = !page.more;
+      first.hidden = !query.after;
+    };
+    /** @param {string} [after] */
+    const load = (after) => {
+      life.abort();
+      life = within(signal);
+      query.after = after;
+      const onError = (/** @type {any} */ error) => fill(note, explain(error));
+      watchPage(db, prefix, { ...query }, { signal: life.signal, onPage, onError });
+    };
+    const next = async () => load(await cursorAfter(db, prefix, query, shown));
+    const further = button("Look further", next, { kind: "quiet" });
+    const first = button("First", () => load(), { kind: "quiet" });
+    further.hidden = first.hidden = true;
+    load();
+    return h("div", { class: "level" }, list, note, first, further);
+  }
+}

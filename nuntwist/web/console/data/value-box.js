@@ -1,0 +1,110 @@
+// The field in which a value is edited, as JSON or as a string.
+
+import { fill, h, icon, REORDERING } from "../ui/dom.js";
+import { coloured, faultOf, indented, isJson } from "../ui/json.js";
+import { button, newId, size } from "../ui/ui.js";
+
+/** A longer text gets no colours, because typing in it would be slow. */
+const MOST_COLOURED = 30_000;
+
+export class ValueBox {
+  /** Whether the user has changed the value since `set`. */
+  isChanged = false;
+  #verdict = h("div", { class: "verdict", id: newId() });
+  /** The coloured copy of the text, which is seen through the transparent field. */
+  #colours = h("pre", { "aria-hidden": "true" });
+  #area = h("textarea", {
+    id: newId(),
+    spellcheck: "false",
+    autocapitalize: "off",
+    "aria-describedby": this.#verdict.id,
+    oninput: () => this.#edit(),
+  });
+  #type = h(
+    "select",
+    { "aria-label": "Type", onchange: () => this.#edit() },
+    h("option", {}, "JSON"),
+    h("option", {}, "String"),
+  );
+  #frame = h("div", { class: "code" }, h("div", {}, this.#colours, this.#area));
+  #format = button("Format", () => this.#indent(), { kind: "quiet" });
+  element = h(
+    "div",
+    { class: "field value" },
+    h(
+      "div",
+      { class: "row" },
+      h("label", { for: this.#area.id, class: "grow" }, "Value"),
+      this.#format,
+      this.#type,
+    ),
+    this.#frame,
+    this.#verdict,
+  );
+
+  /** Show a value. @param {string} json its JSON text */
+  set(json) {
+    const string = json[0] === '"' ? JSON.parse(json) : undefined;
+    // A field would change a carriage return, and would hide other control characters.
+    const isString = string !== undefined && !/[\0-\t\v-\x1f\x7f]/.test(string);
+    this.#type.value = isString ? "String" : "JSON";
+    this.#area.value = isString ? string : json.length > MOST_COLOURED ? json : indented(json);
+    this.#area.setSelectionRange(0, 0);
+    this.isChanged = false;
+    this.#draw();
+  }
+
+  /** The JSON text of the value. If it is malformed, this selects the place and throws. */
+  get() {
+    const text = this.#area.value;
+    if (this.#type.value === "String") return JSON.stringify(text);
+    const fault = faultOf(text);
+    if (!fault) return text.trim();
+    this.#area.setSelectionRange(fault.at, fault.at + fault.length);
+    this.focus();
+    throw new Error("The value is not JSON. Correct it, or choose the type String");
+  }
+
+  focus() {
+    this.#area.focus();
+  }
+
+  #indent() {
+    this.#area.value = indented(this.#area.value);
+    this.#draw();
+  }
+
+  #edit() {
+    this.isChanged = true;
+    this.#draw();
+  }
+
+  #draw() {
+    const text = this.#area.value;
+    const isString = this.#type.value === "String";
+    // The coloured copy shows reordering characters as escapes, so it would not match the field.
+    const isPlain = isString || text.length > MOST_COLOURED || text.search(REORDERING) >= 0;
+    const fault = isString ? undefined : faultOf(text);
+    this.#frame.classList.toggle("plain", isPlain);
+    this.#format.hidden = isString;
+    this.#format.disabled = !!fault;
+    this.#area.ariaInvalid = String(!!fault);
+    // Without the last line break, a final empty line would have no height.
+    fill(this.#colours, isPlain ? [] : [...coloured(text, fault), "\n"]);
+    let [tone, words] = ["good", isString ? "A string" : "Valid JSON"];
+    if (fault) {
+      const lines = text.slice(0, fault.at).split("\n");
+      const column = lines[lines.length - 1].length + 1;
+      [tone, words] = ["bad", `Line ${lines.length}, column ${column}: ${fault.message}.`];
+    } else if (isString && (/^\s*[{[]/.test(text) || isJson(text))) {
+      [tone, words] = ["warn", "This is a string, although it looks like JSON. Check its type."];
+    }
+    this.#verdict.className = `verdict ${tone}`;
+    fill(
+      this.#verdict,
+      icon(tone === "good" ? "check" : "alert"),
+      h("span", { class: "grow" }, words),
+      h("span", { class: "muted" }, size(new TextEncoder().encode(text).length)),
+    );
+  }
+}

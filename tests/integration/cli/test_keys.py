@@ -1,0 +1,219 @@
+"""The subcommands on the Python client. They run in this process, against one real node."""
+
+from __future__ import annotations
+
+import io
+import json
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from nuntwist.cli import keys, main
+from nuntwist.client import Database, connect
+from tests.support.memory_nodes.fake_node import Outcome, Run, is_refused
+from tests.support.memory_nodes.rules import QA
+from tests.support.processes.command_line import CREDENTIALS, NUN_DB, url
+from tests.support.processes.harness import LIMIT, PASSWORD, USER, Process, clean_environment
+
+
+@pytest.fixture
+def run(shared: Process, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> Run:
+    """Run ``nun-db`` with an empty database ``d``; ``typed`` is input from a terminal."""
+    shared.admin("drop-db d", "create-db d tok")
+    for name, value in {"NUN_URL": url(shared), "NUN_USER": USER, "NUN_PWD": PASSWORD}.items():
+        monkeypatch.setenv(name, value)
+
+    def begin(*words: str, piped: str = "", typed: str | None = None) -> Outcome:
+        stdin = io.TextIOWrapper(io.BytesIO((typed or piped).encode()))
+        monkeypatch.setattr(stdin, "isatty", lambda: typed is not None)
+        monkeypatch.setattr(sys, "stdin", stdin)
+        return Outcome(main(words), *capfd.readouterr())
+
+    return begin
+
+
+@pytest.fixture
+def db(shared: Process, run: Run) -> Iterator[Database]:
+    with connect(url(shared), "d", token="tok") as db:
+        yield db
+
+
+def lines(outcome: Outcome) -> list[Any]:
+    return [json.loads(line) for line in outcome.out.splitlines()]
+
+
+@pytest.mark.parametrize(
+    "value", ['{"text":"fixed; really"}', "-5", "null", '"ä"', "[1.10000000000000000001]"]
+)
+def test_a_value_comes_back_whole(run: Run, value: str) -> None:
+    assert run("set", "-d", "d", "q/1", value) == (0, "", "")
+    assert run("get", "-d", "d", "-t", "tok", "q/1") == (0, f"{value}\n", "")
+
+
+def test_a_value_from_standard_input(run: Run) -> None:
+    (written,) = lines(run("set", "-d", "d", "--json", "k", piped='{\n  "a": 1\n}\n'))
+    assert lines(run("get", "-d", "d", "--json", "k")) == [{**written, "value": {"a": 1}}]
+
+
+@pytest.mark.parametrize(
+    ("words", "part"),
+    [
+        ("set -d d k hello", """'"hello"'"""),
+        ("set -d d k", "not JSON"),
+        ("set -d d --jsno 1", "No such option"),
+        ("set -d d k\udcff 1", "not valid UTF-8"),
+        ("set -d d a/../b 1", "segment"),
+        ("get -d d k", "There is no key k."),
+        ("get -d nope k", "There is no database nope."),
+        ("get -d d -t wrong k", "check the token"),
+        ("-p wrong dbs", "check NUN_USER and NUN_PWD"),
+        ("drop-db -d nope --yes", "There is no database nope."),
+        ("drop-db -d d", "needs --yes"),
+        ("rm -d d *", "needs --yes"),
+        ("-h http://127.0.0.1:1 status", "Cannot reach http://127.0.0.1:1"),
+        ("-h nowhere ls -d d", "not the URL of a node"),
+    ],
+)
+def test_a_refusal_is_one_sentence(run: Run, words: str, part: str) -> None:
+    is_refused(run(*words.split()), part)
+    assert run("ls", "-d", "d") == (0, "", "")
+
+
+def test_a_user_has_only_its_rights(run: Run, shared: Process) -> None:
+    shared.admin("use-db d tok", "set k 1", "create-user ana pw", "set-permissions ana r =k")
+    assert run("-u", "ana", "get", "-d", "d", "-t", "pw", "k").out == "1\n"
+    is_refused(run("-u", "ana", "set", "-d", "d", "-t", "pw", "k", "2"), "denied")
+
+
+def test_a_token_given_as_an_option_is_used_beside_a_password(run: Run) -> None:
+    is_refused(run("-p", PASSWORD, "ls", "-d", "d", "-t", "wrong"), "check the token")
+
+
+def test_stored_text_cannot_command_a_terminal(run: Run, db: Database, shared: Process) -> None:
+    text = "\x1b[2J\x9b\x7f\u202e\U000e0041"
+    db.set("k\u202e", text)
+    for words in (("ls",), ("ls", "--json"), ("get", "k\u202e"), ("get", text)):
+        outcome = run(*words, "-d", "d")
+        printed = outcome.out + outcome.err
+        assert "\\u202e" in printed
+        assert printed.replace("\t", "").removesuffix("\n").isprintable()
+    assert lines(run("ls", "-d", "d", "--json")) == [{"key": "k\u202e", "value": text}]
+
+
+def test_ls_pages_through_a_query(run: Run, db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(keys, "PAGE", 2)
+    db.set_many({"a": 1, **{f"q/{n}": {"votes": 9 - n} for n in range(6)}, "z": "x"})
+
+    def listed(words: str) -> list[str]:
+        return [one["key"] for one in lines(run("ls", "-d", "d", "--json", *words.split()))]
+
+    assert listed("") == ["a", *(f"q/{n}" for n in range(6)), "z"]
+    assert listed("q/* --order-by votes --from 5 --to 7") == ["q/4", "q/3", "q/2"]
+    assert listed("--order-by . --equal x") == ["z"]
+    first = run("ls", "-d", "d", "--limit", "3")
+    assert (first.out.count("\n"), first.err) == (3, "More keys follow: --after q/1\n")
+    assert listed("--after q/1 --limit 1") == ["q/2"]
+    assert run("ls", "-d", "d", "--shallow", "--reverse").out == 'z\t"x"\nq/\t(6 keys)\na\t1\n'
+    assert run("ls", "-d", "d", "--count", "q/*").out == "6\n"
+
+
+def test_removing_much_asks_first(run: Run, db: Database) -> None:
+    db.set_many({"q/1": 1, "q/2": 2, "k": 3, "stays": 4})
+    assert run("rm", "-d", "d", "k") == (0, "", "")
+    declined = run("rm", "-d", "d", "q/*", typed="\n")
+    assert declined == (1, "", "Remove 2 keys of q/* from d? [y/N] Nothing was removed.\n")
+    assert run("rm", "-d", "d", "q/*", typed="y\n").out == "Removed 2 keys.\n"
+    assert run("drop-db", "-d", "d", typed="no\n").status == 1
+    assert db.query("*") == {"stays": 4}
+    assert "\nd " in run("dbs").out
+    assert run("drop-db", "-d", "d", "--yes") == (0, "Dropped the database d.\n", "")
+    assert "d" not in [one["name"] for one in lines(run("dbs", "--json"))]
+
+
+def test_publish_reaches_a_listener(run: Run, db: Database) -> None:
+    with db.listen("chat") as heard:
+        assert run("publish", "-d", "d", "chat", '"a;b"') == (0, "", "")
+        assert heard.next(LIMIT).value == "a;b"
+
+
+def test_status_names_the_node_that_does_not_answer(run: Run, shared: Process) -> None:
+    outcome = run("-h", f"http://127.0.0.1:1,{url(shared)}", "status", "--json")
+    assert (outcome.status, [row["role"] for row in lines(outcome)]) == (1, ["primary"])
+    assert outcome.err.startswith("Cannot reach http://127.0.0.1:1")
+
+
+def test_create_db_speaks_plainly_on_a_terminal(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    made = run("create-db", "-d", "plain", "-t", "t")
+    assert made.out.startswith("Created the database plain. To connect:\n")
+    assert run(*made.out.splitlines()[1].partition("nun-db")[2].split()) == (0, "", "")
+    is_refused(run("create-db", "-d", "plain", "-t", "t"), "already exists")
+
+
+def test_completion(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert "_NUN_DB_COMPLETE=zsh_complete" in run("completion", "zsh").out
+    monkeypatch.setenv("_NUN_DB_COMPLETE", "bash_complete")
+    for words, found in (("nun-db wa", "watch"), ("nun-db ls --or", "--order-by")):
+        monkeypatch.setenv("COMP_WORDS", words)
+        monkeypatch.setenv("COMP_CWORD", str(words.count(" ")))
+        assert run().out == f"plain,{found}\n"
+
+
+def test_watch_ends_when_its_reader_has_gone(shared: Process, db: Database) -> None:
+    db.set("k", 1)
+    command = [*NUN_DB, *CREDENTIALS, "-h", url(shared), "watch", "-d", "d"]
+    pipe = subprocess.PIPE
+    with subprocess.Popen(command, env=clean_environment(), stdout=pipe, stderr=pipe) as child:
+        assert child.stdout is not None
+        assert child.stderr is not None
+        try:
+            assert child.stdout.readline() == b"k\t1\n"
+            db.remove("k")
+            assert child.stdout.readline() == b"k\t(removed)\n"
+            child.stdout.close()
+            assert (child.wait(LIMIT), child.stderr.read()) == (0, b"")
+        finally:
+            child.kill()
+
+
+def test_rules_are_set_tried_and_removed(run: Run, db: Database) -> None:
+    db.set("questions/1", {"text": 5})
+    first = run("rules", "set", "-d", "d", "-", piped=QA).out
+    assert "1 stored value;" in first
+    assert "  questions/1: " in first
+    assert "set-token" not in run("rules", "set", "-d", "d", "-", piped=QA).out
+    assert run("rules", "set", "-d", "d", "-", piped="[wrong]")[:2] == (1, "")
+    assert run("rules", "get", "-d", "d") == (0, QA, "")
+    check = ("rules", "check", "-d", "d", "--as", "anon:1")
+    allowed = 'Allowed by [keys."questions/{id}"] create = "anyone"\n'
+    assert run(*check, "create", "questions/2", '{"text":"a"}') == (0, allowed, "")
+    assert run(*check, "create", "questions/2", "-5")[0] == 1
+    assert run(*check, "delete", "questions/1")[0] == 1
+    assert run(*check, "--role", "moderator", "delete", "questions/1")[0] == 0
+    advice = first.partition("nun-db exec ")[2].split("'")[1]
+    assert run("--strict", "exec", advice.replace("OLD_TOKEN", "tok"))[0] == 0
+    assert run("ls", "-d", "d", "-t", "tok")[0] == 1
+    assert run("ls", "-d", "d", "-t", advice.split()[-1])[0] == 0
+    assert run("rules", "rm", "-d", "d")[0] == 0
+    assert run("rules", "get", "-d", "d") == (1, "", "The database d has no rules.\n")
+
+
+def test_a_database_is_created_with_rules_which_an_export_carries(run: Run, tmp_path: Path) -> None:
+    create = ("create-db", "-d", "d", "--rules", "-")
+    assert run(*create, piped=QA)[:2] == (1, "")
+    assert run("rules", "get", "-d", "d")[0] == 1
+    run("drop-db", "-d", "d", "--yes")
+    assert run(*create, piped="[wrong]")[:2] == (1, "")
+    assert "d" not in [one["name"] for one in lines(run("dbs", "--json"))]
+    response, token = run(*create, piped=QA).out.splitlines()
+    assert response == r'Response "valid auth\n;create-db success\n"'
+    assert run("ls", "-d", "d", "-t", token.removeprefix("Token "))[0] == 0
+    file = str(tmp_path / "d.jsonl")
+    assert run("export", "-d", "d", "--all", file)[0] == 0
+    run("drop-db", "-d", "d", "--yes")
+    assert run("import", "-d", "d", file)[::2] == (0, "")
+    assert run("rules", "get", "-d", "d") == (0, QA, "")

@@ -1,0 +1,200 @@
+"""The view Access of the console, in Chromium."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from nuntwist.client import Admin, Forbidden, Invalid, RateLimited, TooLarge, connect
+from tests.support.browsers.browser import browser as browser  # a fixture
+from tests.support.browsers.browser import expect
+from tests.support.browsers.browser import pytestmark as pytestmark
+from tests.support.browsers.console import Console, check_accessible
+from tests.support.browsers.console import console as console  # a fixture
+from tests.support.browsers.console import node as node  # a fixture
+from tests.support.processes.command_line import url
+from tests.support.processes.harness import PASSWORD, USER, Process
+
+HOSTILE = "<img/src=x/onerror=alert(1)>"
+RULES = f"""# {HOSTILE}
+[auth]
+anonymous = "600/hour"
+
+[keys."notes/{{id}}"]
+list = "anyone"
+create = "anyone"
+schema.type = "string"
+
+[keys."plans/{{id}}"]
+list = "role planner"
+"""
+
+
+@pytest.fixture
+def admin(node: Process) -> Admin:
+    """The admin of a node whose database ``d`` is new and has no rules."""
+    node.admin("drop-db d", "create-db d tok")
+    return Admin(url(node), USER, PASSWORD)
+
+
+def press(page: Any, name: str) -> None:
+    page.get_by_role("button", name=name, exact=True).click()
+
+
+def test_rules_are_edited_with_each_error_at_its_line(console: Console, admin: Admin) -> None:
+    console.node.admin("use-db d tok", "set notes/1 5")
+    page = console.open("access?db=d")
+    area = page.get_by_label("Rules", exact=True)
+    expect(page.get_by_text("This database has no rules")).to_be_visible()
+    for line, wrong in (
+        (11, 'list = "nobody"'),
+        (11, 'lisst = "anyone"'),
+        (3, "anonymous = = 5"),
+        (8, 'schema.type = "text"'),
+        (10, '[keys."notes/{other}"]'),
+    ):
+        lines = RULES.splitlines()
+        lines[line - 1] = wrong
+        area.fill("\n".join(lines))
+        page.keyboard.press("Control+s")
+        expect(page.locator(".marked")).to_have_text(wrong)
+        expect(page.get_by_role("alert")).to_contain_text(f"see line {line}.")
+    check_accessible(page)
+    assert admin.get_rules("d") is None
+    area.fill(RULES)
+    page.get_by_role("link", name="Refusals").click()
+    page.get_by_role("link", name="Rules").click()
+    expect(area).to_have_value(RULES)
+    press(page, "Save rules")
+    expect(page.get_by_text("In force", exact=True)).to_be_visible()
+    assert admin.get_rules("d") == RULES
+    press(page, "Check stored values")
+    expect(page.get_by_role("listitem")).to_contain_text("notes/1")
+    page.get_by_label("Key or pattern").fill("plans/1")
+    page.keyboard.press("Enter")
+    expect(page.get_by_text('"role planner" does not hold')).to_be_visible()
+    page.get_by_label("Roles").fill("planner")
+    page.keyboard.press("Enter")
+    expect(page.get_by_text("Allowed.", exact=True)).to_be_visible()
+    assert page.locator("main img").count() == 0
+
+
+def test_a_bad_value_is_found_from_the_data(console: Console, admin: Admin) -> None:
+    console.node.admin("use-db d tok", "set notes/bad 5", "set notes/good fine")
+    admin.set_rules("d", RULES)
+    page = console.open("data?db=d")
+    page.get_by_role("link", name="Check values").click()
+    expect(page.get_by_text("would refuse 1 stored value.")).to_be_visible()
+    page.get_by_role("link", name="notes/bad").click()
+    expect(page.get_by_label("Value", exact=True)).to_have_value("5")
+
+
+def test_rules_are_not_lost_without_a_question(console: Console, admin: Admin) -> None:
+    admin.set_rules("d", RULES)
+    page = console.open("access?db=d")
+    area = page.get_by_label("Rules", exact=True)
+    area.fill("")
+    press(page, "Save rules")
+    expect(page.get_by_role("dialog")).to_contain_text("Remove the rules?")
+    press(page, "Cancel")
+    admin.set_rules("d", RULES + "# newer")
+    area.fill(RULES + "# mine")
+    press(page, "Save rules")
+    expect(page.get_by_role("dialog")).to_contain_text("Replace the newer rules?")
+    press(page, "Cancel")
+    may_leave = "dispatchEvent(new Event('beforeunload', { cancelable: true }))"
+    assert not page.evaluate(may_leave)
+    press(page, "Discard")
+    expect(area).to_have_value(RULES + "# newer")
+    assert page.evaluate(may_leave)
+
+
+def test_a_refusal_leads_to_the_rule_that_caused_it(console: Console, admin: Admin) -> None:
+    admin.set_rules("d", RULES)
+    page = console.open("access?db=d&tab=refusals")
+    expect(page.get_by_text("Nobody was refused")).to_be_visible()
+    with connect(url(console.node), "d") as visitor:
+        with pytest.raises(Forbidden):
+            visitor.get("plans/<b>bold")
+        with pytest.raises(Invalid):
+            visitor.set("notes/1", 5)
+    console.node.post(f"use-db {HOSTILE} tok")
+    rows = page.get_by_role("row")
+    expect(rows.filter(has_text=HOSTILE)).to_contain_text("There is no such database")
+    check_accessible(page)
+    rows.filter(has_text="notes/1").get_by_role("button").click()
+    expect(page.get_by_role("dialog")).to_contain_text("The value is not what the rule allows")
+    page.keyboard.press("Escape")
+    rows.filter(has_text="plans/<b>bold").get_by_role("button").click()
+    expect(page.get_by_role("dialog")).to_contain_text('"role planner" does not hold')
+    check_accessible(page)
+    assert page.locator("main img, b").count() == 0
+    page.get_by_role("link", name="Show the rule").click()
+    expect(page.locator(".marked")).to_have_text('[keys."plans/{id}"]')
+
+
+def test_a_broken_limit_leads_to_its_line(console: Console, admin: Admin) -> None:
+    rules = RULES.replace("schema.type", 'rate = "1/hour"\nschema.type')
+    admin.set_rules("d", rules + 'create = "anyone"\nmax_bytes = 20\n')
+    with connect(url(console.node), "d") as visitor:
+        with pytest.raises(TooLarge):
+            visitor.set("plans/long", "x" * 30)
+        visitor.set("notes/first", "one")
+        with pytest.raises(RateLimited):
+            visitor.set("notes/second", "two")
+    page = console.open("access?db=d")
+    for reason, advice, line in (
+        ("20 bytes", "longer than max_bytes", "max_bytes = 20"),
+        ("1/hour", "may try again later", 'rate = "1/hour"'),
+    ):
+        page.get_by_role("link", name="Refusals").click()
+        page.get_by_role("row").filter(has_text=reason).get_by_role("button").click()
+        expect(page.get_by_role("dialog")).to_contain_text(advice)
+        page.get_by_role("link", name="Show the rule").click()
+        expect(page.locator(".marked")).to_have_text(line)
+
+
+def test_a_user_gets_a_token_and_permissions_and_is_removed(console: Console, admin: Admin) -> None:
+    # A command drops a semicolon at its end, and would then mean the other user.
+    name, node = f"{HOSTILE};", console.node
+    admin.create_user("d", HOSTILE, "other", "r *")
+    page = console.open("access?db=d&tab=users")
+
+    def new_token() -> str:
+        token: str = page.locator(".token").inner_text()
+        press(page, "Done")
+        return token
+
+    def ask(login: str, command: str) -> bytes:
+        with node.tcp() as client:
+            client.send(f"use-db d {login}\n{command}\n".encode())
+            return client.line() + client.line()
+
+    press(page, "New user")
+    page.get_by_label("Name", exact=True).fill(HOSTILE)
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("alert")).to_contain_text("already")
+    check_accessible(page)
+    page.get_by_label("Name", exact=True).fill(name)
+    page.keyboard.press("Enter")
+    first = new_token()
+    assert b"denied" in ask(f"{name} {first}", "set a 1")
+    row = page.get_by_role("row").filter(has_text=name)
+    row.get_by_role("button", name="Permissions").click()
+    page.get_by_role("textbox", name="Permissions").fill("rw a")
+    page.keyboard.press("Enter")
+    expect(row).to_contain_text("rw a")
+    row.get_by_role("button", name="New token").click()
+    press(page, "Replace token")
+    assert ask(f"{name} {new_token()}", "set a 1") == b"ok \nok \n"
+    assert b"Invalid token" in ask(f"{name} {first}", "ping")
+    page.get_by_role("button", name="New token").first.click()
+    press(page, "Replace token")
+    assert ask(new_token(), "set a 2") == b"ok \nok \n"
+    check_accessible(page)
+    press(page, f"Remove {name}")
+    press(page, "Remove")
+    expect(row).to_have_count(0)
+    assert b"value 2" in ask(f"{HOSTILE} other", "get a")
+    assert page.locator("main img").count() == 0

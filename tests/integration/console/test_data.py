@@ -1,0 +1,451 @@
+"""The console's views Data and Live, in Chromium. Each test has a database of its own."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from nuntwist.base.log_entry import KEY, VALUE
+from nuntwist.client import connect
+from nuntwist.storage.backups.sources import read_lines
+from tests.support.browsers.browser import browser as browser  # a fixture
+from tests.support.browsers.browser import expect
+from tests.support.browsers.browser import pytestmark as pytestmark
+from tests.support.browsers.console import Console, check_accessible
+from tests.support.browsers.console import console as console  # a fixture
+from tests.support.browsers.console import node as node  # a fixture
+from tests.support.cases import CAMPAIGN
+from tests.support.processes.fixtures import Start
+from tests.support.processes.harness import PASSWORD, USER, Process
+from tests.support.processes.replica_set import Nodes
+
+Page = Any
+NUMBERS = count()
+MARKUP = "<img/src=x/onerror=window.hurt=1><script>window.hurt=1</script>"
+
+
+class Stored:
+    """A new database, and what other clients do with it."""
+
+    def __init__(self, console: Console) -> None:
+        self.console, self.name = console, f"db{next(NUMBERS)}"
+        console.node.create(self.name)
+        url = console.url.removesuffix("/console")
+        self.client = connect(url, self.name, user=USER, token=PASSWORD, timeout=60)
+
+    def open(self, view: str, params: str = "") -> Page:
+        return self.console.open(f"{view}?db={self.name}&{params}")
+
+    def run(self, *commands: str) -> str:
+        """Run classic commands, which see the stored text; return the last answer."""
+        answers = self.console.node.post(";".join([f"use-db {self.name} tok", *commands]))
+        return answers.rpartition(";")[2].strip()
+
+
+@pytest.fixture
+def stored(console: Console) -> Iterator[Stored]:
+    stored = Stored(console)
+    yield stored
+    stored.client.close()
+
+
+def keys(page: Page) -> Any:
+    return page.locator(".keys tbody a")
+
+
+def press(page: Page, name: str) -> None:
+    page.get_by_role("button", name=name, exact=True).click()
+
+
+def value_of(page: Page) -> Any:
+    return page.get_by_label("Value", exact=True)
+
+
+def edit(page: Page, key: str) -> Any:
+    """Open the editor of a key, and return its field when the key is read."""
+    page.get_by_role("link", name=key, exact=True).click()
+    expect(value_of(page)).to_be_focused()
+    return value_of(page)
+
+
+def save(page: Page, button: str = "Save") -> None:
+    press(page, button)
+    expect(page.get_by_role("dialog")).to_have_count(0)
+
+
+# -- the tree and the table ------------------------------------------------------------------------
+
+
+def test_the_tree_and_the_table_follow_changes(stored: Stored) -> None:
+    page = stored.open("data")
+    expect(page.get_by_text("No keys yet")).to_be_visible()
+    check_accessible(page)
+    stored.client.set_many({"rooms/1/ann": {"age": 1}, "rooms/1/ben": {"age": 2}, "top": 3})
+    expect(page.get_by_role("link", name="All keys")).to_have_text("All keys3")
+    press(page, "Prefixes in rooms/")
+    page.get_by_role("link", name="1 2").click()
+    expect(keys(page)).to_have_text(["rooms/1/ann", "rooms/1/ben"])
+    assert page.url.endswith(f"#/data?db={stored.name}&prefix=rooms/1/")
+    # Drop the timer that takes the mark away, so that a slow machine sees the mark too.
+    page.evaluate(
+        """() => { const later = setTimeout;
+        window.setTimeout = (call, ms) => (ms === 2000 ? 0 : later(call, ms)); }"""
+    )
+    stored.client.merge("rooms/1/ben", {"age": 7})
+    expect(page.locator("tr.changed td")).to_have_text(["rooms/1/ben", "7", ""])
+    stored.client.remove("rooms/1/ann")
+    expect(keys(page)).to_have_text(["rooms/1/ben"])
+    expect(page.get_by_role("link", name="rooms 1")).to_be_visible()
+    check_accessible(page)
+
+
+def test_the_tree_finds_prefixes_behind_many_keys(stored: Stored) -> None:
+    stored.client.set_many({**{f"a{n}": n for n in range(150)}, "z/1": 1})
+    page = stored.open("data")
+    press(page, "Look further")
+    expect(page.get_by_role("link", name="z 1")).to_be_visible()
+
+
+def test_pages_in_the_order_of_a_member_have_addresses(stored: Stored) -> None:
+    stored.client.set_many({f"c/{n:03}": {"votes": -n} for n in range(120)})
+    page = stored.open("data", "prefix=c/")
+    press(page, "votes")
+    expect(keys(page).first).to_have_text("c/119")
+    press(page, "Next")
+    expect(page.get_by_text("51\N{EN DASH}100 of 120 keys")).to_be_visible()
+    expect(keys(page).first).to_have_text("c/069")
+    expect(keys(stored.console.open(page.url.partition("#/")[2])).first).to_have_text("c/069")
+    press(page, "Next")
+    expect(keys(page)).to_have_count(20)
+    expect(page.get_by_role("button", name="Next")).to_be_disabled()
+    press(page, "Previous")
+    expect(keys(page).first).to_have_text("c/069")
+    press(page, "Descending")
+    expect(keys(page).first).to_have_text("c/000")
+    page.get_by_label("Order by").fill("a..b")
+    page.keyboard.press("Enter")
+    expect(page.locator(".empty")).to_contain_text("`order_by` takes a member")
+
+
+def test_hostile_keys_and_values_are_only_text(stored: Stored) -> None:
+    live = stored.open("live")
+    expect(live.get_by_text("Listening")).to_be_visible()
+    names = sorted([MARKUP, "__proto__", "a&key=b#%2F+?", "javascript:alert(1)", "k" * 4000])
+    stored.client.set_many({name: {MARKUP: MARKUP, "__proto__": 1} for name in names})
+    # Only a classic client can make these keys.
+    stored.run("set ../up 1", "set k* 2")
+    page = stored.open("data")
+    expect(keys(page)).to_have_text(sorted([*names, "../up", "k*"]))
+    expect(live.locator("tbody tr")).to_have_count(7)
+    for name in [*names, "../up", "k*"]:
+        assert json.loads(edit(page, name).input_value()) == stored.client.get(name)
+        page.keyboard.press("Escape")
+    for one in (page, live):
+        assert one.evaluate("window.hurt") is None
+        expect(one.locator("main img, main script")).to_have_count(0)
+        check_accessible(one)
+
+
+def test_stored_text_cannot_reverse_what_is_shown(stored: Stored) -> None:
+    override = "\N{RIGHT-TO-LEFT OVERRIDE}"
+    stored.client.set(f"a{override}nimda", [f"b{override}c"])
+    page = stored.open("data")
+    expect(page.locator("tbody td")).to_have_text([r"a\u202enimda", r'["b\u202ec"]'])
+    keys(page).click()
+    expect(page.get_by_text("It has no TTL now")).to_be_visible()
+    save(page)
+    assert stored.client.get(f"a{override}nimda") == [f"b{override}c"]
+
+
+def test_the_ttl_of_a_key_that_ends_in_a_semicolon_is_shown(stored: Stored) -> None:
+    stored.client.set("k;", 1, ttl_ms=3_600_000)
+    page = stored.open("data")
+    edit(page, "k;")
+    expect(page.get_by_text("It expires on")).to_be_visible()
+
+
+def test_values_of_a_megabyte_are_loaded_one_at_a_time(stored: Stored) -> None:
+    big = ["x" * 996] * 1000
+    stored.client.set_many({f"big/{n}": big for n in range(3)})
+    page = stored.open("data")
+    expect(keys(page)).to_have_text(["big/0"])
+    assert len(page.locator("tbody").inner_text()) < 300
+    press(page, "Next")
+    edit(page, "big/1")
+    page.keyboard.press("ArrowRight")
+    page.keyboard.insert_text("1,")
+    save(page)
+    assert stored.client.get("big/1") == [1, *big]
+
+
+# -- the editor ------------------------------------------------------------------------------------
+
+
+def test_a_bad_value_is_mended_with_the_keyboard(stored: Stored) -> None:
+    stored.run('set card {"text": "tea", votes: 2}')
+    page = stored.open("data")
+    keys(page).focus()
+    page.keyboard.press("Enter")
+    expect(page.get_by_text("This is a string, although it looks like JSON")).to_be_visible()
+    assert page.url.endswith("&key=card")
+    page.keyboard.press("Shift+Tab")
+    page.keyboard.press("ArrowUp")
+    expect(page.get_by_text("Line 1, column 17: Expected a name in double quotes")).to_be_visible()
+    expect(page.locator("mark")).to_have_text("votes")
+    page.keyboard.press("Control+Enter")
+    expect(page.get_by_role("alert")).to_contain_text("not JSON")
+    check_accessible(page)
+    # The refusal has selected the wrong place.
+    page.keyboard.type('"votes"')
+    page.keyboard.press("Control+Enter")
+    expect(keys(page)).to_be_focused()
+    assert stored.run("get card") == 'value {"text":"tea","votes":2}'
+    expect(page).not_to_have_url(f"{stored.console.url}#/data?db={stored.name}&key=card")
+
+
+def test_each_fault_of_json_has_its_place(console: Console) -> None:
+    # The sign ^ stands before the fault.
+    cases = ["^", "[1,^]", '{"a"^1}', '{"a":1 ^"b":2}', "[1^", "^01", '[^"a]', '^"\\x"', "1^,"]
+    cases += ["[[],{}^}", "{^1:2}", "[^NaN]", '{"a":^}', "^\N{NO-BREAK SPACE}1"]
+    find = """async (texts) => {
+        const { faultOf } = await import("/console/ui/json.js");
+        return texts.map((text) => faultOf(text).at);
+    }"""
+    found = console.open().evaluate(find, [text.replace("^", "") for text in cases])
+    assert found == [text.index("^") for text in cases]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        '{"id":12345678901234567891,"2":1.0,"1":[0.1234567890123456789012,{},[]]}',
+        '"42"',
+        "042",
+        '"a\\r\\nb"',
+    ],
+)
+def test_saving_keeps_digits_and_types(stored: Stored, text: str) -> None:
+    stored.run(f"set k {text}")
+    page = stored.open("data")
+    edit(page, "k")
+    save(page)
+    assert stored.run("get-safe k") == f"value-version 1 {text}"
+
+
+def test_a_concurrent_change_is_not_overwritten(stored: Stored) -> None:
+    stored.client.set("k", 1)
+    page = stored.open("data")
+    field = edit(page, "k")
+    stored.client.set("k", 2)
+    expect(field).to_have_value("2")
+    field.fill("10")
+    stored.client.set("k", 3)
+    press(page, "Save")
+    expect(page.get_by_role("alert")).to_contain_text("Nothing was written")
+    expect(page.get_by_text("This key has changed")).to_be_visible()
+    assert (field.input_value(), stored.client.get("k")) == ("10", 3)
+    press(page, "Load the new value")
+    expect(field).to_have_value("3")
+    field.fill("11")
+    stored.client.set("k", 4)
+    save(page, "Overwrite with mine")
+    assert stored.client.get("k") == 11
+    edit(page, "k").fill("12")
+    stored.client.remove("k")
+    press(page, "Save")
+    expect(page.get_by_role("alert")).to_contain_text("Nothing was written")
+    save(page, "Create it again")
+    assert stored.client.get("k") == 12
+
+
+def test_going_back_asks_before_typed_text_is_lost(stored: Stored) -> None:
+    stored.client.set("k", 1)
+    page = stored.open("data")
+    edit(page, "k")
+    page.go_back()
+    expect(page.get_by_role("dialog")).to_have_count(0)
+    edit(page, "k").fill("2")
+    page.go_back()
+    page.get_by_role("dialog", name="Discard your changes?").get_by_text("Cancel").click()
+    save(page)
+    assert stored.client.get("k") == 2
+
+
+def test_a_key_is_added_with_a_ttl_and_removed_after_a_question(stored: Stored) -> None:
+    stored.client.set("taken", 1)
+    page = stored.open("data")
+    press(page, "New key")
+    page.keyboard.type("taken")
+    press(page, "Save")
+    expect(page.get_by_role("alert")).to_contain_text("exists already")
+    page.get_by_label("Key", exact=True).fill("new")
+    page.get_by_label("TTL").select_option("after")
+    save(page)
+    for choice in ("keep", "never"):
+        edit(page, "new")
+        expect(page.get_by_text("It expires on")).to_be_visible()
+        page.get_by_label("TTL").select_option(choice)
+        save(page)
+    edit(page, "new").fill("1")
+    expect(page.get_by_text("It has no TTL now")).to_be_visible()
+    for ask in (lambda: page.keyboard.press("Escape"), lambda: press(page, "Remove")):
+        ask()
+        expect(page.locator("dialog")).to_have_count(2)
+        page.keyboard.press("Enter")
+        expect(page.locator("dialog")).to_have_count(1)
+    assert stored.client.get("new") == {}
+    press(page, "Remove")
+    save(page, "Remove key")
+    assert stored.client.get("new") is None
+    edit(page, "taken")
+    page.get_by_label("TTL").select_option("after")
+    page.get_by_label("Seconds").fill("1")
+    save(page)
+    expect(keys(page)).to_have_count(0)
+
+
+def test_an_export_of_many_keys_can_be_imported(stored: Stored) -> None:
+    texts = {f"e/{n:05}": f'{{"value":[{n},"}},"]}}' for n in range(12_000)}
+    odd = ["12345678901234567891", "plain text", '"42"', '"a\\nb"', '"<Empty>"', "null", "{bad"]
+    texts |= {f"e/odd{place}": text for place, text in enumerate(odd)}
+    stored.run("set other 1", *(f"set {key} {text}" for key, text in texts.items()))
+    page = stored.open("data", "prefix=e/")
+    with page.expect_download() as download:
+        press(page, "Export")
+    entries = read_lines(Path(download.value.path()).read_bytes().splitlines(keepends=True))
+    assert [(op[KEY].decode(), op[VALUE].decode()) for op in entries] == list(texts.items())
+
+
+# -- Live ------------------------------------------------------------------------------------------
+
+
+def test_live_shows_what_happens_and_not_what_is_stored(stored: Stored) -> None:
+    stored.client.set("a/old", 0)
+    page, single = stored.open("live", "pattern=a/*"), stored.open("live", "pattern=a/old")
+    for one in (page, single):
+        expect(one.get_by_text("Listening")).to_be_visible()
+    check_accessible(page)
+    stored.client.set("b", 0)
+    stored.client.set("a/older", {"n": 1})
+    stored.client.publish("a/old", "hello")
+    stored.client.remove("a/old")
+    events = ["removeda/old", 'messagea/old"hello"', 'seta/older{"n": 1}']
+    for one, wanted in ((page, events), (single, events[:2])):
+        expect(one.locator("tbody tr")).to_have_count(len(wanted))
+        assert [text[12:] for text in one.locator("tbody tr").all_text_contents()] == wanted
+    page.get_by_label("Pattern").fill("a b")
+    page.keyboard.press("Enter")
+    expect(page.locator(".empty")).to_contain_text("has no spaces")
+
+
+def test_live_stays_short_on_a_busy_pattern_and_can_be_paused(stored: Stored) -> None:
+    page = stored.open("live")
+    expect(page.get_by_text("Listening")).to_be_visible()
+    stored.client.set_many({f"a{n}": n for n in range(1_000)})
+    expect(page.get_by_text("1,000 events")).to_be_visible()
+    press(page, "Pause")
+    stored.client.set_many({f"b{n}": n for n in range(300)})
+    expect(page.get_by_text("300 since the pause")).to_be_visible()
+    expect(page.locator("tbody a").first).to_have_text("a999")
+    expect(page.locator("tbody tr")).to_have_count(200)
+    press(page, "Resume")
+    expect(page.locator("tbody a").first).to_have_text("b299")
+    expect(page.locator("tbody tr")).to_have_count(200)
+    press(page, "Clear")
+    expect(page.get_by_text("Nothing has happened yet")).to_be_visible()
+
+
+# -- failures and size -----------------------------------------------------------------------------
+
+
+def test_a_lost_connection_costs_no_typed_text(stored: Stored, node: Process) -> None:
+    stored.run("set k 1")
+    page, live = stored.open("data"), stored.open("live")
+    expect(live.get_by_text("Listening")).to_be_visible()
+    edit(page, "k").fill("2")
+    node.stop()
+    try:
+        expect(page.get_by_text("The connection to the node is lost")).to_be_visible()
+        press(page, "Save")
+        expect(page.get_by_role("alert")).to_contain_text("did not answer")
+    finally:
+        node.start()
+    expect(live.get_by_text("Events of that time are missing")).to_be_visible()
+    expect(live.get_by_text("Listening")).to_be_visible()
+    save(page)
+    expect(page.locator("tbody td")).to_have_text(["k", "2"])
+    expect(live.locator("tbody a")).to_have_text(["k"])
+
+
+def test_a_dropped_database_is_no_longer_shown(stored: Stored, node: Process) -> None:
+    stored.run("set k 1")
+    page, live = stored.open("data"), stored.open("live")
+    edit(page, "k")
+    node.admin(f"drop-db {stored.name}")
+    for one in (page, live):
+        expect(one.get_by_text("No such database", exact=True)).to_be_visible()
+        expect(one.locator("dialog, table")).to_have_count(0)
+    check_accessible(page)
+
+
+def test_it_works_on_a_secondary(console: Console, tmp_path: Path) -> None:
+    with Nodes(tmp_path, 2) as nodes:
+        primary = nodes.form()
+        console.node = nodes.processes[1 - primary]
+        page = console.open()
+        page.get_by_label("Name").fill("shop")
+        page.keyboard.press("Enter")
+        expect(page.get_by_text("A page needs no token")).to_be_visible()
+        page.get_by_role("link", name="Show the data").click()
+        press(page, "New key")
+        page.keyboard.type("k")
+        save(page)
+        edit(page, "k").fill("[1]")
+        save(page)
+        answer = nodes.processes[primary].admin(f"use-db shop {PASSWORD}", "get k")
+        assert answer.endswith("value [1]\n")
+
+
+def bytes_to_open(console: Console, view: str, shown: str) -> int:
+    """Sign in with an empty cache, and count the bytes of HTTP and of WebSocket messages."""
+    page, requests, frames = console.context.new_page(), [], []
+    page.on("request", lambda request: requests.append(request))
+    page.on("websocket", lambda socket: socket.on("framereceived", lambda one: frames.append(one)))
+    console.open(view, page)
+    expect(page.locator("main").get_by_text(shown).first).to_be_visible()
+    sizes = [request.sizes() for request in requests]
+    files = sum(one["responseHeadersSize"] + one["responseBodySize"] for one in sizes)
+    assert files
+    assert frames
+    page.close()
+    return int(files) + sum(len(frame.encode()) for frame in frames)
+
+
+def test_opening_a_view_transfers_little(console: Console, start: Start) -> None:
+    total = 1_000_000 if CAMPAIGN else 20_000
+    console.node = start()
+    console.node.create("big")
+    # The tree meets both a level with many prefixes and a level with many keys.
+    for first in range(0, total, 10_000):
+        writes = (
+            f'set {f"room{n % 999}" if n % 2 else "cards"}/{n} {{"text":"Card {n}","votes":{n}}}'
+            for n in range(first, first + 10_000)
+        )
+        console.node.post(";".join(["use-db big tok", *writes]))
+    views = {
+        "data?db=big": f"of {total:,} keys",
+        "data?db=big&prefix=cards/&order=votes&reverse=1": f"cards/{total - 2}",
+        "live?db=big": "Listening",
+        "connect?db=big": "JavaScript",
+        "access?db=big": "May this user do that?",
+        "node": "Download a backup",
+        "databases": f"{total:,}",
+    }
+    sizes = {view: bytes_to_open(console, view, shown) for view, shown in views.items()}
+    print(sizes)
+    assert max(sizes.values()) < 200_000

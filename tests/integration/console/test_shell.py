@@ -1,0 +1,110 @@
+"""The shell of the console and a first visit, in Chromium."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from typing import Any
+
+from tests.support.browsers.browser import browser as browser  # a fixture
+from tests.support.browsers.browser import expect
+from tests.support.browsers.browser import pytestmark as pytestmark
+from tests.support.browsers.console import Console, check_accessible
+from tests.support.browsers.console import console as console  # a fixture
+from tests.support.browsers.console import node as node  # a fixture
+from tests.support.processes.fixtures import Start
+from tests.support.processes.harness import PASSWORD, USER, clean_environment
+
+
+def test_a_first_visit_ends_with_lines_that_work(console: Console, start: Start) -> None:
+    console.node = start()
+    page = console.open()
+    expect(page.get_by_role("heading", level=1)).to_have_text("Welcome to nuntwist")
+    check_accessible(page)
+    page.get_by_label("Name").fill("notes")
+    page.keyboard.press("Enter")
+    expect(page.get_by_text("Save its token now")).to_be_visible()
+    check_accessible(page)
+    script, python, curl = page.locator("pre").all_inner_texts()
+    for command in ([sys.executable, "-c", python], ["sh", "-c", curl]):
+        subprocess.run(command, check=True, timeout=60, env=clean_environment(no_proxy="*"))
+    assert "token" not in script
+    visitor: Any = console.context.new_page()
+    visitor.goto(console.url.replace("console", "nuntwist.d.ts"))
+    visitor.set_content(script)
+    for language in ("JavaScript", "Python", "curl"):
+        expect(visitor.locator("pre")).to_contain_text(f"Hello from {language}")
+    page.get_by_role("link", name="Databases").click()
+    expect(page.get_by_role("row").last).to_contain_text("Rules")
+    page.get_by_role("button", name="New database").click()
+    page.get_by_label("Name").fill("notes")
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("alert")).to_contain_text("exists")
+    check_accessible(page)
+
+
+def test_a_mistyped_password_can_be_corrected_and_is_kept_nowhere(console: Console) -> None:
+    console.node.create("kept")
+    page = console.context.new_page()
+    page.goto(f"{console.url}#/connect?db=kept")
+    page.get_by_label("Admin name").fill(USER)
+    page.get_by_label("Password").fill("wrong")
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("alert")).to_have_text("The name or the password is wrong.")
+    check_accessible(page)
+    page.keyboard.type(PASSWORD)
+    page.keyboard.press("Enter")
+    expect(page).to_have_title("Connect · kept · nuntwist")
+    page.get_by_role("button", name="Switch between light and dark").click()
+    page.reload()
+    expect(page.get_by_label("Password")).to_have_value("")
+    expect(page.locator("html")).to_have_css("color-scheme", "dark")
+    kept = page.evaluate("[{ ...localStorage }, { ...sessionStorage }, document.cookie]")
+    assert kept == [{"nuntwist console theme": "dark"}, {}, ""]
+    assert page.url == f"{console.url}#/connect?db=kept"
+
+
+def test_signing_out_leaves_nothing_on_the_page(console: Console) -> None:
+    console.node.create("private")
+    page = console.open("databases")
+    expect(page.get_by_role("link", name="private")).to_be_visible()
+    page.get_by_role("button", name="Sign out").click()
+    expect(page.get_by_label("Password")).to_have_value("")
+    assert "private" not in page.content()
+
+
+def test_the_policy_holds(console: Console) -> None:
+    page = console.open()
+    markup = "() => { try { document.body.innerHTML = '<b>' } catch (error) { return error.name } }"
+    assert page.evaluate(markup) == "TypeError"
+    elsewhere = console.url.replace("127.0.0.1", "localhost")
+    send = "url => fetch(url, { mode: 'no-cors' }).then(() => 'sent', () => 'blocked')"
+    assert page.evaluate(send, elsewhere) == "blocked"
+    assert any("Content Security Policy" in text for text in console.complaints)
+    console.complaints.clear()
+
+
+def test_writes_that_another_page_has_left_are_not_sent_as_the_admin(console: Console) -> None:
+    console.node.create("planted")
+    page = console.context.new_page()
+    # This stands for a page of the public directory, which shares the storage of the tab.
+    page.goto(console.url.replace("console", "nuntwist.d.ts"))
+    plant = """async (user) => {
+        const { connect } = await import("/nuntwist.js");
+        const open = (login) => connect({ url: location.origin, database: "planted", ...login });
+        const both = [open({ user, token: "a guess" }), open({ token: "tok" })];
+        for (const db of both) db.set("forged", 1).catch(() => {});
+        dispatchEvent(new Event("pagehide"));
+        for (const db of both) db.close();
+        for (const [name, text] of Object.entries(sessionStorage)) {
+            const calls = JSON.parse(text).map(({ method, params }) => ({ method, params }));
+            sessionStorage.setItem(name, JSON.stringify(calls));
+        }
+        return sessionStorage.length;
+    }"""
+    assert page.evaluate(plant, USER) == 2
+    console.open("data?db=planted", page)
+    expect(page.locator(".footer")).to_contain_text("key")
+    assert "<Empty>" in console.node.post("use-db planted tok; get forged")
+    # The unsent write of the page's own user still waits for that page.
+    assert page.evaluate("sessionStorage.length") == 1

@@ -1,0 +1,304 @@
+"""The shared log in real PostgreSQL servers."""
+
+from __future__ import annotations
+
+import queue
+import traceback
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import psycopg
+import pytest
+from twisted.internet import reactor
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.logger import capturedLogs, formatEvent
+from twisted.python.failure import Failure
+
+from nuntwist.cluster.shared_log import postgresql
+from nuntwist.cluster.shared_log.kinds import open_engine
+from nuntwist.errors import EngineUnavailable, StartError
+from nuntwist.interfaces import Engine, LogPage
+from nuntwist.testing.conformance.shared_log import SharedLogConformance
+from tests.support.inputs.certificates import Authority
+from tests.support.processes.harness import wait_until
+from tests.support.servers.postgresql import PASSWORD, WAITING, Postgres, url_of
+
+DISCONNECT = (
+    "SELECT pg_terminate_backend(pid, 9000) FROM pg_stat_activity WHERE usename = 'nuntwist'"
+)
+
+
+class Caller:
+    """Stands in for the reactor, so that a test can wait for a call between its other steps."""
+
+    def __init__(self, stack: ExitStack) -> None:
+        self.stack = stack
+        self._calls: queue.SimpleQueue[Any] = queue.SimpleQueue()
+
+    def callFromThread(self, function: Callable[..., None], *arguments: object) -> None:
+        self._calls.put((function, arguments))
+
+    def open(self, url: str) -> Engine:
+        return self.stack.enter_context(closing(open_engine(url, "set", self)))
+
+    def until(self, condition: Callable[[], object]) -> None:
+        while not condition():
+            function, arguments = self._calls.get(timeout=30)
+            function(*arguments)
+
+    def result(self, call: Deferred[Any]) -> Any:
+        results: list[Any] = []
+        call.addBoth(results.append)
+        self.until(lambda: results)
+        return results[0].raiseException() if isinstance(results[0], Failure) else results[0]
+
+    def cancel(self, call: Deferred[Any]) -> None:
+        call.cancel()
+        with pytest.raises(CancelledError):
+            self.result(call)
+
+
+@pytest.fixture
+def caller() -> Iterator[Caller]:
+    with ExitStack() as stack:
+        yield Caller(stack)
+
+
+@pytest.fixture(scope="module")
+def server() -> Iterator[Postgres]:
+    with Postgres() as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def running_pair() -> Iterator[tuple[Postgres, Postgres]]:
+    with Postgres() as primary, primary.add_standby() as standby:
+        yield primary, standby
+
+
+@pytest.fixture
+def pair(running_pair: tuple[Postgres, Postgres]) -> Iterator[tuple[Postgres, Postgres]]:
+    yield running_pair
+    running_pair[1].resume()
+    running_pair[0].sql("DROP TABLE IF EXISTS nuntwist_heads, nuntwist_entries")
+
+
+def refusal(url: str) -> str:
+    """Return why a URL is refused; no traceback of that error shows the password."""
+    with pytest.raises(StartError) as raised:
+        open_engine(url, "set", None)
+    assert "s3cret" not in "".join(traceback.format_exception(raised.value))
+    return str(raised.value)
+
+
+class TestWithAStandby(SharedLogConformance):
+    reactor = reactor
+
+    @pytest.fixture(autouse=True)
+    def _servers(self, pair: tuple[Postgres, Postgres]) -> None:
+        self.url = url_of(pair[1].port, pair[0].port)
+
+    def open(self, set_name: str) -> Engine:
+        return open_engine(self.url, set_name, reactor)
+
+
+def test_only_a_single_server_gets_a_warning(
+    server: Postgres, pair: tuple[Postgres, Postgres], caller: Caller
+) -> None:
+    engine = caller.open(server.url)
+    assert engine.description == f"PostgreSQL at 127.0.0.1, port {server.port}, database nuntwist"
+    assert ["no synchronous standby" in warning for warning in engine.warnings] == [True]
+    assert not caller.open(pair[0].url).warnings
+
+
+def test_several_nodes_create_the_tables_at_once(server: Postgres, caller: Caller) -> None:
+    for _ in range(3):
+        server.sql("DROP TABLE IF EXISTS nuntwist_heads, nuntwist_entries")
+        with ThreadPoolExecutor(6) as pool:
+            list(pool.map(caller.open, [server.url] * 6))
+        assert server.sql("SELECT count(*) FROM nuntwist_heads") == [(2,)]
+
+
+@pytest.mark.parametrize("name", ["fsync", "full_page_writes"])
+def test_a_setting_that_loses_entries_is_refused(
+    server: Postgres, caller: Caller, name: str
+) -> None:
+    log = caller.open(server.url).entries
+    server.configure(name, "off")
+    caller.stack.callback(server.configure, name, "on")
+    assert f"{name} is off" in refusal(server.url)
+    # A running node finds it when it connects again.
+    server.sql(DISCONNECT)
+    with pytest.raises(EngineUnavailable, match=f"{name} is off"):
+        caller.result(log.append(0, b"a"))
+
+
+def test_a_connection_that_ended_while_it_was_idle_fails_no_call(
+    server: Postgres, caller: Caller
+) -> None:
+    log = caller.open(server.url).checkpoints
+    server.crash()
+    server.start()
+    assert caller.result(log.read(1000, 1)).entries == []
+
+
+@pytest.mark.parametrize("value", ["off", "local", "remote_write"])
+def test_commits_that_do_not_wait_are_refused(pair: tuple[Postgres, Postgres], value: str) -> None:
+    url = f"{pair[0].url}?options=-csynchronous_commit%3D{value}"
+    assert f"synchronous_commit is {value}" in refusal(url)
+
+
+def test_an_unlogged_table_is_refused(pair: tuple[Postgres, Postgres], caller: Caller) -> None:
+    caller.open(pair[0].url)
+    pair[0].sql("ALTER TABLE nuntwist_entries SET UNLOGGED")
+    assert "the table nuntwist_entries is unlogged" in refusal(pair[0].url)
+
+
+def test_a_standby_in_the_url_must_be_synchronous_and_is_not_used(
+    pair: tuple[Postgres, Postgres], caller: Caller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    primary, standby = pair
+    assert "hot standby mode" in refusal(standby.url)
+    primary.configure("synchronous_standby_names", "")
+    caller.stack.callback(primary.configure, "synchronous_standby_names", "*")
+    assert "synchronous_standby_names is empty" in refusal(url_of(primary.port, standby.port))
+    monkeypatch.setenv("PGHOST", "127.0.0.1,127.0.0.1")
+    monkeypatch.setenv("PGPORT", f"{primary.port},{standby.port}")
+    assert "synchronous_standby_names is empty" in refusal(url_of())
+
+
+def test_an_asynchronous_standby_of_a_single_host_only_causes_a_warning(
+    pair: tuple[Postgres, Postgres], caller: Caller
+) -> None:
+    primary, standby = pair
+    log = caller.open(primary.url).entries
+    of_both = caller.open(url_of(primary.port, standby.port)).entries
+    primary.configure("synchronous_standby_names", "")
+    caller.stack.callback(primary.configure, "synchronous_standby_names", "*")
+    with capturedLogs() as events:
+        for after in range(2):
+            primary.sql(DISCONNECT)
+            assert caller.result(log.append(after, b"a")) is True
+    (warning,) = caller.open(primary.url).warnings
+    assert "only an asynchronous standby" in warning
+    assert [formatEvent(event) for event in events] == [warning]
+    with pytest.raises(EngineUnavailable, match="names several hosts"):
+        caller.result(of_both.append(2, b"a"))
+
+
+@pytest.mark.parametrize("in_turn", [False, True])
+@pytest.mark.parametrize("mode", ["transaction", "statement"])
+def test_a_pooler_that_shares_sessions_is_refused(
+    server: Postgres, mode: str, in_turn: bool
+) -> None:
+    with server.pooler(f"pool_mode = {mode}", f"server_round_robin = {in_turn:d}") as url:
+        # Two transactions at once leave two sessions in the pool.
+        with ThreadPoolExecutor(2) as pool:
+            list(pool.map(partial(run_through, url), ["SELECT pg_sleep(0.2)"] * 2))
+        assert "PgBouncer in transaction or statement mode" in refusal(url)
+
+
+def run_through(url: str, statement: str) -> None:
+    with psycopg.connect(url, autocommit=True) as connection:
+        connection.execute(statement)
+
+
+def test_a_pooler_in_session_mode_works(pair: tuple[Postgres, Postgres], caller: Caller) -> None:
+    with pair[0].pooler("pool_mode = session") as url:
+        log, told = caller.open(url).entries, []
+        log.follow(lambda number, _: told.append(number))
+        assert caller.result(log.append(0, b"a")) is True
+        caller.until(lambda: told)
+
+
+def test_errors_show_no_password(server: Postgres, free_port: int) -> None:
+    assert "authentication failed" in refusal(server.url.replace(PASSWORD, "s3cret-but-wrong"))
+    assert "Connection refused" in refusal(url_of(free_port))
+    for password in ("a@s3cret", "s3cret/a", "1/s3cret", "s3cret%zz", "s3cret%ff"):
+        assert "not a valid URL" in refusal(server.url.replace(PASSWORD, password))
+    for query in ("password=s3cret@a", "password=a&s3cret"):
+        assert "not a valid URL" in refusal(f"postgresql://127.0.0.1?{query}")
+
+
+def test_tls_verifies_the_server(server: Postgres, caller: Caller, tmp_path: Path) -> None:
+    authority, other = Authority(tmp_path / "ours"), Authority(tmp_path / "other", "other")
+    server.use_tls(*authority.issue(tmp_path))
+    url = f"{server.url}?sslmode=verify-full&sslrootcert="
+    assert "certificate verify failed" in refusal(f"{url}{other.file}")
+    log = caller.open(f"{url}{authority.file}").checkpoints
+    assert caller.result(log.append(0, b"a")) is True
+
+
+@pytest.mark.parametrize("end", ["closed", "cancelled", "terminated", "restart"])
+def test_an_entry_that_the_standby_lacks_is_neither_read_nor_told(
+    pair: tuple[Postgres, Postgres], caller: Caller, end: str
+) -> None:
+    primary, standby = pair
+    log, reader = caller.open(primary.url).entries, caller.open(primary.url).entries
+    told: list[int] = []
+    reader.follow(lambda number, _: told.append(number))
+    assert caller.result(log.append(0, b"safe"))
+    caller.until(lambda: told)
+    standby.pause()
+    append = log.append(1, b"unsafe")
+    wait_until(lambda: primary.sql(WAITING), "the commit")
+    if end == "closed":
+        caller.cancel(append)
+        # The commit still waits. The same bytes are neither accepted nor refused meanwhile.
+        with pytest.raises(EngineUnavailable, match="lock timeout"):
+            caller.result(log.append(1, b"unsafe"))
+        assert caller.result(log.read(1, 10)) == LogPage(1, [])
+        standby.resume()
+        assert caller.result(log.append(1, b"unsafe")) is False
+        reading = log.read(1, 10)
+    else:
+        if end == "restart":
+            primary.crash()
+            primary.start()
+        else:
+            signal = "cancel" if end == "cancelled" else "terminate"
+            primary.sql(f"SELECT pg_{signal}_backend(pid) FROM ({WAITING}) waiting")
+        with pytest.raises(EngineUnavailable):
+            caller.result(append)
+        visible = "SELECT max(number) FROM nuntwist_entries"
+        wait_until(lambda: primary.sql(visible) == [(2,)], "the row that no standby has")
+        assert caller.result(reader.read(0, 10)) == LogPage(1, [(1, b"safe")])
+        # After the refusal a node reads that place, and this read waits for the standby.
+        assert caller.result(log.append(1, b"unsafe")) is False
+        reading = log.read(1, 10)
+        wait_until(lambda: primary.sql(WAITING), "the commit of the reader")
+        assert caller.result(reader.read(0, 10)) == LogPage(1, [(1, b"safe")])
+        assert not reading.called
+        assert set(told) == {1}
+        standby.resume()
+    assert caller.result(reading) == LogPage(2, [(2, b"unsafe")])
+    caller.until(lambda: 2 in told)
+
+
+def test_a_start_does_not_wait_for_ever_for_a_standby(
+    pair: tuple[Postgres, Postgres], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(postgresql, "ANSWER_SECONDS", 0.5)
+    pair[1].pause()
+    assert "waits for its standby" in refusal(pair[0].url)
+
+
+def test_a_log_leaves_a_hanging_server_for_the_promoted_standby(caller: Caller) -> None:
+    with Postgres() as primary, primary.add_standby() as standby:
+        log = caller.open(url_of(primary.port, standby.port)).entries
+        told: list[int] = []
+        log.follow(lambda number, _: told.append(number))
+        assert caller.result(log.append(0, b"a"))
+        caller.until(lambda: told)
+        primary.pause()
+        hanging = log.append(1, b"b")
+        standby.promote()
+        standby.configure("synchronous_standby_names", "")
+        caller.cancel(hanging)
+        assert caller.result(log.append(1, b"c"))
+        assert caller.result(log.read(0, 10)) == LogPage(2, [(1, b"a"), (2, b"c")])
+        caller.until(lambda: 2 in told)

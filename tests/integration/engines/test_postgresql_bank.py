@@ -1,0 +1,95 @@
+"""A bank on real nodes and PostgreSQL with a synchronous standby loses and doubles nothing."""
+
+from __future__ import annotations
+
+import random
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import pytest
+
+from tests.support.cases import CAMPAIGN
+from tests.support.processes.bank import Bank
+from tests.support.processes.harness import wait_until
+from tests.support.servers.postgresql import PASSWORD, WAITING, Postgres, url_of
+
+MANY_CHECKPOINTS = """
+from nuntwist.server import service
+limits = service.Limits
+service.Limits = lambda **given: limits(**given | {"replay": 8 << 10})
+"""
+"""Makes the nodes write checkpoints, and trim the log, during the faults."""
+
+
+class Servers:
+    """A primary and its standby. No write is answered during a fault of theirs, so each of these
+    is over before it yields."""
+
+    def __init__(self, stack: ExitStack, chance: random.Random) -> None:
+        self._stack, self._chance = stack, chance
+        self.primary = stack.enter_context(Postgres())
+        self.standby = stack.enter_context(self.primary.add_standby())
+
+    def _last_a_while(self) -> None:
+        # The longer ones outlast the timeouts of calls.
+        time.sleep(self._chance.uniform(0, 7) if CAMPAIGN else 0.3)
+
+    def _leave_a_commit_waiting(self) -> None:
+        self.standby.crash()
+        wait_until(lambda: self.primary.sql(WAITING), "a commit that waits for the standby")
+
+    @contextmanager
+    def server_restarted(self) -> Iterator[None]:
+        self.primary.crash()
+        self.primary.start()
+        yield
+
+    @contextmanager
+    def server_paused(self) -> Iterator[None]:
+        self.primary.pause()
+        self._last_a_while()
+        self.primary.resume()
+        yield
+
+    @contextmanager
+    def standby_away(self) -> Iterator[None]:
+        self._leave_a_commit_waiting()
+        self._last_a_while()
+        self.standby.start()
+        yield
+
+    @contextmanager
+    def standby_promoted(self) -> Iterator[None]:
+        """The old primary first restarts alone, and shows an entry that the promotion drops."""
+        self._leave_a_commit_waiting()
+        self.primary.crash()
+        self.primary.start()
+        wait_until(lambda: self.primary.sql(WAITING), "a node that has found the entry")
+        self.primary.close()
+        self.standby.start()
+        self.standby.promote()
+        self.primary, port = self.standby, self.primary.port
+        self.standby = self._stack.enter_context(self.primary.add_standby(port))
+        yield
+
+
+@pytest.mark.parametrize("seed", range(5 if CAMPAIGN else 1))
+def test_faults(tmp_path: Path, seed: int) -> None:
+    chance = random.Random(seed)
+    with ExitStack() as stack:
+        servers = Servers(stack, chance)
+        ports = [servers.primary.port, servers.standby.port]
+        bank = stack.enter_context(Bank(tmp_path, ports, url_of, MANY_CHECKPOINTS))
+        faults = [bank.primary_killed, bank.primary_paused]
+        faults += [servers.server_restarted, servers.standby_promoted]
+        if CAMPAIGN:
+            faults += [bank.primary_killed, bank.primary_cut_off, bank.follower_cut_off]
+            faults += [servers.server_paused, servers.standby_away, servers.standby_promoted]
+        chance.shuffle(faults)
+        for fault in faults:
+            bank.suffer(fault, at_least=chance.uniform(0, 3) if CAMPAIGN else 0)
+        bank.audit()
+        assert any("a checkpoint of" in log.read_text() for log in tmp_path.glob("node-*/log-*"))
+        assert not any(PASSWORD in log.read_text() for log in tmp_path.glob("node-*/log-*"))

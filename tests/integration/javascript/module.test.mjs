@@ -1,0 +1,796 @@
+// The module for pages against a real node, over connections that fail on command.
+// tests/integration/javascript/test_module.py starts the node and runs this file with Node.
+import assert from "node:assert/strict";
+import { createHmac } from "node:crypto";
+import { afterEach, mock, test } from "node:test";
+import { connect, REMOVE } from "../../../nuntwist/web/nuntwist.js";
+
+const url = process.env.NUNTWIST_URL;
+const pages = [];
+let sockets = [];
+
+class Socket extends WebSocket {
+  constructor(address) {
+    super(address);
+    sockets.push(this);
+  }
+  /** The connection is lost, after which nothing arrives. */
+  cut() {
+    this.onmessage = null;
+    this.close();
+  }
+}
+globalThis.WebSocket = Socket;
+
+const open = (settings = {}) => {
+  const page = connect({ database: "board", token: "board-token", url, ...settings });
+  pages.push(page);
+  return page;
+};
+const { setTimeout } = globalThis; // One test has another.
+/** Wait until a condition holds. */
+const until = async (holds) => {
+  for (const end = Date.now() + 20_000; !holds(); ) {
+    assert.ok(Date.now() < end, `waited in vain for ${holds}`);
+    await new Promise((done) => setTimeout(done, 5));
+  }
+};
+const online = (page) => until(() => page.status === "online");
+const fails = (promise, kind) => assert.rejects(promise, (error) => error.kind === kind);
+/** What a watch was told last, as an object. */
+const follow = (page, pattern, ...options) => {
+  const seen = { calls: 0, keys: undefined, changed: undefined };
+  seen.end = page.watch(pattern, ...options, (state, changed) => {
+    seen.calls += 1;
+    seen.keys = state instanceof Map ? Object.fromEntries(state) : state;
+    seen.changed = [...(changed ?? [])];
+  });
+  return seen;
+};
+
+afterEach(() => {
+  for (const page of pages.splice(0)) page.close();
+  sockets = [];
+});
+
+test("a message comes from the id of its page", async () => {
+  const listener = open(), senders = [open(), open(), open()], heard = new Map();
+  const ids = senders.map((page) => page.id);
+  listener.listen("from/*", (key, value, from) => heard.set(value, from));
+  await online(listener);
+  senders.forEach((page, at) => online(page).then(() => page.publish("from/" + at, at)));
+  await until(() => heard.size === ids.length);
+  assert.deepEqual(ids.map((_, at) => heard.get(at)), ids);
+});
+
+test("the command of a plugin runs once, in order with the writes", async () => {
+  const page = open();
+  await online(page);
+  const calls = [page.set("list", ["a"]), page.call("length", "list"), page.call("append", "list", "b")];
+  // The requests were sent, and their answers are lost.
+  sockets[0].cut();
+  assert.deepEqual((await Promise.all(calls)).slice(1), [1, 2]);
+  assert.deepEqual(await page.get("list"), ["a", "b"]);
+  assert.equal(sockets.length, 2);
+  await fails(page.call("unknown", "list"), "invalid");
+  assert.equal(await page.call("append", "list", null), 3);
+});
+
+test("calls before the connection wait for it, in order", async () => {
+  const page = open();
+  const seen = follow(page, "early/*"), same = follow(page, "early/*");
+  const results = await Promise.all([page.set("early/1", 1), page.increment("early/1", 2), page.get("early/1")]);
+  assert.deepEqual(results.slice(1), [3, 3]);
+  await until(() => seen.calls && same.calls);
+  // No empty state is shown before the real one.
+  assert.deepEqual([seen.calls, seen.keys, same.keys], [1, { "early/1": 3 }, { "early/1": 3 }]);
+});
+
+test("a watch that begins or ends offline, beside others that overlap", async () => {
+  const page = open(), other = open();
+  await other.set("off/a/1", "old");
+  await other.set("off/b", "old");
+  const a = follow(page, "off/a/*"), ended = follow(page, "off/*");
+  await until(() => a.calls && ended.calls);
+  sockets[0].cut();
+  await until(() => page.status === "offline");
+  ended.end();
+  const one = follow(page, "off/a/1"), b = follow(page, "off/b");
+  await other.set("off/a/2", "new");
+  await online(page);
+  // The state of `off/b` is older than the position from which the others go on.
+  assert.deepEqual([a.keys, one.keys, b.keys], [{ "off/a/1": "old", "off/a/2": "new" }, "old", "old"]);
+  await other.remove("off/a/1");
+  await until(() => one.keys === undefined);
+  assert.deepEqual([a.keys, a.changed, ended.calls], [{ "off/a/2": "new" }, ["off/a/1"], 1]);
+});
+
+test("states that arrive at the same time", async () => {
+  const page = open();
+  await Promise.all(["x", "y", "z"].flatMap((name) => [1, 2, 3].map((n) => page.set(`same/${name}/${n}`, n))));
+  const all = ["x", "y", "z"].map((name) => follow(page, `same/${name}/*`));
+  await until(() => all.every((one) => one.calls));
+  for (const { keys } of all) assert.deepEqual(Object.values(keys), [1, 2, 3]);
+});
+
+test("a watch without rights, and a function that throws, stop no other", async () => {
+  const errors = mock.method(console, "error", () => {});
+  const page = open({ database: "limited", token: "limited-token" });
+  const hidden = follow(page, "hidden/*"), shown = follow(page, "shown/*");
+  await until(() => shown.calls);
+  await online(page);
+  const late = follow(page, "hidden/1");
+  await page.set("shown/1", 1);
+  assert.deepEqual([shown.keys, hidden.calls, late.calls], [{ "shown/1": 1 }, 0, 0]);
+  assert.equal(errors.mock.callCount(), 2);
+  errors.mock.restore();
+
+  const thrown = [], { queueMicrotask } = globalThis;
+  const report = mock.method(globalThis, "queueMicrotask", (call) => queueMicrotask(() => {
+    try { call(); } catch (error) { thrown.push(error); }
+  }));
+  page.watch("shown/2", (value) => { if (value) throw new Error("a mistake in the page"); });
+  await page.set("shown/2", 2);
+  await until(() => thrown.length);
+  report.mock.restore();
+  assert.deepEqual(shown.keys, { "shown/1": 1, "shown/2": 2 });
+});
+
+test("a write whose answer was lost runs once", async () => {
+  const page = open();
+  await online(page);
+  for (let round = 0; round < 5; round++) {
+    const sums = [1, 2, 3].map(() => page.increment("once"));
+    // The server has them, and its answers do not arrive.
+    const socket = sockets.at(-1);
+    socket.onmessage = null;
+    await new Promise((done) => setTimeout(done, 30));
+    socket.cut();
+    assert.deepEqual(await Promise.all(sums), [1, 2, 3].map((n) => 3 * round + n));
+    await online(page);
+  }
+});
+
+test("a thousand writes at once", async () => {
+  const page = open(), other = open();
+  const seen = follow(other, "many/*"), own = follow(page, "many/*", { last: 2 });
+  await until(() => seen.calls && own.calls);
+  const keys = await Promise.all(Array.from({ length: 1000 }, (_, n) => page.add("many/", n)));
+  assert.deepEqual(keys, [...keys].sort());
+  assert.deepEqual(Object.values(own.keys), [998, 999]);
+  await until(() => Object.keys(seen.keys).length === 1000);
+  assert.deepEqual(Object.values(seen.keys), Array.from({ length: 1000 }, (_, n) => n));
+});
+
+test("only the last keys are loaded", async () => {
+  const writer = open();
+  await Promise.all(Array.from({ length: 100 }, (_, n) => writer.set(`last/${100 + n}`, n)));
+  const page = open(), arrived = new Set();
+  sockets.at(-1).addEventListener("message", ({ data }) => {
+    for (const [key] of data.matchAll(/last\/\d+/g)) arrived.add(key);
+  });
+  page.listen("last/*", () => {});
+  const seen = follow(page, "last/*", { last: 3 });
+  await until(() => seen.calls);
+  assert.deepEqual(Object.values(seen.keys), [97, 98, 99]);
+  assert.equal(arrived.size, 3);
+  await writer.set("last/100", "an early one");
+  await writer.remove("last/198");
+  await until(() => seen.keys["last/196"] === 96);
+  assert.deepEqual(Object.values(seen.keys), [96, 97, 99]);
+  for (let n = 0; n < 10; n++) await page.set(`last/new${n}`, n);
+  assert.deepEqual(Object.values(seen.keys), [7, 8, 9]);
+  for (let n = 0; n < 10; n++) await page.remove(`last/new${n}`);
+  await until(() => seen.keys["last/196"] === 96);
+  assert.deepEqual(Object.values(seen.keys), [96, 97, 99]);
+  const all = follow(page, "last/*");
+  await until(() => all.calls);
+  assert.equal(Object.keys(all.keys).length, 99);
+  assert.equal(all.keys["last/100"], "an early one");
+});
+
+test("a live query keeps its answer, in order, also across a reconnect", async () => {
+  const writer = open(), page = open(), socket = sockets.at(-1), tops = [], counts = [];
+  await writer.transaction([1, 2, 3, 4].map((votes) => ({ key: `top/${votes}`, value: { votes } })));
+  const query = { order_by: "votes", reverse: true, limit: 2 };
+  const end = page.watch("top/*", query, (top) => tops.push([...top].map(([key, { votes }]) => `${key}=${votes}`).join()));
+  page.watch("top/*", { count: true }, (count) => counts.push(count));
+  await until(() => tops.length && counts.length);
+  // The same query in other words shares the window, and its end leaves that.
+  page.watch("top/*", { limit: 2, shallow: false, reverse: true, order_by: "votes" }, () => {})();
+  await page.set("top/1", { votes: 0 });
+  await page.set("top/2", { votes: 9 });
+  await page.set("top/2", { votes: 10 });
+  await page.remove("top/2");
+  socket.cut();
+  await writer.transaction([{ op: "remove", key: "top/4" }, { key: "top/5", value: { votes: 1 } }]);
+  await until(() => tops.length === 5);
+  assert.deepEqual(tops, [
+    "top/4=4,top/3=3", "top/2=9,top/4=4", "top/2=10,top/4=4", "top/4=4,top/3=3", "top/3=3,top/5=1",
+  ]);
+  assert.deepEqual(counts, [4, 3]);
+  end();
+  const again = follow(page, "top/*", query);
+  await until(() => again.calls);
+  assert.deepEqual(again.keys, { "top/3": { votes: 3 }, "top/5": { votes: 1 } });
+  const refused = new Promise((done) => page.watch("top/*", { limit: 1001 }, () => {}, done));
+  assert.match((await refused).message, /limit/);
+});
+
+test("live queries that mean the same do not end each other", async () => {
+  const page = open();
+  const pairs = [[{ limit: 20 }, { limit: 20, after: "" }], [{ count: true }, { count: true, order_by: "v" }]];
+  const seen = pairs.map((pair) => pair.map((query) => follow(page, "alike/*", query)));
+  await until(() => seen.flat().every(({ calls }) => calls));
+  for (const [first] of seen) first.end();
+  await page.set("alike/1", 1);
+  assert.deepEqual(seen.map(([, second]) => second.keys), [{ "alike/1": 1 }, 1]);
+});
+
+test("windows are whole when many messages come together", async () => {
+  const writer = open(), text = "x".repeat(300);
+  await writer.transaction(Array.from({ length: 300 }, (_, n) => ({ key: `chunk/${n}`, value: text })));
+  for (let round = 0; round < 5; round++) {
+    const page = open();
+    follow(page, "other");
+    let seen = follow(page, "chunk/*", { limit: 300 });
+    for (let again = 0; again < 3; again++) {
+      await until(() => seen.calls);
+      assert.deepEqual(Object.values(seen.keys), Array(300).fill(text));
+      seen.end();
+      seen = follow(page, "chunk/*", { limit: 300 });
+    }
+  }
+});
+
+test("queries, levels, and the removal of a pattern", async () => {
+  const page = open(), levels = [];
+  await page.transaction(["a/1", "a/2", "b", "c/1"].map((key, value) => ({ key: `tree/${key}`, value })));
+  page.watch("tree/*", { shallow: true }, (keys, _, prefixes) => levels.push(`${[...keys]} ${[...prefixes]}`));
+  const first = await page.query("tree/*", { order_by: ".", from: 1, limit: 2, after: null });
+  await fails(page.query("tree/*", { count: true }), "invalid");
+  assert.deepEqual([...first.entries], [["tree/a/2", 1], ["tree/b", 2]]);
+  const rest = await page.query("tree/*", { order_by: ".", after: first.next });
+  assert.deepEqual([[...rest.entries], rest.next], [[["tree/c/1", 3]], undefined]);
+  assert.equal(await page.count("tree/*", { order_by: ".", to: 2 }), 3);
+  await page.set("tree/c/2", 4);
+  assert.deepEqual(await page.removeMatching("tree/a/*"), { removed: 2, more: false });
+  assert.deepEqual(levels, ["tree/b,2 tree/a/,2,tree/c/,1", "tree/b,2 tree/a/,2,tree/c/,2", "tree/b,2 tree/c/,2"]);
+});
+
+test("update is called again if another page was faster", async () => {
+  const [one, two] = [open(), open()];
+  follow(one, "votes");
+  const clicks = Array.from({ length: 20 }, (_, n) => [one, two][n % 2].update("votes", async (votes = 0) => votes + 1));
+  await Promise.all(clicks);
+  assert.equal(await one.get("votes"), 20);
+  assert.equal(await two.update("votes", () => REMOVE), undefined);
+  assert.equal(await one.get("votes"), undefined);
+});
+
+test("ephemeral keys stay as they were changed, and end with the page", async () => {
+  const page = open(), other = open();
+  const here = follow(other, "here/*");
+  await page.set("here/1", { name: "Ann" }, { ephemeral: true });
+  await page.update("here/1", (person) => ({ ...person, typing: true }));
+  sockets[0].cut();
+  await until(() => page.status === "offline");
+  await online(page);
+  assert.deepEqual(await page.get("here/1"), { name: "Ann", typing: true });
+  page.close();
+  await until(() => here.keys && !("here/1" in here.keys));
+});
+
+test("a wrong token is final, a token that cannot be fetched is not", async () => {
+  const errors = mock.method(console, "error", () => {});
+  for (const settings of [{ token: "wrong" }, { database: "none" }, { token: undefined }]) {
+    const page = open(settings);
+    const kind = settings.database ? "not_found" : "unauthorized";
+    await fails(page.get("a"), kind);
+    await fails(page.set("a", 1), kind);
+    assert.equal(page.status, "refused");
+  }
+  let tries = 0;
+  const getToken = async () => {
+    if (++tries < 3) throw new Error("no network");
+    return "board-token";
+  };
+  const page = open({ getToken });
+  assert.equal(await page.get("nothing"), undefined);
+  assert.equal(tries, 3);
+  errors.mock.restore();
+});
+
+test("signed tokens are renewed on the same connection, and expire without getToken", async () => {
+  const errors = mock.method(console, "error", () => {});
+  const encode = (data) => Buffer.from(JSON.stringify(data)).toString("base64url");
+  const sign = () => {
+    const claims = { db: "signed", sub: "ann", exp: Date.now() / 1000 + 1, permissions: "rw *" };
+    const text = `${encode({ alg: "HS256", typ: "JWT" })}.${encode(claims)}`;
+    return `${text}.${createHmac("sha256", process.env.NUNTWIST_SECRET).update(text).digest("base64url")}`;
+  };
+  let count = 0;
+  const page = open({ database: "signed", getToken: () => { count++; return sign(); } });
+  const seen = follow(page, "a");
+  await until(() => count === 4);
+  await page.set("a", count);
+  assert.deepEqual([seen.keys, sockets.length], [4, 1]);
+  const other = open({ database: "signed", token: sign() });
+  await online(other);
+  await until(() => other.status === "refused");
+  errors.mock.restore();
+});
+
+test("close in any state", async () => {
+  const connecting = open();
+  const waiting = connecting.set("closed", 1);
+  connecting.close();
+  await fails(waiting, "closed");
+  const loggingIn = open({ getToken: () => { loggingIn.close(); return "board-token"; } });
+  await fails(loggingIn.get("closed"), "closed");
+  const page = open();
+  page.onstatus = (status) => status === "offline" && page.close();
+  await online(page);
+  sockets.at(-1).cut();
+  await until(() => page.status === "closed");
+  page.close();
+  const count = sockets.length;
+  await new Promise((done) => setTimeout(done, 400));
+  assert.equal(sockets.length, count);
+  await fails(page.get("closed"), "closed");
+  await assert.rejects(open().get("a", { signal: AbortSignal.abort() }), { name: "AbortError" });
+});
+
+test("a connection that is silent is given up", async () => {
+  mock.timers.enable({ apis: ["setTimeout"] });
+  const page = open();
+  await online(page);
+  mock.timers.tick(35_000); // The server answers,
+  await page.get("any");
+  sockets[0].onmessage = null; // and now it does not.
+  mock.timers.tick(35_000);
+  assert.equal(page.status, "online");
+  mock.timers.tick(10_000);
+  assert.equal(page.status, "offline");
+  mock.timers.tick(250);
+  await online(page);
+  page.close();
+  mock.timers.reset();
+});
+
+test("a value that is too long is refused, and the connection stays", async () => {
+  const page = open();
+  const early = page.set("long", "é".repeat(1 << 20));
+  const next = page.set("short", 1);
+  await fails(early, "too_large");
+  await next;
+  await fails(page.set("long", "x".repeat(1 << 20)), "too_large");
+  assert.equal(await page.get("long"), undefined);
+  assert.equal(sockets.length, 1);
+});
+
+test("text with half a character", async () => {
+  const page = open();
+  await page.set("half", { "\ud83d": "a\ud83d \\ud83d 👍" });
+  assert.deepEqual(await page.get("half"), { "\ufffd": "a\ufffd \\ud83d 👍" });
+});
+
+test("a write that waits can be aborted", async () => {
+  const page = open(), control = new AbortController();
+  const aborted = page.set("aborted", 1, { signal: control.signal });
+  control.abort();
+  await assert.rejects(aborted, { name: "AbortError" });
+  assert.equal(await page.increment("aborted", 5, { signal: AbortSignal.timeout(20_000) }), 5);
+});
+
+test("a transaction that takes several messages is shown whole", async () => {
+  const page = open(), sizes = [];
+  page.watch("whole/*", (keys) => sizes.push(keys.size));
+  await online(page);
+  await open().transaction([1, 2, 3, 4, 5, 6].map((n) => ({ key: `whole/${n}`, value: "x".repeat(99_000) })));
+  await until(() => sizes.includes(6));
+  assert.deepEqual(sizes, [0, 6]);
+  const last = follow(open(), "whole/*", { last: 5 });
+  await until(() => last.calls);
+  assert.equal(Object.keys(last.keys).length, 5);
+});
+
+test("a reconnect undoes no write to an ephemeral key", async () => {
+  const page = open(), keys = ["changed", "removed", "taken", "lost"].map((name) => "mine/" + name);
+  await page.transaction(keys.map((key) => ({ key, value: "old", ephemeral: true })));
+  const socket = sockets.at(-1), other = open(), seen = follow(other, "mine/*");
+  await other.transaction([{ key: keys[2], value: "theirs" }, { op: "remove", key: keys[3] }]);
+  socket.onmessage = null;
+  const writes = [page.set(keys[0], "new", { ephemeral: true }), page.remove(keys[1])];
+  await until(() => seen.keys && !seen.keys[keys[1]]);
+  socket.cut();
+  await Promise.all(writes);
+  assert.deepEqual(await Promise.all(keys.map((key) => page.get(key))), ["new", undefined, "theirs", "old"]);
+});
+
+test("an update does not undo a later write of its page", async () => {
+  const page = open();
+  for (const [write, left] of [
+    [() => page.set("order", 5), 5],
+    [() => page.remove("order"), undefined],
+    [() => page.transaction([{ key: "order", value: 6 }]), 6],
+  ]) {
+    const updates = [1, 2].map((n) => fails(page.update("order", () => n), "conflict"));
+    const [, read] = await Promise.all([write(), page.get("order"), ...updates]);
+    assert.deepEqual([read, await page.get("order")], [left, left]);
+  }
+  await fails(page.update("order", () => page.set("order", 7)), "conflict");
+  await Promise.all([page.set("order", 8), page.update("order", (n) => n + 1), page.increment("order")]);
+  assert.equal(await page.get("order"), 10);
+});
+
+test("update takes options, and one that waits can be aborted", async () => {
+  const page = open(), seen = follow(page, "brief"), abort = new AbortController();
+  await assert.rejects(page.update("brief", () => 1, { signal: AbortSignal.abort() }), { name: "AbortError" });
+  let finish;
+  const slow = new Promise((done) => (finish = done));
+  const update = page.update("brief", () => slow), next = page.update("brief", () => 3, { signal: abort.signal });
+  abort.abort();
+  await assert.rejects(next, { name: "AbortError" });
+  finish(2);
+  await update;
+  assert.equal(await page.update("brief", (old) => old, { ttl_ms: 1 }), 2);
+  await until(() => seen.keys === undefined);
+});
+
+// -- pending writes ------------------------------------------------------------------------------
+
+const turn = () => new Promise((done) => setTimeout(done));
+const ignore = (...promises) => promises.forEach((one) => one.catch(() => {}));
+/** All that a watch was told, once it has been told the first state. */
+const record = async (page, pattern, ...options) => {
+  const states = [];
+  page.watch(pattern, ...options, (state) => states.push(state instanceof Map ? [...state.values()] : state));
+  await until(() => states.length);
+  return states;
+};
+/** Hold back what a socket receives. `next` waits for one message, and lets it through. */
+const hold = (socket) => {
+  const { onmessage } = socket, held = [];
+  socket.onmessage = (message) => held.push(message);
+  const next = async () => {
+    await until(() => held.length);
+    onmessage(held.shift());
+    await turn();
+  };
+  return { held, next };
+};
+/** A page that can be kept offline. */
+const commuter = (settings) => {
+  let network;
+  const page = open({ getToken: async () => (await network, "board-token"), ...settings });
+  const socket = sockets.at(-1);
+  const leave = async () => {
+    let back;
+    network = new Promise((done) => (back = done));
+    socket.cut();
+    await until(() => page.status === "offline");
+    return back;
+  };
+  return { page, socket, leave };
+};
+
+test("a page sees its writes offline, and their confirmation changes nothing", async () => {
+  const { page, leave } = commuter(), counts = [];
+  await page.transaction([{ key: "own/b", value: { x: 1 } }, { key: "own/c", value: 1 }, { key: "own/d", value: 0 }]);
+  const states = await record(page, "own/*"), back = await leave();
+  page.onpending = (count) => counts.push(count);
+  const writes = [
+    page.set("own/a", null), page.merge("own/b", { y: 2 }), page.increment("own/c", 2), page.remove("own/d"),
+    page.add("own/e", "new"), page.transaction([{ op: "increment", key: "own/c" }, { op: "check", key: "own/b", if_exists: true }]),
+  ];
+  assert.equal(page.pending, 6);
+  await turn();
+  const expected = [[{ x: 1 }, 1, 0], [null, { x: 1, y: 2 }, 4, "new"]];
+  assert.deepEqual([states, counts], [expected, [6]]);
+  back();
+  await Promise.all(writes);
+  assert.deepEqual([states, page.pending, counts.at(-1)], [expected, 0, 0]);
+  assert.deepEqual([...(await page.query("own/*")).entries.values()], expected[1]);
+});
+
+test("a write that is refused or aborted is taken back before its promise fails", async () => {
+  const page = open(), control = new AbortController();
+  await page.set("back", { a: 1 });
+  const states = await record(page, "back");
+  await fails(page.set("back", 2, { if_exists: false }), "conflict");
+  assert.deepEqual(states, [{ a: 1 }, 2, { a: 1 }]);
+  const update = page.update("back", () => 3, { signal: control.signal });
+  const never = page.update("back", () => new Promise(() => {}), { signal: control.signal });
+  control.abort();
+  await Promise.all([update, never].map((one) => assert.rejects(one, { name: "AbortError" })));
+  assert.deepEqual([states.at(-1), page.pending], [{ a: 1 }, 0]);
+});
+
+test("an increment is counted once, although its change comes before its answer", async () => {
+  const page = open(), socket = sockets[0], states = await record(page, "count"), { next } = hold(socket);
+  await open().set("count", 10);
+  await next();
+  await open().increment("count", 100);
+  page.increment("count");
+  page.increment("count");
+  while (page.pending) await next();
+  assert.deepEqual(states, [undefined, 10, 12, 112]);
+});
+
+test("an increment is counted once after a reconnect, and by a watch that begins later", async () => {
+  const { page, socket, leave } = commuter(), states = await record(page, "recount");
+  const { held, next } = hold(socket), sum = page.increment("recount", 5);
+  await until(() => held.length === 2);
+  await next();
+  const back = await leave(), sums = [sum, page.increment("recount")];
+  await turn();
+  back();
+  assert.deepEqual([await Promise.all(sums), states], [[5, 6], [undefined, 5, 6]]);
+  const other = open();
+  await online(other);
+  const late = record(other, "recount");
+  await other.increment("recount");
+  assert.match((await late).join(), /^(6,)?7$/);
+});
+
+test("a pending merge lies on top of the changes of others", async () => {
+  const page = open(), socket = sockets[0], states = await record(page, "both"), { next } = hold(socket);
+  await open().set("both", { theirs: 1 });
+  ignore(page.merge("both", { mine: 1 }));
+  await next();
+  assert.deepEqual([states, page.pending], [[undefined, { theirs: 1, mine: 1 }], 1]);
+});
+
+test("update starts from what the page sees, and again from what the node has", async () => {
+  const { page, leave } = commuter(), states = await record(page, "seen"), back = await leave(), given = [];
+  const append = (item) => page.update("seen", (list) => (given.push(list.join("")), [...list, item]));
+  const writes = [page.set("seen", ["a"]), append("b"), append("c")];
+  await turn();
+  assert.deepEqual([states, page.pending], [[undefined, ["a", "b", "c"]], 3]);
+  back();
+  await Promise.all(writes);
+  assert.deepEqual([states.length, given, await page.get("seen")], [2, ["a", "ab"], ["a", "b", "c"]]);
+
+  const second = commuter(), seen = await record(second.page, "seen"), again = await second.leave();
+  const update = second.page.update("seen", (list) => [...list, "mine"]);
+  await page.set("seen", ["theirs"]);
+  again();
+  await update;
+  assert.deepEqual(seen, [["a", "b", "c"], ["a", "b", "c", "mine"], ["theirs", "mine"]]);
+});
+
+test("a write that overtakes an update stays in sight", async () => {
+  const page = open(), states = await record(page, "overtaken");
+  await page.set("overtaken", { votes: 0 });
+  const vote = () => page.update("overtaken", (card) => ({ ...card, votes: card.votes + 1 }));
+  await Promise.all([vote(), vote(), page.merge("overtaken", { text: "milk" })]);
+  assert.deepEqual(states, [undefined, { votes: 0 }, { votes: 2, text: "milk" }]);
+});
+
+test("in a live query a pending write changes values, and the node decides the rest", async () => {
+  const { page, leave } = commuter();
+  await page.transaction([1, 2, 3, 4].map((value) => ({ key: `rank/${value}`, value })));
+  const states = await record(page, "rank/*", { order_by: ".", limit: 3 });
+  await page.set("rank/1", 2.5);
+  assert.deepEqual(states.splice(0), [[1, 2, 3], [2.5, 2, 3], [2, 2.5, 3]]);
+  const back = await leave(), writes = [page.remove("rank/3"), page.set("rank/4", 0), page.set("rank/5", 1)];
+  await turn();
+  assert.deepEqual(states, []);
+  back();
+  await Promise.all(writes);
+  assert.deepEqual(states, [[0, 1, 2]]);
+  // After a reconnect the window comes whole, and here only its order is new.
+  sockets.at(-1).cut();
+  await page.set("rank/4", 1.5);
+  assert.deepEqual(states.slice(1), [[1.5, 1, 2], [1, 1.5, 2]]);
+});
+
+/** Give the pages of a test the storage and the events of a browser's tab. */
+const tab = (context) => {
+  const events = new EventTarget(), storage = Object.create({
+    getItem: (name) => storage[name] ?? null,
+    setItem: (name, text) => (storage[name] = text),
+    removeItem: (name) => delete storage[name],
+  });
+  Object.defineProperty(globalThis, "sessionStorage", { value: storage, configurable: true });
+  globalThis.addEventListener = events.addEventListener.bind(events);
+  context.after(() => ["sessionStorage", "addEventListener"].forEach((name) => delete globalThis[name]));
+  return { storage, fire: (type) => events.dispatchEvent(new Event(type)) };
+};
+
+test("only lasting writes that were never sent survive a reload", async (context) => {
+  const { storage, fire } = tab(context), { page, socket, leave } = commuter();
+  const version = await page.set("reload/here", {}, { ephemeral: true });
+  const { held } = hold(socket);
+  ignore(page.increment("reload/sum"));
+  await until(() => held.length);
+  await leave();
+  ignore(
+    page.increment("reload/sum", 10), page.merge("reload/here", { x: 1 }), page.update("reload/update", () => 1),
+    page.set("reload/brief", {}, { ephemeral: true }), page.merge("reload/brief", { x: 1 }),
+  );
+  // A tab that is duplicated now inherits nothing.
+  assert.deepEqual(Object.keys(storage), []);
+  fire("pagehide");
+  ignore(page.add("reload/z", "as it left"));
+  page.close();
+  assert.doesNotMatch(JSON.stringify(storage), /board-token/);
+  // React's StrictMode closes its first connection at once.
+  open().close();
+  const next = open();
+  assert.deepEqual([next.pending, open().pending, Object.keys(storage)], [2, 0, []]);
+  // The ephemeral key lasts for the grace time of a lost connection.
+  await next.remove("reload/here", { if_version: version });
+  assert.deepEqual([...(await next.query("reload/*")).entries.values()], [11, "as it left"]);
+});
+
+test("stored writes are not sent as another user, and a full storage loses nothing else", async (context) => {
+  const errors = context.mock.method(console, "error", () => {}), { storage, fire } = tab(context);
+  const token = (sub) => {
+    const parts = [{ alg: "HS256" }, { db: "signed", sub, exp: Date.now() / 1000 + 600, permissions: "rw *" }];
+    const text = parts.map((part) => Buffer.from(JSON.stringify(part)).toString("base64url")).join(".");
+    return `${text}.${createHmac("sha256", process.env.NUNTWIST_SECRET).update(text).digest("base64url")}`;
+  };
+  for (const [user, expected] of [["ben", undefined], ["ann", "by Ann"]]) {
+    const page = open({ database: "signed", token: token("ann") });
+    await online(page);
+    fire("pagehide");
+    ignore(page.set("draft", "by Ann"));
+    page.close();
+    assert.equal(await open({ database: "signed", token: token(user) }).get("draft"), expected);
+  }
+  assert.equal(errors.mock.callCount(), 1);
+  const page = open(), write = page.increment("full");
+  Object.getPrototypeOf(storage).setItem = () => assert.fail("the quota is exceeded");
+  fire("pagehide");
+  fire("pageshow");
+  assert.deepEqual([await write, errors.mock.callCount()], [1, 2]);
+});
+
+test("a page from the back/forward cache sends its writes, unless a later page has", async (context) => {
+  const { storage, fire } = tab(context), page = open(), first = page.increment("cached");
+  fire("pagehide");
+  fire("pageshow");
+  assert.deepEqual([await first, Object.keys(storage)], [1, []]);
+  fire("pagehide");
+  const second = page.increment("cached");
+  assert.equal(await open().get("cached"), 2);
+  fire("pageshow");
+  await fails(second, "outcome_unknown");
+  assert.equal(await page.get("cached"), 2);
+});
+
+test("an update that is done stays visible below a pending increment", async () => {
+  const page = open(), shown = [];
+  await page.set("below", 0);
+  page.watch("below", (value) => shown.push(value));
+  await until(() => shown.length);
+  // The update is sent, and the increment is made before its answer and sent after it.
+  const updated = page.update("below", (value) => value + 10);
+  await new Promise(process.nextTick);
+  const held = [], send = mock.method(sockets[0], "send", (text) => held.push(text));
+  const incremented = page.increment("below");
+  await updated;
+  await new Promise(setImmediate);
+  send.mock.restore();
+  for (const text of held) sockets[0].send(text);
+  await incremented;
+  assert.deepEqual(shown, [0, 10, 11]);
+});
+
+test("an update that reads the result of a pending increment does not show it twice", async () => {
+  const page = open(), shown = [];
+  await page.set("twice", 0);
+  page.watch("twice", (value) => shown.push(value));
+  await until(() => shown.length);
+  // The node does the last increment, but all answers are lost. So the read of the update is
+  // repeated, and has that increment in it.
+  sockets[0].onmessage = () => {};
+  const writes = [page.increment("twice"), page.update("twice", (value) => value + 10), page.increment("twice")];
+  const other = open();
+  while ((await other.get("twice")) !== 2);
+  sockets[0].cut();
+  await Promise.all(writes);
+  assert.deepEqual(shown, [0, 12]);
+});
+
+test("a call beyond 100,000 that wait fails", async () => {
+  const page = open();
+  for (let n = 0; n < 100_000; n++) page.remove("many").catch(() => {});
+  const beyond = [page.set("many", 1), page.update("many", () => 1), page.get("many")];
+  page.close();
+  await Promise.all(beyond.map((call) => fails(call, "too_large")));
+});
+
+// -- visitors ------------------------------------------------------------------------------------
+
+const visit = (settings) => open({ database: "site", token: undefined, ...settings });
+const tokenOf = (sub, roles = []) => {
+  const parts = [{ alg: "HS256" }, { db: "site", sub, roles, exp: Date.now() / 1000 + 600 }];
+  const text = parts.map((part) => Buffer.from(JSON.stringify(part)).toString("base64url")).join(".");
+  return `${text}.${createHmac("sha256", process.env.NUNTWIST_SECRET).update(text).digest("base64url")}`;
+};
+
+test("two tabs that start together are one anonymous user; without storage each has its own", async (context) => {
+  const alone = [visit(), visit({ getToken: () => null })];
+  await Promise.all(alone.map((page) => page.ready));
+  assert.notEqual(alone[0].user, alone[1].user);
+  const items = new Map();
+  const value = { getItem: (name) => items.get(name) ?? null, setItem: (name, text) => items.set(name, text) };
+  Object.defineProperty(globalThis, "localStorage", { value, configurable: true });
+  context.after(() => delete globalThis.localStorage);
+  const tabs = [visit(), visit()];
+  await Promise.all(tabs.map((page) => page.ready));
+  assert.match(tabs[0].user, /^anon:/);
+  assert.equal(tabs[0].user, tabs[1].user);
+});
+
+test("signing in and out ends the session, and the watches begin again", async () => {
+  const page = visit(), users = [], pictures = [], errors = [];
+  page.onuser = (user) => users.push(user);
+  await page.ready;
+  const anonymous = page.user;
+  await page.signIn(() => tokenOf("ann", ["moderator"]));
+  assert.deepEqual([page.user, page.roles], ["signed:ann", ["moderator"]]);
+  await page.set("cards/signed:ann/b/here", 1, { ephemeral: true });
+  await page.set("cards/signed:ann/b/1", 1);
+  page.watch("cards/signed:ann/b/*", (cards) => pictures.push(cards.size), (error) => errors.push(error.kind));
+  await until(() => pictures.length);
+  await page.signIn(tokenOf("ann"));
+  await until(() => pictures.at(-1) === 1);
+  assert.deepEqual(pictures.slice(0, 2), [2, 0]);
+  sockets.at(-1).cut();
+  await until(() => page.status === "offline");
+  const unsent = fails(page.set("cards/signed:ann/b/2", 1), "unauthorized"), out = page.signOut();
+  assert.deepEqual([pictures.at(-1), page.user], [0, undefined]);
+  await Promise.all([unsent, out, until(() => errors.length)]);
+  assert.deepEqual([errors, pictures.at(-1), page.pending], [["forbidden"], 0, 0]);
+  assert.deepEqual(users.filter(Boolean), [anonymous, "signed:ann", "signed:ann", anonymous]);
+});
+
+test("ready is rejected after a refusal, from which signing out recovers", async (context) => {
+  context.mock.method(console, "error", () => {});
+  const page = visit({ token: "wrong" });
+  await until(() => page.status === "refused");
+  await fails(page.ready, "unauthorized");
+  await page.signOut();
+  const seen = follow(page, `cards/${page.user}/b/*`);
+  await until(() => seen.calls);
+  page.close();
+  await fails(page.signOut(), "closed");
+});
+
+test("request calls another method, between writes and without a number", async () => {
+  const page = open();
+  const [, answer] = await Promise.all([
+    page.set("plain", 1),
+    page.request("command", { text: "get plain" }),
+    page.set("plain", 2),
+  ]);
+  assert.deepEqual(answer, { messages: ["value 1"] });
+  await fails(page.request("no_such_method"), "invalid");
+});
+
+test("a request whose answer was lost is not sent again", async () => {
+  const page = open();
+  await online(page);
+  const lost = page.request("command", { text: "increment plain-count" });
+  sockets.at(-1).cut();
+  await fails(lost, "outcome_unknown");
+  assert.ok(((await page.get("plain-count")) ?? 1) === 1);
+});
+
+test("onchanges gets the changes of a listener's pattern, and not its stored keys", async () => {
+  const [page, writer] = [open(), open()];
+  await writer.set("heard/old", 1);
+  const heard = [];
+  page.onchanges = (changes) => heard.push(...changes.map(({ key, value }) => [key, value]));
+  page.listen("heard/*", () => {});
+  await online(page);
+  // The listener has taken its position when a later request of its page is answered.
+  await page.get("heard/old");
+  await writer.set("heard/new", 2);
+  await until(() => heard.length);
+  assert.deepEqual(heard, [["heard/new", 2]]);
+});

@@ -1,0 +1,87 @@
+"""The module for pages in Node, against a real node: the scripts beside this file."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+from pathlib import Path
+from subprocess import PIPE
+from typing import Any
+
+import pytest
+
+from nuntwist.client import Admin
+from tests.support.memory_nodes.rules import BOARDS
+from tests.support.processes.harness import PASSWORD, USER, Process
+from tests.support.processes.replica_set import Nodes
+
+NODE = shutil.which("node")
+SECRET = "a-secret-of-signed-tokens-0123456789"
+OPTION = "--experimental-websocket"
+"""Node 20 needs it; later versions have a WebSocket."""
+
+
+@pytest.fixture(autouse=True)
+def needs_node() -> None:
+    if (
+        NODE is None
+        or subprocess.run([NODE, OPTION, "-e", "WebSocket"], capture_output=True).returncode
+    ):
+        pytest.skip("there is no Node with a WebSocket (version 20 or later)")
+
+
+@pytest.mark.parametrize("script", ["module.test.mjs", "random_pages.test.mjs"])
+def test_the_module_over_connections_that_fail(tmp_path: Path, script: str) -> None:
+    plugins = (
+        "from nuntwist.server import service;"
+        "from tests.support.memory_nodes.plugins import Commands;"
+        " service.find_plugins = lambda names: [Commands()]"
+    )
+    with Process(tmp_path / "node", setup=plugins) as node:
+        node.create("board", "board-token")
+        node.create("limited", "limited-token")
+        node.admin("use-db limited limited-token", "set-permissions all rwix shown/*")
+        node.create("signed", "signed-token")
+        node.admin("use-db signed signed-token", f"set-signing-keys keep {SECRET}")
+        node.create("site", "site-token")
+        node.admin("use-db site site-token", f"set-signing-keys keep {SECRET}")
+        host, port = node.address("HTTP")
+        rules = f'{BOARDS}[keys."bans/{{user}}"]\nwrite = "role moderator"'
+        Admin(f"http://{host}:{port}", USER, PASSWORD).set_rules("site", rules)
+        done = subprocess.run(
+            [NODE, OPTION, "--test", str(Path(__file__).with_name(script))],
+            env=os.environ | {"NUNTWIST_URL": f"http://{host}:{port}/", "NUNTWIST_SECRET": SECRET},
+            capture_output=True,
+            text=True,
+            timeout=120,
+        )
+        assert done.returncode == 0, done.stdout
+
+
+def test_two_hundred_pages_through_a_kill_and_a_rolling_restart(tmp_path: Path) -> None:
+    """No write fails, is lost or runs twice, and each page ends with the last state."""
+    with Nodes(tmp_path, NUN_WRITE_CONCERN="majority") as nodes:
+        urls = nodes.keep_http_ports()
+        primary = nodes.form()
+        nodes.admin(primary, "create-db board board-token").close()
+        nodes.wait_until_equal()
+        command = [str(NODE), OPTION, str(Path(__file__).with_name("crowd.mjs")), *urls]
+        crowd: Any = subprocess.Popen(command, stdin=PIPE, stdout=PIPE, bufsize=0)
+
+        def all_write() -> None:
+            crowd.stdin.write(b"written\n")
+            assert crowd.stdout.readline() == b"written\n"
+
+        try:
+            all_write()
+            nodes.kill(nodes.primary())
+            all_write()
+            for process in nodes.processes:
+                nodes.mend()
+                process.stop()
+                all_write()
+            crowd.communicate(timeout=120)
+            assert crowd.returncode == 0
+        finally:
+            crowd.kill()

@@ -1,0 +1,261 @@
+"""The npm package, packed and installed in a copy of ``examples/tic-tac-toe``.
+
+All tests share that one installation. They cover the hooks for React, the collection for
+TanStack DB, the examples of the guide, and the game itself.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import subprocess
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.browsers.browser import SECONDS, expect
+from tests.support.browsers.browser import browser as browser  # a fixture
+from tests.support.browsers.browser import pytestmark as pytestmark
+from tests.support.documents import ROOT, blocks
+from tests.support.processes.harness import PASSWORD, USER, Process
+from tests.support.processes.ports import free_ports
+from tests.support.processes.wire import create_with_rules
+
+TEST_PACKAGES = ["@tanstack/db@0.15.1", "@tanstack/react-db@0.5.11", "happy-dom@21.0.4"]
+"""What the tests need in addition to the dependencies of the example."""
+
+TYPES = """
+import { createCollection } from "@tanstack/db";
+import { useWatch } from "nuntwist/react";
+import { nuntwistCollectionOptions } from "nuntwist/tanstack";
+import { type Card, db } from "./db";
+
+declare const room: string | null;
+useWatch<Card>(db, room ? `rooms/${room}/*` : null).data satisfies Map<string, Card> | undefined;
+useWatch<Card>(db, "cards/1").data satisfies Card | undefined;
+useWatch(db, "cards/*", { count: true }).data satisfies number | undefined;
+// @ts-expect-error: a card has no such member
+useWatch<Card>(db, "cards/*").data?.get("cards/1")?.title;
+// @ts-expect-error: there is no such option
+useWatch(db, "cards/*", { orderBy: "votes" });
+const cards = createCollection(nuntwistCollectionOptions<Card>({ db, pattern: "cards/*" }));
+cards.insert({ id: "1", text: "milk", votes: 0, owner: "ann" });
+// @ts-expect-error: a row needs an id
+cards.insert({ text: "milk", votes: 0, owner: "ann" });
+"""
+GUIDE_PAGE = """
+<link rel="icon" href="data:,">
+<div id="root"></div>
+<script type="module">
+import { createElement as element, StrictMode } from "react";
+import { createRoot } from "react-dom/client";
+import { Board } from "./Board";
+import { db } from "./db";
+import { Owners } from "./Owners";
+import { Summary } from "./Summary";
+await db.ready;
+await db.set(`users/${db.user}`, { name: "Ann" });
+await db.set("cards/1", { text: "milk" });
+const parts = [element(Board), element(Summary, { selected: "cards/1" }), element(Owners)];
+createRoot(document.getElementById("root")).render(element(StrictMode, null, ...parts));
+</script>
+"""
+
+Page = Any
+Open = Callable[[str], Page]
+
+
+def run(directory: Path, *command: str, **variables: str) -> str:
+    done = subprocess.run(
+        command,
+        cwd=directory,
+        env=os.environ | variables,
+        capture_output=True,
+        text=True,
+        timeout=300,
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+def url_of(node: Process) -> str:
+    host, port = node.address("HTTP")
+    return f"http://{host}:{port}"
+
+
+@pytest.fixture(scope="module")
+def project(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The example, built with the packed package in place of the directory that it names."""
+    if shutil.which("npm") is None:
+        pytest.skip("npm is not installed")
+    project = tmp_path_factory.mktemp("package") / "tic-tac-toe"
+    built = shutil.ignore_patterns("node_modules", "dist")
+    shutil.copytree(ROOT / "examples" / "tic-tac-toe", project, ignore=built)
+    packed = run(project, "npm", "pack", str(ROOT / "nuntwist" / "web")).split()[-1]
+    assert f"npm install ./{packed}" in (ROOT / "docs/guide/react.md").read_text()
+    manifest = json.loads((project / "package.json").read_text())
+    manifest["dependencies"]["nuntwist"] = f"file:{packed}"
+    (project / "package.json").write_text(json.dumps(manifest))
+    run(project, "npm", "install", "--no-audit", "--no-fund", "--prefer-offline", *TEST_PACKAGES)
+    run(project, "npm", "run", "build")
+    return project
+
+
+@pytest.fixture(scope="module")
+def node(project: Path) -> Iterator[Process]:
+    variables = {"NUN_PUBLIC_DIR": str(project / "dist")}
+    with Process(project.parent / "node", variables=variables) as node:
+        for name in ("board", "limited"):
+            node.create(name, f"{name}-token")
+        create_with_rules(node, "examples", (ROOT / "examples/rules.toml").read_text())
+        node.admin("use-db limited limited-token", "set-permissions all rwixl shown/*|rl fixed/*")
+        yield node
+
+
+@pytest.fixture(scope="module")
+def guide(project: Path, node: Process) -> Path:
+    """A directory with the examples of the guide, each in the file that its first line names."""
+    guide = project / "guide"
+    guide.mkdir()
+    for block in blocks(ROOT / "docs/guide/react.md", "tsx"):
+        name = block.partition("\n")[0].removeprefix("// ")
+        (guide / name).write_text(block.replace("http://127.0.0.1:3013", url_of(node)))
+    (guide / "index.html").write_text(GUIDE_PAGE)
+    return guide
+
+
+@pytest.fixture
+def dev_server(project: Path, node: Process, guide: Path) -> Iterator[str]:
+    """The address of Vite's dev server, which serves the game, and the guide below ``/guide/``."""
+    (port,) = free_ports(1)
+    command = ["node_modules/.bin/vite", "--host", "127.0.0.1", "--port", str(port), "--strictPort"]
+    variables = os.environ | {"VITE_NUNTWIST_URL": url_of(node)}
+    with subprocess.Popen(
+        command, cwd=project, env=variables, stdin=subprocess.PIPE, stdout=subprocess.PIPE
+    ) as vite:
+        try:
+            assert vite.stdout is not None
+            assert any(b"Local" in line for line in vite.stdout)
+            yield f"http://localhost:{port}"
+        finally:
+            vite.kill()
+
+
+@pytest.fixture
+def open_page(browser: Any) -> Iterator[Open]:
+    """Open windows. In the end, none of them may have reported an error."""
+    context = browser.new_context()
+    context.set_default_timeout(SECONDS * 1000)
+    errors: list[str] = []
+    context.on("weberror", lambda error: errors.append(str(error.error)))
+    context.on("console", lambda line: errors.append(line.text) if line.type == "error" else None)
+
+    def open_page(url: str) -> Page:
+        page = context.new_page()
+        page.goto(url)
+        return page
+
+    yield open_page
+    context.close()
+    assert errors == []
+
+
+@pytest.mark.parametrize("name", ["react.test.mjs", "tanstack.test.mjs"])
+def test_the_bindings_against_a_node(project: Path, node: Process, name: str) -> None:
+    shutil.copy(Path(__file__).with_name(name), project)
+    variables = {"NUNTWIST_URL": url_of(node), "NUNTWIST_AUTH": f"auth {USER} {PASSWORD}"}
+    # Node 20 has a WebSocket only with this option.
+    run(project, "node", "--experimental-websocket", "--test", name, **variables)
+
+
+def test_the_types_of_the_guide_and_of_the_bindings(project: Path, guide: Path) -> None:
+    (guide / "types.ts").write_text(TYPES)
+    # TypeScript does not check JavaScript in node_modules.
+    shutil.copytree(project / "node_modules" / "nuntwist", project / "source")
+    configuration = {
+        "extends": "./tsconfig.json",
+        "compilerOptions": {"allowJs": True, "checkJs": True, "skipLibCheck": False},
+        "include": ["guide"],
+        "files": ["source/react.js", "source/tanstack.js"],
+    }
+    (project / "tsconfig.guide.json").write_text(json.dumps(configuration))
+    run(project, "node_modules/.bin/tsc", "--project", "tsconfig.guide.json")
+
+
+def test_the_guides_connection_does_nothing_on_a_server(guide: Path) -> None:
+    script = (guide / "browser-db.ts").read_text() + "console.log(db);"
+    assert run(guide, "node", "--input-type=module", "--eval", script, NO_COLOR="1") == "null\n"
+
+
+def test_the_guide_and_the_game_run_on_the_dev_server(
+    node: Process, dev_server: str, open_page: Open
+) -> None:
+    (rules,) = blocks(ROOT / "docs/guide/react.md", "toml")
+    create_with_rules(node, "shopping", rules)
+    page = open_page(f"{dev_server}/guide/")
+    expect(page.locator("p")).to_have_text(["online: 1 of 1 cards. milk"])
+    page.get_by_role("button", name="milk: 0").click()
+    expect(page.get_by_role("button")).to_have_text(["milk: 1", "Ann has bought milk"])
+    page.get_by_role("button", name="Ann has bought milk").click()
+    expect(page.locator("#root")).to_have_text("online: 0 of 0 cards.")
+
+    # Only here does StrictMode run each effect twice.
+    page = open_page(f"{dev_server}/?room=dev")
+    expect(page.locator("footer")).to_contain_text("1 watching")
+    page.get_by_role("button", name="Play as X").click()
+    expect(page.get_by_role("status")).to_have_text("Your turn")
+
+
+def cell(page: Page, number: int) -> Any:
+    return page.get_by_role("button", name=f"Cell {number}:")
+
+
+def expect_board(page: Page, marks: str) -> None:
+    """Wait until the page shows these nine marks; a dot stands for an empty cell."""
+    for number, mark in enumerate(marks, 1):
+        label = f"Cell {number}: {'empty' if mark == '.' else mark}"
+        expect(cell(page, number)).to_have_accessible_name(label)
+
+
+def test_two_play_a_game_and_a_third_watches(node: Process, open_page: Open) -> None:
+    ann, ben, spectator = (open_page(url_of(node)) for _ in range(3))
+    spectator.set_viewport_size({"width": 320, "height": 640})
+    ann.get_by_role("button", name="Play as X").click()
+    ben.get_by_role("button", name="Play as O").click()
+    expect(spectator.locator("footer")).to_contain_text("1 watching")
+    expect(ben.get_by_role("status")).to_have_text("X is thinking")
+    for page in (ben, spectator):
+        expect(cell(page, 1)).to_be_disabled()
+    for page, number in ((ann, 5), (ben, 2), (ann, 1), (ben, 3), (ann, 9)):
+        cell(page, number).click()
+    for page, headline in ((ann, "You win!"), (ben, "X wins"), (spectator, "X wins")):
+        expect(page.get_by_role("status")).to_have_text(headline)
+        expect_board(page, "XOO.X...X")
+    assert spectator.evaluate("document.documentElement.scrollWidth") <= 320
+
+    ann.get_by_role("button", name="Play again").click()
+    expect(ben.get_by_role("status")).to_have_text("Your turn")
+    ben.close()
+    spectator.get_by_role("button", name="Play as O").click()
+    cell(spectator, 7).click()
+    expect_board(ann, "......O..")
+
+
+def test_a_late_move_does_not_overwrite_another(node: Process, open_page: Open) -> None:
+    page = open_page(f"{url_of(node)}/?room=late")
+    page.get_by_role("button", name="Play as X").click()
+    expect(cell(page, 1)).to_be_enabled()
+    # The request blocks the page, so the page has not heard of these moves when it makes its own.
+    page.evaluate("""() => {
+        const request = new XMLHttpRequest();
+        request.open("PUT", "/v1/db/examples/keys/games/late/game", false);
+        request.setRequestHeader("Authorization", "Bearer examples-token");
+        request.send(JSON.stringify({ round: 1, moves: [4, 8] }));
+        document.querySelector(".board button").click();
+    }""")
+    expect_board(page, "....X...O")
+    cell(page, 2).click()
+    expect_board(open_page(page.url), ".X..X...O")

@@ -1,0 +1,271 @@
+"""Pages that use the module, in a real browser and against real nodes."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.browsers.browser import browser as browser  # a fixture
+from tests.support.browsers.browser import expect
+from tests.support.browsers.browser import pytestmark as pytestmark
+from tests.support.documents import blocks
+from tests.support.inputs.board import BOARD, BOARD_RULES, README, ROOT
+from tests.support.processes.harness import Process, clean_environment
+from tests.support.processes.ports import free_ports
+from tests.support.processes.replica_set import Nodes
+from tests.support.processes.wire import create_with_rules
+
+RULES = (ROOT / "examples/rules.toml").read_text()
+CURL = re.findall(r"^curl .*$", README, re.MULTILINE)
+
+
+@pytest.fixture
+def node(browser: Any, tmp_path: Path) -> Iterator[Process]:
+    names = ("NUN_WS_ADDR", "NUN_HTTP_ADDR", "NUN_TCP_ADDR")
+    ports = [f"127.0.0.1:{port}" for port in free_ports(3)]
+    public = tmp_path / "public"
+    shutil.copytree(ROOT / "examples", public)
+    (public / "readme.html").write_text(BOARD)
+    variables = {**dict(zip(names, ports, strict=True)), "NUN_PUBLIC_DIR": str(public)}
+    with Process(tmp_path / "node", variables=variables) as node:
+        node.create("board", "board-token")
+        create_with_rules(node, "ideas", BOARD_RULES)
+        create_with_rules(node, "examples", RULES)
+        yield node
+        for context in browser.contexts:
+            context.close()
+
+
+def open_page(browser: Any, node: Process, file: str, name: str = "") -> Any:
+    page = browser.new_context().new_page()
+    page.on("dialog", lambda dialog: dialog.accept(name))
+    page.on("pageerror", lambda error: print("page error:", error))
+    page.on("console", lambda message: print("console:", message.text))
+    page.goto(f"http://{node.variables['NUN_HTTP_ADDR']}/{file}")
+    return page
+
+
+def test_a_site_has_its_own_first_page(browser: Any, node: Process, tmp_path: Path) -> None:
+    page = open_page(browser, node, "")
+    expect(page.get_by_label("Password")).to_be_visible()
+    (tmp_path / "public" / "index.html").write_text("<h1>Welcome</h1>")
+    page.reload()
+    expect(page.get_by_role("heading")).to_have_text("Welcome")
+    expect(open_page(browser, node, "console").get_by_label("Password")).to_be_visible()
+
+
+def test_a_live_board(browser: Any, node: Process) -> None:
+    one, two = (
+        open_page(browser, node, "readme.html", "Ann"),
+        open_page(browser, node, "readme.html", "Ben"),
+    )
+    for page in (one, two):
+        expect(page.locator("#here")).to_contain_text("Ann")
+        expect(page.locator("#here")).to_contain_text("Ben")
+    one.get_by_placeholder("A new card").fill("milk; remove votes")
+    one.get_by_placeholder("A new card").press("Enter")
+    expect(two.locator("li")).to_have_text("milk; remove votes: 0 votes")
+    two.locator("li").click()
+    expect(one.locator("li")).to_have_text("milk; remove votes: 1 votes")
+    one.get_by_placeholder("A new card").fill("x" * 600)
+    with one.expect_event("dialog") as refusal:
+        one.get_by_placeholder("A new card").press("Enter")
+    assert "500 bytes" in refusal.value.message
+    node.stop()
+    one.get_by_placeholder("A new card").fill("written offline")
+    one.get_by_placeholder("A new card").press("Enter")
+    node.start()
+    expect(two.locator("li")).to_have_count(2)
+    expect(one.locator("li")).to_have_count(2)
+    two.close()
+    expect(one.locator("#here")).to_have_text("Here (1): Ann")
+
+
+def test_a_board_from_the_command_line(browser: Any, node: Process) -> None:
+    """The lines of the README: one writes, the other is told of each change."""
+    assert f"open http://{node.variables['NUN_HTTP_ADDR']}/" in node.log
+    page = open_page(browser, node, "readme.html", "Ann")
+    address = node.variables["NUN_HTTP_ADDR"]
+    lines = [line.replace("127.0.0.1:3013", address) for line in CURL]
+    put, events = [shlex.split(line.replace("$TOKEN", "ideas-token")) for line in lines]
+    done = subprocess.run([*put, "-sS", "-i"], capture_output=True, text=True, timeout=60)
+    assert "200 OK" in done.stdout
+    expect(page.locator("li")).to_have_text("by curl: 0 votes")
+    with subprocess.Popen([*events, "-sS"], stdout=subprocess.PIPE, text=True) as told:
+        assert told.stdout is not None
+        lines = [told.stdout.readline() for _ in range(3)]
+        assert lines[0] == "event: changes\n"
+        assert '"text":"by curl"' in "".join(lines)
+        page.locator("li").click()
+        while '"votes":1' not in told.stdout.readline():
+            pass
+        told.kill()
+
+
+def test_the_guide_to_queries(browser: Any, node: Process) -> None:
+    """Its scripts run one after the other, and print what their comments say."""
+    guide = ROOT / "docs/guide/queries.md"
+    page = open_page(browser, node, "nuntwist.d.ts", "board-token")
+    script = "window.printed = []; console.log = (value) => printed.push(value);"
+    expected = []
+    for block in blocks(guide, "js"):
+        expected += [json.loads(text) for text in re.findall(r"// → (.*)", block)]
+        script += f"{block} while (printed.length < {len(expected)}) "
+        script += "await new Promise(requestAnimationFrame);"
+    page.add_script_tag(content=f"{script} document.title = 'done';", type="module")
+    expect(page).to_have_title("done")
+    assert page.evaluate("printed") == expected
+    (line,) = blocks(guide, "sh")
+    line = line.replace("$TOKEN", "board-token")
+    command = shlex.split(line.replace("127.0.0.1:3013", node.variables["NUN_HTTP_ADDR"]))
+    done = subprocess.run([*command, "-sS"], capture_output=True, check=True, timeout=60)
+    assert [one["key"] for one in json.loads(done.stdout)["entries"]] == ["questions/c"]
+
+
+# -- examples --------------------------------------------------------------------------------------
+
+
+def test_pandas_analyses_the_visits_of_pages(browser: Any, node: Process) -> None:
+    one = open_page(browser, node, "analysis.html")
+    expect(one.get_by_role("status")).to_contain_text("Start the analysis")
+    node.post("use-db examples examples-token; set visits/very/wrong 7")
+    url = f"http://{node.variables['NUN_HTTP_ADDR']}"
+    command = [sys.executable, str(ROOT / "examples/analysis.py"), "--url", url]
+    with subprocess.Popen(command, env=clean_environment(TOKEN="examples-token")) as program:
+        try:
+            expect(one.locator("#visits")).to_have_text("1")
+            open_page(browser, node, "analysis.html").get_by_role("button").click()
+            expect(one.locator("#pages li")).to_have_text(["/analysis.html3"])
+            expect(one.locator("#visitors")).to_have_text("2")
+            expect(one.locator("#bars div")).to_have_count(36)
+        finally:
+            program.kill()
+
+
+def test_the_board(browser: Any, node: Process) -> None:
+    one, two = open_page(browser, node, "board.html"), open_page(browser, node, "board.html")
+    one.get_by_label("Your name").fill("Ann")
+    one.get_by_label("Your name").press("Enter")
+    expect(two.locator("#here")).to_contain_text("Ann")
+    text = "<img src=x onerror=alert(1)>"
+    one.get_by_label("A new card").fill(text)
+    one.get_by_label("A new card").press("Enter")
+    card, same = one.locator("main li"), two.locator("main li")
+    expect(same.get_by_label("Text")).to_have_value(text)
+    same.get_by_label("Vote").click()
+    card.get_by_label("Move right").click()
+    expect(card.get_by_label("Vote")).to_have_text("▲ 1")
+    expect(two.locator("section", has_text="Doing").locator("li")).to_have_count(1)
+    same.get_by_label("Text").fill("tea")
+    same.get_by_label("Text").press("Enter")
+    expect(card.get_by_label("Text")).to_have_value("tea")
+    one.mouse.move(100, 200)
+    one.mouse.move(110, 210)
+    expect(two.locator(".pointer")).to_have_text("Ann")
+    expect(same.get_by_label("Delete")).to_be_hidden()
+    card.get_by_label("Delete").click()
+    expect(same).to_have_count(0)
+    one.close()
+    expect(two.locator(".pointer")).to_have_count(0)
+
+
+def test_three_windows_on_three_nodes(browser: Any, tmp_path: Path) -> None:
+    """The primary is killed: its window is offline until it returns, and the others go on."""
+    settings = {"NUN_PUBLIC_DIR": str(ROOT / "examples"), "NUN_WRITE_CONCERN": "majority"}
+    with Nodes(tmp_path, 3, **settings) as nodes:
+        nodes.keep_http_ports()
+        create_with_rules(nodes.processes[nodes.form()], "examples", RULES)
+        nodes.wait_until_equal()
+        pages = [open_page(browser, process, "board.html") for process in nodes.processes]
+
+        def add_cards() -> None:
+            for page in pages:
+                page.get_by_label("A new card").fill("milk")
+                page.get_by_label("A new card").press("Enter")
+
+        def expect_cards(counts: list[int]) -> None:
+            for page, count in zip(pages, counts, strict=True):
+                expect(page.locator("main li")).to_have_count(count, timeout=60_000)
+
+        add_cards()
+        expect_cards([3, 3, 3])
+        killed = nodes.primary()
+        nodes.kill(killed)
+        add_cards()
+        # The page of the killed node shows its own pending card.
+        expect_cards([4 if place == killed else 5 for place in range(3)])
+        nodes.start(killed)
+        expect_cards([6, 6, 6])
+        for page in pages:
+            page.context.close()
+
+
+def test_the_chat_shows_the_last_messages(browser: Any, node: Process) -> None:
+    one, two = open_page(browser, node, "chat.html"), open_page(browser, node, "chat.html")
+    one.get_by_label("Your name").fill("Ann")
+    for number in range(52):
+        one.get_by_label("Message", exact=True).fill(f"<b>{number}</b>")
+        one.get_by_label("Message", exact=True).press("Enter")
+    for page in (one, two):
+        expect(page.locator("li").last).to_have_text("Ann<b>51</b>")
+        expect(page.locator("li")).to_have_count(50)
+        expect(page.locator("li").last).to_be_in_viewport()
+
+
+def test_the_dashboard_is_fed_by_its_own_line(browser: Any, node: Process) -> None:
+    pages = [open_page(browser, node, "dashboard.html") for _ in range(2)]
+    line = shlex.split(pages[0].locator("pre").inner_text().replace("$TOKEN", "examples-token"))
+    for figure in ("42", "1043"):
+        sent = [figure if word == "42" else word for word in line]
+        subprocess.run([*sent, "-sS", "--fail"], check=True, capture_output=True, timeout=60)
+        for page in pages:
+            expect(page.locator("section")).to_contain_text("visitors")
+            expect(page.locator("output")).to_have_text(f"{int(figure):,}")
+
+
+def test_the_leaderboard(browser: Any, node: Process) -> None:
+    one, two = (open_page(browser, node, "leaderboard.html") for _ in range(2))
+    one.get_by_label("Your name").fill("<b>Ann</b>")
+    one.get_by_role("button", name="Play").click()
+    expect(two.locator("li b")).to_have_text("<b>Ann</b>")
+    expect(one.locator("#result")).to_contain_text("place 1.")
+    two.get_by_role("button", name="Add 100").click()
+    expect(one.locator("#count")).to_have_text("101")
+    expect(one.locator("li")).to_have_count(20)
+    stored = one.request.get(
+        f"http://{node.variables['NUN_HTTP_ADDR']}/v1/db/examples/keys?limit=2000&token=examples-token"
+    )
+    points = sorted((entry["value"]["points"] for entry in stored.json()["entries"]), reverse=True)
+    expect(one.locator("li data")).to_have_text([f"{number:,}" for number in points[:20]])
+    two.get_by_role("button", name="Remove mine").click()
+    # With a list, the check waits while there are still several elements.
+    expect(one.locator("li b")).to_have_text(["<b>Ann</b>"])
+    one.get_by_role("button", name="Remove mine").click()
+    expect(two.locator("#count")).to_have_text("0")
+    expect(two.locator("li")).to_have_count(0)
+
+
+def test_the_poll(browser: Any, node: Process) -> None:
+    one, two = open_page(browser, node, "poll.html"), open_page(browser, node, "poll.html")
+    one.get_by_role("button", name="Tabs").click()
+    for choice in ("Spaces", "Tabs", "Tabs"):
+        two.get_by_role("button", name=choice).click()
+    for page in (one, two):
+        expect(page.locator("output").first).to_have_text("2")
+        expect(page.locator("output").last).to_have_text("0")
+
+
+def test_an_example_tells_how_to_make_its_database(browser: Any, node: Process) -> None:
+    node.admin("drop-db examples")
+    for file in ("board", "chat", "dashboard", "leaderboard", "poll"):
+        page = open_page(browser, node, f"{file}.html")
+        expect(page.locator("[role=status]")).to_contain_text("Make the database first")

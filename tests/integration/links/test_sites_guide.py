@@ -1,0 +1,75 @@
+"""The commands of docs/guide/sites.md, pasted into a shell, and its program in Python."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import subprocess
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+from urllib.request import ProxyHandler, build_opener
+
+from tests.support.documents import ROOT, blocks
+from tests.support.processes.command_line import NUN_DB, url
+from tests.support.processes.harness import (
+    LIMIT,
+    PASSWORD,
+    USER,
+    Process,
+    clean_environment,
+    no_trace_of_trouble,
+    wait_until,
+)
+from tests.support.processes.ports import free_ports
+
+GUIDE = ROOT / "docs/guide/sites.md"
+READS = re.compile(r"\w+ (get|ls|conflicts|link status) ")
+"""These commands are repeated until a change has crossed the link."""
+
+
+def words(output: str) -> list[str]:
+    """Leave out what differs between runs: times, and the widths of columns."""
+    return re.sub(r"\d{4}-\d\d-\d\dT[\d:]{8}Z", "TIME", output).split()
+
+
+def test_the_commands_print_what_the_guide_says(tmp_path: Path) -> None:
+    (setup,), (program,) = blocks(GUIDE, "sh"), blocks(GUIDE, "python")
+    ports = dict(zip(("4013", "5013"), map(str, free_ports(2)), strict=True))
+    setup, session, program = (
+        re.sub(r"\b[45]013\b", lambda found: ports[found[0]], text)
+        for text in (setup, "".join(blocks(GUIDE, "console")), program)
+    )
+    program = program.replace('"nun", "nun-pwd"', f"{USER!r}, {PASSWORD!r}")
+    functions = [f'nun-db() {{ {shlex.join(NUN_DB)} "$@"; }}', *re.findall(r"\w+\(\) .*", setup)]
+
+    def prints(command: str, expected: str) -> bool:
+        done = subprocess.run(
+            ["bash", "-c", "\n".join([*functions, command])],
+            cwd=tmp_path,
+            env=clean_environment(NUN_USER=USER, NUN_PWD=PASSWORD),
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=LIMIT,
+        )
+        print(f"$ {command}\n{done.stdout}{done.stderr}", end="")
+        return done.returncode == 0 and words(done.stdout) == words(expected)
+
+    with ExitStack() as stack:
+        harbor, ship = (
+            stack.enter_context(Process(tmp_path / f"node-{number}", *options.split()))
+            for number, options in enumerate(re.findall(r"nun-db start (.*) &", setup))
+        )
+        for step in re.split(r"^\$ ", session, flags=re.MULTILINE)[1:]:
+            command, expected = step.split("\n", 1)
+            if READS.match(command):
+                wait_until(lambda c=command, e=expected: prints(c, e), step)
+            else:
+                assert prints(command, expected), step
+        printed = "\n".join(re.findall(r"# → (.*)", program))
+        assert prints(shlex.join([sys.executable, "-c", program]), printed)
+        with build_opener(ProxyHandler({})).open(f"{url(harbor)}/metrics", timeout=LIMIT) as answer:
+            served = set(re.findall(r"^nuntwist_link_\w+", answer.read().decode(), re.MULTILINE))
+        assert served == set(re.findall(r"nuntwist_link_\w+", GUIDE.read_text()))
+        no_trace_of_trouble(harbor.log + ship.log)

@@ -1,0 +1,40 @@
+"""Requests take no open files beside their connections, so the log can always open its own."""
+
+from __future__ import annotations
+
+import socket
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+from tests.support.processes.fixtures import Start
+from tests.support.processes.harness import LIMIT
+from tests.support.processes.platforms import needs_proc
+
+HEAD = b"POST / HTTP/1.1\r\nHost: node\r\n"
+
+
+@needs_proc
+def test_requests_with_large_bodies_take_no_files(start: Start) -> None:
+    node = start()
+
+    def opened() -> list[str]:
+        """What the node has open beside connections."""
+        links = []
+        for one in Path(f"/proc/{node.pid}/fd").iterdir():
+            with suppress(FileNotFoundError):
+                links.append(str(one.readlink()))
+        return sorted(link for link in links if not link.startswith("socket:"))
+
+    before = opened()
+    with ExitStack() as stack:
+        heads = (
+            b"Content-Length: 1000000\r\n\r\nping",
+            b"Transfer-Encoding: chunked\r\n\r\n1\r\np",
+        )
+        for head in heads * 10:
+            client = socket.create_connection(node.address("HTTP"), LIMIT)
+            stack.enter_context(client).sendall(HEAD + head)
+        # Whoever is answered has come after them.
+        for _ in range(3):
+            node.post("ping")
+        assert opened() == before

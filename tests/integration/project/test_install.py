@@ -1,0 +1,175 @@
+"""The commands of docs/operations/deploy.md install a working program into a fresh environment.
+
+The source tree is copied, so that nothing is found because it happens to lie there, and the
+programs run far from it.  The dependencies come from the package index (or pip's cache), as
+they do for a user, so a dependency that pyproject.toml forgets is noticed.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from nuntwist import __version__
+from tests.support.sources import SOURCES
+
+ROOT = Path(__file__).parents[3]
+
+
+def of_the_page() -> list[str]:
+    """The commands of docs/operations/deploy.md that install a node, and those that start it."""
+    page = (ROOT / "docs/operations/deploy.md").read_text()
+    section = page.partition("\n## With pip\n")[2].partition("\n## ")[0]
+    return re.findall(r"^```sh\n(.*?)^```", section, re.MULTILINE | re.DOTALL)
+
+
+def run(*command: str | Path, cwd: Path) -> subprocess.CompletedProcess[str]:
+    environment = {
+        name: value
+        for name, value in os.environ.items()
+        if not name.startswith(("NUN_", "PYTHON", "VIRTUAL_ENV", "COV_"))
+    }
+    return subprocess.run(
+        [str(word) for word in command],
+        cwd=cwd,
+        env=environment,
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        timeout=300,
+        check=False,
+    )
+
+
+def install_the_wheel(source: Path, venv: Path) -> None:
+    """Replace an installation by the wheel that ``make dist`` builds."""
+    ready = f"--assume-old={venv}/.run-installed"
+    built = run("make", "-f", ROOT / "Makefile", ready, f"VENV={venv}", "dist", cwd=source)
+    assert built.returncode == 0, built.stderr
+    wheel, package = sorted((source / "dist").iterdir())
+    assert wheel.name == f"nuntwist-{__version__}-py3-none-any.whl"
+    assert package.name == f"nuntwist-{__version__}.tgz"
+    installed = run(venv / "bin/pip", "install", "--force-reinstall", "--no-deps", wheel, cwd=venv)
+    assert installed.returncode == 0, installed.stderr
+
+
+@pytest.fixture(scope="module")
+def programs(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The directory of programs of a fresh environment with nuntwist installed."""
+    place = tmp_path_factory.mktemp("install")
+    source = place / "source"
+    source.mkdir()
+    for name in SOURCES:
+        if (ROOT / name).is_dir():
+            ignore = shutil.ignore_patterns("__pycache__", "dropin.cache")
+            shutil.copytree(ROOT / name, source / name, ignore=ignore)
+        elif (ROOT / name).exists():
+            shutil.copy(ROOT / name, source / name)
+    commands, _ = of_the_page()
+    commands = commands.replace("python3 ", f"{shlex.quote(sys.executable)} ")
+    commands = commands.replace("/opt/nuntwist", str(place / "venv"))
+    quiet = "export PIP_QUIET=1 PIP_COMPILE=0 PIP_DISABLE_PIP_VERSION_CHECK=1\n"
+    installed = run("sh", "-ec", quiet + commands, cwd=source)
+    assert installed.returncode == 0, installed.stderr
+    if shutil.which("npm"):
+        install_the_wheel(source, place / "venv")
+    consistent = run(place / "venv/bin/pip", "check", cwd=place)
+    assert consistent.returncode == 0, consistent.stdout
+    shutil.rmtree(source)
+    return place / "venv/bin"
+
+
+def test_twistd_finds_the_plugin(programs: Path, tmp_path: Path) -> None:
+    listed = run(programs / "twistd", "--help", cwd=tmp_path)
+    assert listed.returncode == 0, listed.stderr
+    assert any(line.split()[:1] == ["nundb"] for line in listed.stdout.splitlines())
+    # Twisted's own plugins are still there: its package was added to, not replaced.
+    assert any(line.split()[:1] == ["web"] for line in listed.stdout.splitlines())
+
+
+def test_the_installation_has_all_files_of_the_module(programs: Path, tmp_path: Path) -> None:
+    code = "from nuntwist.net.http.console import *; [module_response(one) for one in MODULES]"
+    joined = run(programs / "python", "-c", code, cwd=tmp_path)
+    assert joined.returncode == 0, joined.stderr
+
+
+def test_twistd_explains_the_options(programs: Path, tmp_path: Path) -> None:
+    explained = run(programs / "twistd", "nundb", "--help", cwd=tmp_path)
+    assert explained.returncode == 0, explained.stderr
+    assert "NUN_TCP_ADDR" in explained.stdout
+
+
+def test_a_node_starts_as_the_page_says(programs: Path, tmp_path: Path) -> None:
+    _, commands = of_the_page()
+    commands = commands.replace("/opt/nuntwist/bin", str(programs))
+    commands = commands.replace("/tmp/nuntwist", str(tmp_path / "data"))
+    (tmp_path / "nuntwist.env").write_text(
+        "NUN_USER=admin\nNUN_PWD=pass+word/1=\n"
+        "NUN_WS_ADDR=127.0.0.1:0\nNUN_HTTP_ADDR=127.0.0.1:0\nNUN_TCP_ADDR=127.0.0.1:0\n"
+    )
+    commands = commands.rstrip("\n") + " 2> log &\n"
+    commands += "until grep -q 'is ready' log; do kill -0 $!; sleep 0.1; done; kill $!; wait $!"
+    ended = run("sh", "-ec", commands, cwd=tmp_path)
+    assert ended.returncode == 0, (tmp_path / "log").read_text()
+    assert (tmp_path / "data" / "node.json").exists()
+
+
+def test_a_bad_setting_stops_it_with_one_sentence(programs: Path, tmp_path: Path) -> None:
+    ended = run(programs / "twistd", "-n", "nundb", "--tcp-address", "0.0.0.0:1", cwd=tmp_path)
+    assert ended.returncode == 1
+    assert ended.stderr.startswith("--tcp-address asks to listen on")
+    assert ended.stderr.count("\n") == 1
+    assert ended.stdout == ""
+
+
+def test_the_command_line_is_installed(programs: Path, tmp_path: Path) -> None:
+    version = run(programs / "nun-db", "-V", cwd=tmp_path)
+    assert version.returncode == 0, version.stderr
+    assert __version__ in version.stdout
+
+
+PLUGIN_TESTS = """
+from nuntwist.cluster.bully.election.kinds import BULLY
+from nuntwist.testing.conformance import oplog, records, storage
+from nuntwist.testing.conformance.election import One
+
+class TestElection(One):
+    def make_kind(self):
+        return BULLY
+
+def test_pytest_finds_the_fixture(nuntwist_db):
+    assert nuntwist_db.increment("key") == 1
+"""
+
+
+def test_the_suites_and_the_fixture_need_only_pytest(programs: Path, tmp_path: Path) -> None:
+    without = run(programs / "python", "-c", "import nuntwist.testing, pytest", cwd=tmp_path)
+    assert "No module named 'pytest'" in without.stderr
+    tools = tmp_path / "tools"
+    installed = run(programs / "pip", "install", "--target", tools, "pytest", cwd=tmp_path)
+    assert installed.returncode == 0, installed.stderr
+    (tmp_path / "test_plugin.py").write_text(PLUGIN_TESTS)
+    command = "env", f"PYTHONPATH={tools}", programs / "python", "-m", "pytest", "test_plugin.py"
+    tested = run(*command, cwd=tmp_path)
+    assert tested.returncode == 0, tested.stdout
+
+
+def test_every_file_of_the_package_is_installed(programs: Path) -> None:
+    (site,) = (programs.parent / "lib").glob("python*/site-packages")
+    sources = {
+        path.relative_to(ROOT)
+        for path in (ROOT / "nuntwist").rglob("*")
+        if path.is_file() and "__pycache__" not in path.parts
+    }
+    missing = {str(path) for path in sources if not (site / path).exists()}
+    assert missing == set()
+    assert (site / "twisted/plugins/nuntwist_plugin.py").exists()
+    assert not (site / "tests").exists()
+    assert not (site / "benchmarks").exists()

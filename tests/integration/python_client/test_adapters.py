@@ -1,0 +1,268 @@
+"""The three adapters of the Python client, on real sockets."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import os
+import socket
+import subprocess
+import sys
+import threading
+from collections.abc import Callable, Coroutine, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+from pathlib import Path
+from typing import Any
+
+import pytest
+import pytest_twisted
+from twisted.internet.defer import CancelledError
+
+from nuntwist import client
+from nuntwist.client import asyncio as for_asyncio
+from nuntwist.client import twisted as for_twisted
+from tests.support.inputs.certificates import Authority
+from tests.support.processes.harness import PASSWORD, USER, Process, wait_until, with_limits
+
+adapters = pytest.mark.parametrize(
+    "adapter", [client, for_asyncio, for_twisted], ids=["blocking", "asyncio", "twisted"]
+)
+
+
+async def done(outcome: Any) -> Any:
+    """Wait for a call of any adapter."""
+    return await outcome if inspect.isawaitable(outcome) else outcome
+
+
+async def run(adapter: Any, scenario: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    """Run a scenario in the reactor of the test, or else in an event loop of its own."""
+    if adapter is for_twisted:
+        await scenario()
+    else:
+        asyncio.run(scenario())
+
+
+@pytest.fixture(scope="module")
+def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    # Ephemeral keys end in these tests only if a client says that it leaves.
+    with Process(tmp_path_factory.mktemp("node"), setup=with_limits(presence_grace=600)) as node:
+        node.create("board")
+        yield "http://{}:{}".format(*node.address("HTTP"))
+
+
+@pytest.mark.smoke
+@adapters
+@pytest_twisted.ensureDeferred
+async def test_two_programs_share_keys_messages_and_presence(adapter: Any, url: str) -> None:
+    async def scenario() -> None:
+        admin = adapter.Admin(url, USER, PASSWORD)
+        await done(admin.create_database("shared", "t"))
+        urls, statuses = ["http://127.0.0.1:1", url], []
+        db = await done(adapter.connect(urls, "shared", token="t", on_status=statuses.append))
+        other = await done(adapter.connect(url, "shared", get_token=lambda: "t"))
+        watch, messages = db.watch("cards/*"), db.listen("cursor")
+        assert await done(watch.next()) == {}
+        await done(other.set("cards/1", {"votes": 0}, ephemeral=True))
+        await done(db.update("cards/1", lambda card: {"votes": card["votes"] + 1}))
+        while await done(watch.next(10)) != {"cards/1": {"votes": 1}}:
+            pass
+        await done(other.publish("cursor", "x" * 500_000))
+        assert len((await done(messages.next(10))).value) == 500_000
+        await done(other.close())
+        assert await done(watch.next(10)) == {}
+        await done(db.close())
+        await done(admin.drop_database("shared"))
+        assert statuses == ["offline", "online", "closed"]
+
+    await run(adapter, scenario)
+
+
+@adapters
+@pytest_twisted.ensureDeferred
+async def test_an_admin_adds_and_removes_a_link(adapter: Any, url: str) -> None:
+    async def scenario() -> None:
+        admin, urls = adapter.Admin(url, USER, PASSWORD), ["ws://127.0.0.1:1", "ws://127.0.0.1:2"]
+        await done(admin.create_database("linked", "t"))
+        await done(admin.link_database("linked", urls, "ship", "secret"))
+        (link,) = (await done(admin.link_state("linked")))["links"]
+        assert (link["name"], link["user"], link["connected"]) == (",".join(urls), "ship", False)
+        conflicts = await done(admin.conflicts("linked", after="a;b"))
+        assert conflicts == {"total": 0, "conflicts": [], "next": None}
+        await done(admin.unlink_database("linked", link["name"]))
+        assert (await done(admin.link_state("linked")))["links"] == []
+        with pytest.raises(client.NotFound):
+            await done(admin.unlink_database("linked", link["name"]))
+        with pytest.raises(client.Invalid):
+            await done(admin.link_database("linked", "ftp://there", "ship", "secret"))
+        await done(admin.drop_database("linked"))
+
+    await run(adapter, scenario)
+
+
+@adapters
+@pytest_twisted.ensureDeferred
+async def test_connect_says_why_it_has_failed(adapter: Any, url: str) -> None:
+    async def scenario() -> None:
+        with pytest.raises(client.Unauthorized):
+            await done(adapter.connect(url, "board", token="wrong"))
+        with pytest.raises(client.Unavailable, match=":1: the connection was refused"):
+            await done(adapter.connect("http://127.0.0.1:1", "board", token="tok"))
+        with pytest.raises(client.Unauthorized, match="ZeroDivisionError"):
+            await done(adapter.connect(url, "board", get_token=lambda: 1 / 0))
+        with socket.create_server(("127.0.0.1", 0)) as silent:
+            address = f"http://127.0.0.1:{silent.getsockname()[1]}"
+            with pytest.raises(client.Timeout):
+                await done(adapter.connect(address, "board", token="tok", timeout=0.1))
+
+    await run(adapter, scenario)
+    assert [one for one in threading.enumerate() if one.name == "nuntwist"] == []
+
+
+@adapters
+@pytest_twisted.ensureDeferred
+async def test_a_message_beyond_the_limit_is_not_taken(adapter: Any, url: str) -> None:
+    async def scenario() -> None:
+        db = await done(adapter.connect(url, "board", token="tok", max_message_bytes=10_000))
+        await done(db.set("big", "x" * 20_000))
+        with pytest.raises(client.Timeout, match="limit"):
+            await done(db.get("big", timeout=1))
+        await done(db.close())
+
+    await run(adapter, scenario)
+
+
+@pytest.fixture(scope="module")
+def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Path, int, int]]:
+    """The file of an authority, a port with a certificate of it, and one with an expired one."""
+    place = tmp_path_factory.mktemp("tls")
+    authority = Authority(place / "ca")
+    good = authority.issue(place / "good")
+    expired = authority.issue(place / "expired", timedelta(days=-2), timedelta(days=-1))
+    form = "ssl:0:interface=127.0.0.1:privateKey={}:certKey={}"
+    variables = {"NUN_HTTP_ADDR": form.format(*good), "NUN_WS_ADDR": form.format(*expired)}
+    with Process(place, variables=variables) as node:
+        with client.connect(
+            f"https://127.0.0.1:{node.address('HTTP')[1]}",
+            "$admin",
+            user=USER,
+            token=PASSWORD,
+            ca_file=authority.file,
+        ) as db:
+            db.command("create-db board tok")
+        yield authority.file, node.address("HTTP")[1], node.address("WebSocket")[1]
+
+
+@adapters
+@pytest_twisted.ensureDeferred
+async def test_a_wrong_certificate_is_refused(
+    adapter: Any, secure: tuple[Path, int, int], tmp_path: Path
+) -> None:
+    trusted, port, expired = secure
+    here = f"https://127.0.0.1:{port}"
+    wrong = [
+        (here, None),
+        (here, Authority(tmp_path).file),
+        (f"https://localhost:{port}", trusted),
+        (f"https://127.0.0.1:{expired}", trusted),
+    ]
+
+    async def scenario() -> None:
+        db = await done(adapter.connect(here, "board", token="tok", ca_file=trusted))
+        await done(db.set("k", 1))
+        await done(db.close())
+        for address, ca_file in wrong:
+            with pytest.raises(client.Unavailable, match="its certificate is not trusted"):
+                await done(adapter.connect(address, "board", token="tok", ca_file=ca_file))
+        for ca_file in (__file__, tmp_path / "missing"):
+            with pytest.raises(client.Invalid, match="cannot be used"):
+                await done(adapter.connect(here, "board", token="tok", ca_file=ca_file))
+
+    await run(adapter, scenario)
+
+
+def test_threads_share_a_database(url: str) -> None:
+    with client.connect(url, "board", token="tok") as db, ThreadPoolExecutor(9) as pool:
+        watch = db.watch("threads/*")
+        reader = pool.submit(lambda: [dict(one) for one in watch])
+        sums = list(pool.map(lambda _: db.increment("threads/a"), range(200)))
+        list(pool.map(lambda _: db.update("threads/b", lambda n: n + 1, default=0), range(100)))
+        assert (sorted(sums), db.get("threads/b")) == (list(range(1, 201)), 100)
+        watch.close()
+        assert reader.result(10)
+
+
+def test_a_cancelled_reader_loses_no_change(url: str) -> None:
+    async def scenario() -> None:
+        async with for_asyncio.connect(url, "board", token="tok") as db, db.watch("c/*") as watch:
+            picture = await watch.next()
+            for number in range(3):
+                # The change and the answer come together, so the reader is woken and cancelled.
+                reader = asyncio.create_task(watch.next())
+                await asyncio.sleep(0)
+                wake = watch._subscription.wake
+                watch._subscription.wake = lambda w=wake, r=reader: (w(), r.cancel())
+                await db.set(f"c/{number}", number)
+                assert reader.cancelled()
+                assert (await watch.next(10)).changed == {f"c/{number}"}
+            assert len(picture) == 3
+
+    asyncio.run(scenario())
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_cancelled_deferred_is_not_sent(url: str) -> None:
+    async def scenario() -> None:
+        db = await for_twisted.connect(url, "board", token="tok", wait=False)
+        cancelled = db.set("cancelled", 1)
+        cancelled.cancel()
+        with pytest.raises(CancelledError):
+            await cancelled
+        assert await db.get("cancelled") is None
+        await db.close()
+
+    await run(for_twisted, scenario)
+
+
+def test_a_program_that_forks_or_ends_without_closing(url: str) -> None:
+    program = f"""
+import os, sys
+from nuntwist.client import Invalid, connect
+db = connect({url!r}, "board", token="tok")
+db.set("online/program", 1, ephemeral=True)
+watch = db.watch("online/*")
+if os.fork() == 0:
+    try:
+        db.get("k")
+    except Invalid as error:
+        sys.exit(str(error))
+os.wait()
+print(db.get("online/program"))
+"""
+    environment = {**os.environ, "PYTHONWARNINGS": "error,ignore::DeprecationWarning"}
+    ended = subprocess.run(
+        [sys.executable, "-c", program], capture_output=True, text=True, timeout=60, env=environment
+    )
+    assert ended.stdout == "1\n"
+    assert ended.stderr.startswith("this database was connected before a fork")
+    with client.connect(url, "board", token="tok") as db:
+        wait_until(lambda: db.get("online/program") is None, "the end of its key")
+
+
+def test_a_database_that_nothing_refers_to_ends_its_thread(url: str) -> None:
+    assert client.connect(url, "board", token="tok").get("nothing") is None
+    wait_until(lambda: all(one.name != "nuntwist" for one in threading.enumerate()), "its end")
+
+
+def test_a_thread_connects_after_the_main_thread_has_ended(url: str) -> None:
+    by_name = url.replace("127.0.0.1", "localhost")
+    program = f"""
+import threading
+from nuntwist.client import connect
+def work():
+    threading.main_thread().join()
+    print(connect({by_name!r}, "board", get_token=lambda: "tok").status)
+threading.Thread(target=work).start()
+"""
+    ended = subprocess.run([sys.executable, "-c", program], capture_output=True, timeout=60)
+    assert (ended.stdout, ended.stderr) == (b"online\n", b"")

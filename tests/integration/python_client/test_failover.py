@@ -1,0 +1,61 @@
+"""The three adapters of the Python client count and watch while primaries are killed."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+
+from nuntwist.client import Database, connect
+from tests.support.cases import CAMPAIGN
+from tests.support.inputs.board import ROOT
+from tests.support.processes.counting_client import ADAPTERS, DATABASE, IN_FLIGHT, TOKEN
+from tests.support.processes.harness import LIMIT, wait_until
+from tests.support.processes.replica_set import Nodes
+
+KILLS = 20 if CAMPAIGN else 3
+
+
+def wait_until_all_count(db: Database) -> None:
+    before = db.query("count/*")
+
+    def all_have_counted() -> bool:
+        now = db.query("count/*")
+        keys = [f"count/{name}" for name in ADAPTERS]
+        return all(now.get(key, 0) > before.get(key, 0) + 2 * IN_FLIGHT for key in keys)
+
+    wait_until(all_have_counted, "each adapter to count")
+
+
+def test_no_increment_is_lost_or_doubled_and_the_last_picture_is_the_state(tmp_path: Path) -> None:
+    with Nodes(tmp_path, NUN_WRITE_CONCERN="majority") as nodes, ExitStack() as end:
+        urls = nodes.keep_http_ports()
+        nodes.admin(nodes.form(), f"create-db {DATABASE} {TOKEN}").close()
+        nodes.wait_until_equal()
+        programs = {}
+        for at, name in enumerate(ADAPTERS):
+            module = "tests.support.processes.counting_client"
+            command = [sys.executable, "-m", module, name, *urls[at:], *urls[:at]]
+            program = subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE)
+            programs[name] = end.enter_context(program)
+            end.callback(program.kill)
+        db = end.enter_context(connect(urls, DATABASE, token=TOKEN, timeout=LIMIT))
+        for _ in range(KILLS):
+            wait_until_all_count(db)
+            primary = nodes.primary()
+            nodes.kill(primary)
+            wait_until_all_count(db)
+            nodes.start(primary)
+            nodes.wait_until_formed()
+        db.set("stop", True)
+        told = {
+            name: json.loads(one.communicate(timeout=LIMIT)[0]) for name, one in programs.items()
+        }
+        nodes.wait_until_equal()
+        state = db.query("*")
+        for name, report in told.items():
+            assert report["sums"] == list(range(1, state[f"count/{name}"] + 1)), name
+            assert report["picture"] == state, name
+        print(f"{KILLS} kills: {state}")

@@ -1,0 +1,131 @@
+"""The fixture ``nuntwist_db``, in a pytest of its own."""
+
+from __future__ import annotations
+
+import socket
+import subprocess
+import sys
+from contextlib import suppress
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import pytest
+
+from nuntwist.client import Forbidden, NotFound, connect
+from nuntwist.client.testing import TemporaryNode
+from tests.support.memory_nodes.rules import QA
+from tests.support.processes.harness import LIMIT
+from tests.support.processes.programs import PYTEST, environment, python
+
+USING = """
+import sys
+import autobahn.asyncio
+import pytest
+
+@pytest.mark.parametrize("number", range(4))
+def test_it(nuntwist_db, number):
+    assert nuntwist_db.query("*") == {}
+    nuntwist_db.set("key", number)
+    ours = {name.split(".")[1] for name in sys.modules if name.startswith("nuntwist.")}
+    assert ours == {"client", "pytest_plugin"}
+    assert "twisted" not in sys.modules
+    with open("urls", "a") as urls:
+        print(nuntwist_db.url, file=urls)
+"""
+NOT_USING = """
+import sys
+
+def test_it():
+    ours = {name for name in sys.modules if name.startswith(("nuntwist", "msgspec", "twisted"))}
+    assert ours == {"nuntwist", "nuntwist.pytest_plugin"}
+"""
+WAITING = """
+import sys
+
+def test_it(nuntwist_db):
+    print(nuntwist_db.url, flush=True)
+    sys.stdin.read()
+"""
+
+
+def connection_to(url: str) -> socket.socket:
+    return socket.create_connection(("127.0.0.1", urlsplit(url).port or 0), LIMIT)
+
+
+def test_each_worker_has_a_node_and_each_test_an_empty_database(tmp_path: Path) -> None:
+    (tmp_path / "test_it.py").write_text(USING)
+    workers = "-p", "xdist.plugin", "-n", "2"
+    said = python(tmp_path, *PYTEST, *workers, NUN_DURABILITY="nonsense", NUN_UNKNOWN="1")
+    assert "4 passed" in said
+    urls = set((tmp_path / "urls").read_text().split())
+    assert len(urls) == 2
+    for url in urls:
+        with pytest.raises(ConnectionRefusedError):
+            connection_to(url)
+
+
+def test_a_run_without_the_fixture_loads_no_client(tmp_path: Path) -> None:
+    (tmp_path / "test_it.py").write_text(NOT_USING)
+    assert "1 passed" in python(tmp_path, *PYTEST)
+
+
+def test_the_log_of_a_node_that_does_not_start_is_shown(tmp_path: Path) -> None:
+    (tmp_path / "test_it.py").write_text("def test_it(nuntwist_db): pass")
+    (tmp_path / "twisted.py").write_text("raise SystemExit('Twisted is ' + 'broken')")
+    said = python(tmp_path, *PYTEST, status=1, PYTHONPATH=str(tmp_path))
+    assert "did not start. This is its log:\nTwisted is broken" in said
+
+
+def test_the_node_ends_when_pytest_is_killed(tmp_path: Path) -> None:
+    (tmp_path / "test_it.py").write_text(WAITING)
+    with subprocess.Popen(
+        [sys.executable, *PYTEST, "-s"],
+        cwd=tmp_path,
+        env=environment(),
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        text=True,
+    ) as child:
+        assert child.stdout is not None
+        url = child.stdout.readline().strip()
+        # A node that runs closes a silent connection too, but then it still takes new ones.
+        with connection_to(url) as connection, suppress(ConnectionResetError):
+            child.kill()
+            connection.recv(1)
+    with pytest.raises(ConnectionError), connection_to(url) as connection:  # noqa: PT012
+        # The port of a process that is ending may take a last connection.
+        connection.sendall(b"GET / HTTP/1.0\r\n\r\n")
+        connection.recv(1)
+
+
+def test_a_database_is_dropped_after_its_test_or_by_it(tmp_path: Path) -> None:
+    node = TemporaryNode(tmp_path)
+    try:
+        with node.database() as first:
+            assert list(first.admin.databases()) == [first.name]
+        with pytest.raises(NotFound):
+            first.admin.users(first.name)
+        with node.database() as second:
+            second.admin.drop_database(second.name)
+    finally:
+        node.stop()
+
+
+def test_an_application_tests_its_rules(tmp_path: Path) -> None:
+    node, file = TemporaryNode(tmp_path), tmp_path / "rules.toml"
+    try:
+        file.write_text(QA)
+        with node.database() as db:
+            db.set_rules(file)
+            guest, ann = db.visitor(), db.visitor("ann")
+            moderator = db.visitor("mo", roles=["moderator"])
+            assert (ann.user, ann.roles, moderator.roles) == ("signed:ann", (), ("moderator",))
+            key = guest.add("questions/", {"text": "Why?"})
+            with pytest.raises(Forbidden):
+                ann.remove(key)
+            moderator.remove(key)
+            with connect(db.url, db.name, token=guest.anonymous_token) as again:
+                assert again.user == guest.user != db.visitor().user
+        assert {guest.status, ann.status, moderator.status} == {"closed"}
+    finally:
+        node.stop()

@@ -1,0 +1,123 @@
+"""The code of docs/guide/python.md and the examples in Python, run as a user runs them."""
+
+from __future__ import annotations
+
+import re
+import runpy
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from nuntwist.client import connect, requests, state
+from tests.support.processes.harness import LIMIT, PASSWORD, USER, Process
+from tests.support.processes.programs import PYTEST, environment, python
+
+ROOT = Path(__file__).parents[3]
+EXAMPLES = ROOT / "examples"
+GUIDE = (ROOT / "docs/guide/python.md").read_text()
+
+
+def programs() -> dict[str, str]:
+    """A block that begins with the name of a file is a program; all others together are one."""
+    found: dict[str, str] = {}
+    for block in re.findall(r"^```python\n(.*?)^```", GUIDE, re.MULTILINE | re.DOTALL):
+        named = re.match(r"# (\w+\.py)\n", block)
+        name = named[1] if named else "blocking.py"
+        found[name] = found.get(name, "") + block
+    return found
+
+
+@pytest.fixture(scope="module")
+def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with Process(tmp_path_factory.mktemp("guide")) as node:
+        node.create("board", "board-token")
+        node.create("examples", "examples-token")
+        yield f"http://127.0.0.1:{node.address('HTTP')[1]}"
+
+
+@pytest.mark.parametrize("name", [name for name in programs() if name != "test_app.py"])
+def test_a_program_prints_what_the_guide_says(name: str, url: str, tmp_path: Path) -> None:
+    text = programs()[name].replace("http://127.0.0.1:3013", url)
+    (tmp_path / name).write_text(text.replace('"nun", "nun-pwd"', f"{USER!r}, {PASSWORD!r}"))
+    assert python(tmp_path, name, TOKEN="board-token").splitlines() == re.findall(r"# → (.*)", text)
+
+
+def test_the_test_of_the_guide_passes(tmp_path: Path) -> None:
+    (tmp_path / "test_app.py").write_text(programs()["test_app.py"])
+    assert "1 passed" in python(tmp_path, *PYTEST)
+
+
+def test_the_code_of_a_user_passes_mypy_strict(tmp_path: Path) -> None:
+    for name, text in programs().items():
+        (tmp_path / name).write_text(text)
+    # Strict mode reports an ignore that is not needed, so these lines fail if a type is Any.
+    (tmp_path / "wrong.py").write_text(
+        "from nuntwist.client import Status\n"
+        "from nuntwist.client.testing import TemporaryDatabase\n"
+        "def use(db: TemporaryDatabase) -> Status:\n"
+        "    db.url + 1  # type: ignore[operator]\n"
+        "    db.watch('a', type=int).next()['a'].upper()  # type: ignore[attr-defined]\n"
+        "    return db.status\n"
+    )
+    examples = map(str, [EXAMPLES / "presence.py", *EXAMPLES.glob("fastapi_service/*.py")])
+    python(tmp_path, "-m", "mypy", "--strict", "--config-file=", ".", *examples)
+
+
+def test_the_limits_are_those_of_the_code() -> None:
+    told = (
+        f"| {requests.MOST_WAITING:,} unanswered requests",
+        f"| {state.MOST_MESSAGES:,} unread messages of a listener, "
+        f"or {state.MOST_MESSAGE_BYTES >> 20} MiB",
+        f"| {state.MOST_REMOVED:,} unread removals",
+    )
+    assert [text for text in told if text not in GUIDE] == []
+
+
+def test_the_fastapi_service_passes_its_tests() -> None:
+    said = python(EXAMPLES / "fastapi_service", *PYTEST, PYTHONDONTWRITEBYTECODE="1")
+    assert "3 passed" in said
+
+
+def test_the_rules_of_the_questions_pass_their_tests() -> None:
+    assert "5 passed" in python(EXAMPLES / "qa", *PYTEST, PYTHONDONTWRITEBYTECODE="1")
+
+
+def test_presence_tells_who_comes_and_goes(url: str) -> None:
+    command = [sys.executable, EXAMPLES / "presence.py", "--url", url, "examples"]
+    with subprocess.Popen(
+        [*command, "examples-token", "Ann"], env=environment(), stdout=subprocess.PIPE, text=True
+    ) as child:
+        try:
+            assert child.stdout is not None
+            assert child.stdout.readline() == "here: Ann\n"
+            with connect(url, "examples", token="examples-token") as db:
+                db.set("online/ben", "Ben", ephemeral=True)
+                assert child.stdout.readline() == "here: Ann, Ben\n"
+            assert child.stdout.readline() == "here: Ann\n"
+        finally:
+            child.kill()
+    refused = subprocess.run(
+        [*command, "wrong", "Ann"], env=environment(), capture_output=True, text=True, timeout=LIMIT
+    )
+    assert (refused.returncode, refused.stderr.partition(":")[0]) == (1, "unauthorized")
+
+
+def test_the_analysis_counts_the_visits_of_its_period() -> None:
+    analysis = runpy.run_path(str(EXAMPLES / "analysis.py"))
+    figures, visit = analysis["figures"], analysis["Visit"]
+    assert figures([], 1000)["bars"] == [0] * 36
+    counted = [(1001, "/", "ann"), (1000, "/", "ben"), (825, "/docs", "ann")]
+    left_out = [(824, "/old", "cy"), (1e300, "/future", "cy")]
+    visits = [visit(at * 1000, page, who, "phone") for at, page, who in counted + left_out]
+    assert figures(visits, 1002) == {
+        "visits": 3,
+        "visitors": 2,
+        "median": 1.5,
+        "bar_seconds": 5,
+        "bars": [1, *[0] * 34, 2],
+        "pages": [("/", 2), ("/docs", 1)],
+        "devices": [("phone", 3)],
+    }

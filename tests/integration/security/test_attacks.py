@@ -1,0 +1,200 @@
+"""Hostile visitors of a node with the README's rules, who come directly, through a secondary and
+through a worker.
+
+The attacks are those of ``python -m benchmarks --only hostile``, at a small size. These tests check
+what the clients are told and what the set does. The benchmark measures the waits.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, nullcontext
+from dataclasses import dataclass
+from functools import partial
+from itertools import count
+
+import pytest
+
+from tests.support.inputs import attacks
+from tests.support.inputs.attacks import HONEST, HOSTILE, Caller, HonestReader
+from tests.support.inputs.board import BOARD_RULES
+from tests.support.processes.harness import PASSWORD, USER, Process, no_trace_of_trouble, wait_until
+from tests.support.processes.replica_set import Nodes
+from tests.support.processes.workers import paused, worker_of
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs all of 127.0.0.0/8")
+
+SETTINGS = {"NUN_MAX_CONNECTIONS": "2000"}
+WATCH_MEMORY = 64 << 20
+"""The bytes that all watches may take with these settings."""
+CARDS = 49
+TOKEN = "board-token"
+LOG_LINES = 30
+"""No attack makes the nodes log more lines than these, whatever its size."""
+
+_numbers = count()
+
+
+@dataclass
+class Servers:
+    """The nodes of one route.
+
+    :ivar nodes: their set, if they are one.
+    :ivar has_worker: whether clients are to be served by the worker of the only node.
+    """
+
+    processes: list[Process]
+    nodes: Nodes | None = None
+    has_worker: bool = False
+
+    def epochs(self) -> list[int]:
+        if self.nodes is None:
+            return []
+        return [self.nodes.state(place)["epoch"] for place in self.nodes.running]
+
+    def log_lines(self) -> int:
+        return sum(process.log.count("\n") for process in self.processes)
+
+
+@pytest.fixture(scope="module", params=["node", "secondary", "worker"])
+def servers(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Servers]:
+    where = tmp_path_factory.mktemp(request.param)
+    if request.param == "secondary":
+        with Nodes(where, 3, **SETTINGS) as nodes:
+            nodes.form()
+            yield Servers(nodes.processes, nodes)
+        return
+    has_worker = request.param == "worker"
+    options = ("--workers", "2") if has_worker else ()
+    with Process(where, *options, variables=SETTINGS) as node:
+        if has_worker:
+            worker_of(node)
+        yield Servers([node], has_worker=has_worker)
+
+
+class Board:
+    """A new database with the README's rules and some cards, and its clients on one route."""
+
+    def __init__(self, servers: Servers, stack: ExitStack) -> None:
+        self.name = f"board{next(_numbers)}"
+        self._servers = servers
+        self._stack = stack
+        place = 0
+        if servers.nodes is not None:
+            servers.nodes.wait_until_formed()
+            place = servers.nodes.primary()
+        self._primary = servers.processes[place]
+        self._entry = servers.processes[place - 1]
+        self._primary.create(self.name, TOKEN)
+        wait_until(self._can_log_in, "the database to reach the attacked process")
+        admin = self.admin()
+        admin.result("set_rules", text=BOARD_RULES)
+        attacks.put_cards(admin, CARDS)
+
+    def _can_log_in(self) -> bool:
+        try:
+            self.admin()
+        except attacks.Refused:
+            return False
+        return True
+
+    def open(self, source: str) -> Caller:
+        """Connect on the attacked route, without a login."""
+        with paused(self._entry.pid) if self._servers.has_worker else nullcontext():
+            return self._stack.enter_context(Caller(self._entry.address("HTTP"), None, source))
+
+    def connect(self, source: str, **login: str) -> Caller:
+        caller = self.open(source)
+        caller.log_in(self.name, **login)
+        return caller
+
+    def connect_to_primary(self, source: str, **login: str) -> Caller:
+        if self._primary is self._entry:
+            return self.connect(source, **login)
+        address = self._primary.address("HTTP")
+        return self._stack.enter_context(Caller(address, self.name, source, **login))
+
+    def admin(self) -> Caller:
+        return self.connect(HONEST, user=USER, token=PASSWORD)
+
+    @contextmanager
+    def unharmed(self) -> Iterator[None]:
+        """Check that an attack in the block harms neither honest clients, the set nor the log."""
+        servers = self._servers
+        reader = HonestReader(self.connect(HONEST))
+        epochs, lines = servers.epochs(), servers.log_lines()
+        with reader:
+            yield
+        assert reader.failure is None
+        assert attacks.vote_for_all(self.connect(HONEST), 1) == {"ok": 1}
+        assert servers.epochs() == epochs
+        assert servers.log_lines() - lines <= LOG_LINES
+        for process in servers.processes:
+            no_trace_of_trouble(process.log)
+
+
+@pytest.fixture
+def board(servers: Servers) -> Iterator[Board]:
+    with ExitStack() as stack:
+        yield Board(servers, stack)
+
+
+def test_votes_that_change_many_windows_are_done_without_an_election(board: Board) -> None:
+    voter, watcher = board.connect(HONEST), board.connect(HONEST)
+    top = {"pattern": "cards/*", "order_by": "votes", "from": 1, "count": True}
+    watcher.result("watch", query=top)
+    with board.unharmed():
+        # In a set, the votes come through a secondary, and the primary has windows too.
+        callers, outcomes = attacks.open_windows(board.connect, 2, 200)
+        at_primary, more = attacks.open_windows(board.connect_to_primary, 8, 200)
+        callers += at_primary
+        assert outcomes + more == {"ok": 2000}
+        with attacks.reading(callers):
+            assert attacks.vote_for_all(voter, CARDS) == {"ok": 1}
+        assert watcher.result("get", **top)["count"] == CARDS
+        # A client's own write is answered after its changes, so this waits for the work that the
+        # votes have caused. Each user has two connections, and one vote.
+        for caller in callers[::2]:
+            assert attacks.vote_for_all(caller, 1) == {"ok": 1}
+
+
+def test_a_recursive_schema_is_refused_and_so_are_its_trees(board: Board) -> None:
+    rules = {"text": BOARD_RULES + attacks.TREE_RULES}
+    assert board.admin().attempt([("set_rules", rules)]) == {"invalid": 1}
+    with board.unharmed():
+        assert attacks.write_tree(board.connect(HOSTILE), 25) == {"forbidden": 1}
+
+
+def test_others_can_watch_after_visitors_have_filled_the_memory(board: Board) -> None:
+    with board.unharmed():
+        callers, outcomes = attacks.fill_memory(board.connect, WATCH_MEMORY)
+        assert outcomes["ok"]
+        assert set(outcomes) <= {"ok", "invalid", "too_large", "closed"}
+        with attacks.reading(callers):
+            assert attacks.can_watch(board.admin)
+            assert attacks.can_watch(partial(board.connect, HONEST, token=TOKEN))
+            assert attacks.can_watch(partial(board.connect, HONEST))
+
+
+def test_refused_patches_use_up_the_upload_of_their_sender(board: Board) -> None:
+    # At this rate, the bytes of one card take most of a minute to return.
+    board.admin().result("set_rules", text=f'auth.upload = "1MiB/day"\n{BOARD_RULES}')
+    visitor = board.connect(HOSTILE)
+    with board.unharmed():
+        outcomes = attacks.merge_large_patches(visitor, 3)
+        assert outcomes["too_large"]
+        assert set(outcomes) <= {"too_large", "rate_limited"}
+        card = {"key": "cards/" + "x" * 250, "value": {"text": "x" * 450}}
+        assert visitor.attempt([("set", card)]) == {"rate_limited": 1}
+
+
+def test_logins_with_a_malformed_token_are_throttled_and_hardly_logged(board: Board) -> None:
+    # The throttle outlasts this test, so its attacker has an address of its own.
+    stranger = partial(board.open, "127.3.0.2")
+    with board.unharmed():
+        outcomes = attacks.log_in_badly(stranger, board.name, 200, patience=1.0)
+        assert set(outcomes) <= {"unauthorized", "rate_limited", "delayed", "closed"}
+        assert outcomes["unauthorized"] < 50

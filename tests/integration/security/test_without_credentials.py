@@ -1,0 +1,129 @@
+"""A node without credentials takes only web pages of this machine, on every way in."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support.processes.harness import LIMIT, Process, wait_until
+
+NOBODY = {"NUN_USER": "", "NUN_PWD": ""}
+UPGRADE = (
+    "Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n"
+    "Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n"
+)
+JSON = "Sec-WebSocket-Protocol: nuntwist.v1\r\n"
+WAYS = {
+    "commands": ("HTTP", "POST /", "", "auth nun nun-pwd; use-db d t; set a 1"),
+    "preflight": ("HTTP", "OPTIONS /v1/db/d/keys/a", "", ""),
+    "read": ("HTTP", "GET /v1/db/d/keys?token=t", "", ""),
+    "write": ("HTTP", "PUT /v1/db/d/keys/a?token=t", "", "1"),
+    "events": ("HTTP", "GET /v1/db/d/events?watch=a&token=t", "", ""),
+    "JSON on the HTTP port": ("HTTP", "GET /v1/ws", UPGRADE, ""),
+    "JSON by its path": ("WebSocket", "GET /v1/ws", UPGRADE, ""),
+    "JSON by its subprotocol": ("WebSocket", "GET /", UPGRADE + JSON, ""),
+    "classic": ("WebSocket", "GET /", UPGRADE, ""),
+}
+"""Each way in: its port, the start of its request, further headers, and its body."""
+
+
+def status(node: Process, port: str, start: str, headers: str, body: str = "") -> int:
+    with socket.create_connection(node.address(port), LIMIT) as client:
+        request = f"{start} HTTP/1.1\r\n{headers}Content-Length: {len(body)}\r\n\r\n{body}"
+        client.sendall(request.encode())
+        return int(client.recv(12, socket.MSG_WAITALL)[9:])
+
+
+def admitted(node: Process, host: str, origin: str | None) -> set[str]:
+    """Give the ways on which a request with these headers is taken."""
+    page = f"Host: {host}\r\n" + ("" if origin is None else f"Origin: {origin}\r\n")
+    ways = set()
+    for name, (port, start, headers, body) in WAYS.items():
+        found = status(node, port, start, page + headers, body)
+        assert found in (101, 200, 204, 400 if headers else 403), name
+        if found < 400:
+            ways.add(name)
+    return ways
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
+    directory = tmp_path_factory.mktemp("node")
+    (directory / "public").mkdir()
+    (directory / "public" / "draft.txt").touch()
+    with Process(directory, variables=NOBODY) as node:
+        node.post("auth nun nun-pwd; create-db d t")
+        yield node
+
+
+@pytest.mark.parametrize(
+    ("host", "origin"),
+    [
+        ("127.0.0.1:3013", None),
+        ("0.0.0.0:3013", None),
+        ("127.0.0.1:3013", "http://127.0.0.1:3013"),
+        ("127.0.0.1:3013", "http://localhost:5173"),
+        ("LOCALHOST", "https://localhost"),
+        ("[::1]:3013", "http://[::1]:8080"),
+        # Java clients on Tyrus name the node itself, without a scheme.
+        ("localhost:3012", "localhost:3012"),
+    ],
+)
+def test_programs_and_local_pages_are_taken(node: Process, host: str, origin: str | None) -> None:
+    assert admitted(node, host, origin) == set(WAYS)
+
+
+@pytest.mark.parametrize(
+    ("host", "origin"),
+    [
+        ("127.0.0.1:3013", "https://evil.example"),
+        ("127.0.0.1:3013", "http://localhost.evil.example"),
+        ("127.0.0.1:3013", "http://127.0.0.1.evil.example"),
+        ("127.0.0.1:3013", "http://192.0.2.1"),
+        ("127.0.0.1:3013", "http://localhost:1\r\nOrigin: https://evil.example"),
+        # Any site can have this origin, in a sandboxed frame.
+        ("127.0.0.1:3013", "null"),
+        # The name of a site resolves to this machine. Its own GET requests have no origin.
+        ("evil.example:3013", "http://evil.example:3013"),
+        ("evil.example:3013", None),
+        ("127.0.0.1.evil.example:3013", None),
+    ],
+)
+def test_other_pages_are_refused(node: Process, host: str, origin: str | None) -> None:
+    node.post("use-db d t; set a 0")
+    assert admitted(node, host, origin) == set()
+    assert node.post("use-db d t; get a") == "empty;value 0\n"
+
+
+def test_a_rebound_name_gets_no_files_and_the_log_says_why(node: Process) -> None:
+    assert status(node, "HTTP", "GET /draft.txt", "Host: localhost\r\n") == 200
+    assert status(node, "HTTP", "GET /draft.txt", "Host: evil.example:3013\r\n") == 403
+    wait_until(lambda: "for the host evil.example:3013: a node without" in node.log, "the warning")
+
+
+def test_another_site_cannot_probe_keys_with_an_image_or_a_script(node: Process) -> None:
+    probe = "GET /v1/db/d/keys?token=t", "Host: 127.0.0.1\r\nSec-Fetch-Site: cross-site\r\n"
+    assert status(node, "HTTP", *probe) == 403
+    assert status(node, "HTTP", probe[0], probe[1] + "Origin: http://localhost:5173\r\n") == 200
+
+
+def test_a_page_cannot_post_commands_to_the_tcp_port(node: Process) -> None:
+    with socket.create_connection(node.address("TCP"), LIMIT) as client:
+        client.sendall(b"POST / HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\nauth nun nun-pwd\n")
+        with client.makefile("rb") as answers:
+            assert answers.readline() == b"ok \n"
+            assert answers.readline().startswith(b"error this port takes commands, not HTTP")
+            assert answers.read() == b""
+
+
+def test_the_operator_may_name_other_pages(tmp_path: Path) -> None:
+    variables = {**NOBODY, "NUN_ALLOWED_ORIGINS": "http://app.test:8080"}
+    with Process(tmp_path, variables=variables) as node:
+        node.post("auth nun nun-pwd; create-db d t")
+        assert admitted(node, "127.0.0.1", "http://app.test:8080") == set(WAYS)
+        assert admitted(node, "app.test:8080", None) == set(WAYS)
+        assert admitted(node, "evil.example", None) == set()
+        assert admitted(node, "127.0.0.1", "https://evil.example") == set()

@@ -1,0 +1,34 @@
+"""Monitoring of a real node: its own address answers when no client may come in any more."""
+
+from __future__ import annotations
+
+import http.client
+import socket
+
+import pytest
+
+from tests.support.processes.fixtures import Start
+from tests.support.processes.harness import ANY_PORT
+
+
+def get(address: tuple[str, int], path: str) -> tuple[int, bytes]:
+    connection = http.client.HTTPConnection(*address, timeout=30)
+    connection.request("GET", path)
+    answer = connection.getresponse()
+    body = answer.read()
+    connection.close()
+    return answer.status, body
+
+
+@pytest.mark.smoke
+def test_a_node_with_all_the_clients_it_may_have_can_be_looked_at(start: Start) -> None:
+    node = start(variables={"NUN_METRICS_ADDR": ANY_PORT, "NUN_MAX_CONNECTIONS": "1"})
+    assert get(node.address("HTTP"), "/readyz") == (200, b"ready\n")
+    with socket.create_connection(node.address("TCP"), timeout=30) as client:
+        assert client.recv(100) == b"ok \n"
+        address = node.address("metrics")
+        assert get(address, "/healthz") == (200, b"ok\n")
+        status, text = get(address, "/metrics")
+    assert status == 200
+    assert b'\nnuntwist_connections{transport="tcp"} 1.0\n' in text
+    assert b"\nprocess_open_fds " in text

@@ -1,0 +1,81 @@
+"""The examples in ``tac/`` run under twistd, with other ports and no other change."""
+
+from __future__ import annotations
+
+import re
+import signal
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from urllib.error import HTTPError
+from urllib.request import Request, urlopen
+
+import pytest
+
+from tests.support.processes.harness import LIMIT, ROOT, TWISTD, post, wait_until
+from tests.support.processes.launcher import Launcher, clean_environment
+from tests.support.processes.ports import free_ports
+
+ADMIN = "auth nun nun-pwd;"
+PORT = re.compile(r"(?<=:)[0-9]{4}\b")
+
+
+@contextmanager
+def running(name: str, directory: Path, nodes: int = 1) -> Iterator[dict[int, tuple[str, int]]]:
+    """Run a .tac file; yield the address that stands for each of its ports."""
+    text = (ROOT / "tac" / name).read_text()
+    named = {int(port) for port in PORT.findall(text)}
+    ports = dict(zip(named, free_ports(len(named)), strict=True))
+    (directory / name).write_text(PORT.sub(lambda found: str(ports[int(found[0])]), text))
+    process = Launcher(directory)
+    process.spawn([*TWISTD, "-ny", name], clean_environment(POLL_TOKEN="poll-token"))
+    try:
+        process.wait_for_start(lambda: process.log.count("is ready") == nodes)
+        yield {port: ("127.0.0.1", free) for port, free in ports.items()}
+    finally:
+        process.send_signal(signal.SIGTERM)
+        process.wait()
+    assert "Traceback" not in process.log, process.log
+    assert process.log.count("] stopped") == nodes
+
+
+@pytest.mark.smoke
+def test_a_node_with_a_validator(tmp_path: Path) -> None:
+    with running("validator.tac", tmp_path) as at:
+        user = "create-user ana p;set-permissions ana rw *"
+        post(at[3013], f"{ADMIN}create-db board t;use-db board t;{user}")
+        assert "a card needs a text" in post(at[3013], "use-db board t;set cards/1 {}")
+        answer = post(at[3013], 'use-db board ana p;set cards/1 {"text":"tea"};get cards/1')
+        assert 'value {"text":"tea","author":"ana"}' in answer
+
+
+def test_a_node_beside_a_web_application(tmp_path: Path) -> None:
+    def ask(method: str, path: str) -> bytes:
+        try:
+            with urlopen(
+                Request(f"http://127.0.0.1:{at[8080][1]}{path}", method=method), None, LIMIT
+            ) as answer:
+                return bytes(answer.read())
+        except HTTPError as error:
+            with error:
+                return b"%d" % error.code
+
+    for before in (0, 1):
+        with running("web.tac", tmp_path) as at:
+            wait_until(lambda: ask("GET", "/tea") != b"503", "the database")
+            assert ask("GET", "/tea") == b"%d\n" % before
+            assert ask("POST", "/tea") == b"%d\n" % (before + 1)
+            assert ask("POST", "/tea*") == b"400"
+            assert f"value {before + 1}" in post(at[3013], "use-db poll poll-token;get votes/tea")
+
+
+def test_a_set_of_three(tmp_path: Path) -> None:
+    with running("replica_set.tac", tmp_path, nodes=3) as at:
+
+        def has(port: int, commands: str, expected: str, count: int = 1) -> None:
+            wait_until(lambda: post(at[port], ADMIN + commands).count(expected) == count, expected)
+
+        has(3013, "cluster-state json", '"member": true', 3)
+        has(3023, "create-db d t;use-db d t;set k 1;get k", "value 1")
+        for port in (3013, 3033):
+            has(port, "use-db d t;get k", "value 1")

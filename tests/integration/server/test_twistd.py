@@ -1,0 +1,224 @@
+"""``twistd nundb`` and the .tac file as real processes: their log, their words, their status."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import select
+import signal
+import subprocess
+import sys
+import sysconfig
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from datetime import datetime
+from pathlib import Path
+from urllib.request import urlopen
+
+import pytest
+
+from tests.support.processes.ports import free_ports
+
+ROOT = Path(__file__).parents[3]
+TWISTD = (sys.executable, "-c", "from twisted.scripts.twistd import run; run()")
+LINE = re.compile(
+    r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z (debug|info |warn |error|critical) [\w.\-]+: \S.*"
+)
+LISTENERS = {"NUN_WS_ADDR": "off", "NUN_HTTP_ADDR": "off", "NUN_TCP_ADDR": "127.0.0.1:0"}
+
+
+def environment(**variables: str) -> dict[str, str]:
+    clean = {name: value for name, value in os.environ.items() if not name.startswith("NUN_")}
+    return {**clean, **LISTENERS, "PYTHONPATH": str(ROOT), **variables}
+
+
+def started(*words: str, cwd: Path, **variables: str) -> subprocess.Popen[str]:
+    return subprocess.Popen(
+        [*TWISTD, *words],
+        cwd=cwd,
+        env=environment(**variables),
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
+    )
+
+
+def ended(*words: str, cwd: Path, **variables: str) -> tuple[int, str, str]:
+    """Run to the end: status, standard output, standard error."""
+    process = started(*words, cwd=cwd, **variables)
+    try:
+        output, errors = process.communicate(timeout=60)
+    finally:
+        process.kill()
+    return process.returncode, output, errors
+
+
+@contextmanager
+def stopped_once_ready(
+    *words: str, cwd: Path, ready: str = "is ready", **variables: str
+) -> Iterator[tuple[int, str, list[str]]]:
+    """Start, wait for a line that says ``ready``, stop: status, output, lines of the log."""
+    process = started(*words, cwd=cwd, **variables)
+    lines: list[str] = []
+    assert process.stderr is not None
+    try:
+        for line in process.stderr:
+            lines.append(line)
+            if ready in line:
+                process.send_signal(signal.SIGTERM)
+                break
+        output, rest = process.communicate(timeout=60)
+    finally:
+        process.kill()
+    yield process.returncode, output, lines + rest.splitlines(keepends=True)
+
+
+def test_the_installed_plugin_is_found(tmp_path: Path) -> None:
+    """Also after an install in place (pip install -e), which `make` uses."""
+    if not list(Path(sysconfig.get_path("purelib")).glob("nuntwist-*.dist-info")):
+        pytest.skip("nuntwist is not installed in this environment")
+    variables = {k: v for k, v in environment().items() if k != "PYTHONPATH"}
+    listed = subprocess.run(
+        [*TWISTD, "--help"],
+        cwd=tmp_path,
+        env=variables,
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=True,
+    )
+    assert any(line.split()[:1] == ["nundb"] for line in listed.stdout.splitlines())
+
+
+def test_every_line_has_the_one_format(tmp_path: Path) -> None:
+    with stopped_once_ready("-n", "nundb", cwd=tmp_path) as (status, output, lines):
+        assert status == 0, "".join(lines)
+        assert output == ""
+        assert all(LINE.fullmatch(line.rstrip("\n")) for line in lines), lines
+        assert sum("starting up" in line for line in lines) == 1
+        assert any("listening for TCP" in line for line in lines)
+        assert any("warn" in line and "No credentials" in line for line in lines)
+        assert "nun-pwd" not in "".join(lines)
+    assert not (tmp_path / "twistd.pid").exists()
+
+
+def test_json_is_json_from_the_first_line_to_the_last(tmp_path: Path) -> None:
+    command = ("-n", "--pidfile=", "nundb", "--log-format", "json")
+    with stopped_once_ready(*command, cwd=tmp_path) as (status, output, lines):
+        assert status == 0, "".join(lines)
+        assert output == ""
+        messages = [json.loads(line)["message"] for line in lines]
+        assert "starting up" in messages[0]
+        assert messages[-1] == "Server Shut Down."
+
+
+@pytest.mark.smoke
+def test_the_tac_file_runs_the_same_node(tmp_path: Path) -> None:
+    command = ("-n", "--pidfile=", "-y", str(ROOT / "tac" / "nundb.tac"))
+    with stopped_once_ready(*command, cwd=tmp_path, NUN_LOG_FORMAT="json", NUN_DBS_DIR="d") as (
+        status,
+        _,
+        lines,
+    ):
+        assert status == 0, "".join(lines)
+        assert all(json.loads(line)["logger"] for line in lines)
+    assert (tmp_path / "d").is_dir()
+
+
+def test_the_tac_file_refuses_in_one_sentence(tmp_path: Path) -> None:
+    tac = str(ROOT / "tac" / "nundb.tac")
+    status, output, errors = ended("-ny", tac, cwd=tmp_path, NUN_TCP_ADDR="0.0.0.0:0")
+    assert (status, output) == (1, "")
+    assert errors.startswith("NUN_TCP_ADDR asks to listen on")
+    assert errors.count("\n") == 1
+
+
+@pytest.mark.parametrize(
+    ("words", "beginning"),
+    [
+        (("--nope",), "nundb: option --nope not recognized"),
+        (("--max-line", "many"), "--max-line is 'many': "),
+    ],
+)
+def test_a_wrong_setting_is_one_sentence(
+    tmp_path: Path, words: tuple[str, ...], beginning: str
+) -> None:
+    status, output, errors = ended("-n", "nundb", *words, cwd=tmp_path)
+    assert (status, output) == (1, "")
+    assert errors.startswith(beginning)
+    assert errors.count("\n") == 1
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_a_daemon_logs_to_a_file_in_our_format(tmp_path: Path) -> None:
+    status, _, errors = ended("-l", "node.log", "nundb", cwd=tmp_path)
+    assert (status, errors) == (0, "")
+    pid = int((tmp_path / "twistd.pid").read_text())
+    try:
+        log = tmp_path / "node.log"
+        until = time.monotonic() + 30
+        while "is ready" not in log.read_text() and time.monotonic() < until:
+            time.sleep(0.05)
+        lines = log.read_text().splitlines()
+        assert all(LINE.fullmatch(line) for line in lines), lines
+        assert any("is ready" in line for line in lines)
+        os.kill(pid, signal.SIGUSR1)
+        while not (tmp_path / "node.log.1").exists() and time.monotonic() < until:
+            time.sleep(0.05)
+        assert (tmp_path / "node.log.1").read_text().splitlines() == lines
+    finally:
+        os.kill(pid, signal.SIGTERM)
+    until = time.monotonic() + 30
+    while (tmp_path / "twistd.pid").exists() and time.monotonic() < until:
+        time.sleep(0.05)
+    assert not (tmp_path / "twistd.pid").exists()
+    assert "stopping on SIGTERM" in log.read_text()
+
+
+NEIGHBOUR = """
+import sys
+from twisted.application.internet import TCPServer
+from twisted.application.service import Application
+from twisted.internet import reactor
+from twisted.web import server, static
+from nuntwist.tap import make_tac_service
+
+application = Application("both")
+before = dict(vars(reactor))
+make_tac_service(sys.argv[1:]).setServiceParent(application)
+page = static.Data(b"next door", "text/plain")
+page.isLeaf = True
+site = server.Site(page, logPath="access.log")
+web = TCPServer(int("{port}"), site, interface="127.0.0.1")
+web.setServiceParent(application)
+
+def say(word):
+    methods = [name for name in vars(reactor) if callable(getattr(type(reactor), name, None))]
+    print(word, *(name for name in methods if name not in before), file=sys.__stdout__, flush=True)
+
+reactor.callLater(0.2, say, "fired")
+reactor.addSystemEventTrigger("after", "shutdown", say, "stopped")
+"""
+
+
+def test_a_node_leaves_the_time_of_its_neighbours_alone(tmp_path: Path) -> None:
+    """The neighbours print which methods of the reactor are replaced."""
+    (port,) = free_ports(1)
+    (tmp_path / "both.tac").write_text(NEIGHBOUR.format(port=port))
+    process = started("-n", "--pidfile=", "-y", "both.tac", cwd=tmp_path)
+    assert process.stdout is not None
+    try:
+        assert select.select([process.stdout], [], [], 30)[0], "the earlier timer never fired"
+        assert process.stdout.readline() in ("fired\n", "fired doIteration\n")
+        with urlopen(f"http://127.0.0.1:{port}/", timeout=30) as answer:
+            assert answer.read() == b"next door"
+        process.send_signal(signal.SIGTERM)
+        output, errors = process.communicate(timeout=60)
+    finally:
+        process.kill()
+    assert (process.returncode, output) == (0, "stopped\n"), errors
+    logged = (tmp_path / "access.log").read_text().partition("[")[2].partition("]")[0]
+    assert abs(datetime.strptime(logged, "%d/%b/%Y:%H:%M:%S %z").timestamp() - time.time()) < 3600

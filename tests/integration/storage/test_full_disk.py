@@ -1,0 +1,235 @@
+"""A disk that gets full for real: a file system of 16 MiB, and a node that goes on beside it."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+import pytest
+
+from tests.support.processes.harness import OK, Lines, Process, no_trace_of_trouble, wait_until
+from tests.support.processes.replica_set import Nodes
+
+SIZE = 16 << 20
+VALUE = "x" * 60_000
+AGAIN = 0.1
+"""Seconds between two tries of a client that keeps trying."""
+WITHIN = 30.0
+"""Seconds within which writing must go on when there is space again; it is about one."""
+TROUBLE = (
+    "new writes are refused, because the disk is full",
+    "a snapshot could not be written",
+)
+
+
+@contextmanager
+def small_disk(place: Path) -> Iterator[Path]:
+    """A file system of 16 MiB."""
+    if os.geteuid() != 0 or shutil.which("mount") is None:
+        pytest.skip("mounting a small file system takes root")
+    place.mkdir(parents=True)
+    command = ["mount", "-t", "tmpfs", "-o", f"size={SIZE}", "tmpfs", str(place)]
+    mounted = subprocess.run(command, capture_output=True, text=True)
+    if mounted.returncode:
+        pytest.skip(f"no small file system can be mounted: {mounted.stderr.strip()}")
+    try:
+        yield place
+    finally:
+        subprocess.run(["umount", "--lazy", str(place)], check=True)
+
+
+@pytest.fixture
+def disk(tmp_path: Path) -> Iterator[Path]:
+    with small_disk(tmp_path / "disk") as place:
+        yield place
+
+
+def fill(disk: Path) -> None:
+    """Take all that is free, as another program would."""
+    with suppress(OSError), open(disk / "ballast", "ab", buffering=0) as file:
+        while True:
+            file.write(bytes(1 << 16))
+
+
+class Persistent(threading.Thread):
+    """A client that tries again for as long as it is refused.
+
+    :ivar kept: what it was told is kept.
+    :ivar refused_at: when a write was refused last; the clock is monotonic.
+    :ivar taken_at: when one was taken last.
+    :ivar ended: why it could not go on.
+    """
+
+    def __init__(self, node: Process, name: str) -> None:
+        super().__init__(daemon=True)
+        self.client = node.select("d")
+        self.kept: dict[str, str] = {}
+        self.refused_at = self.taken_at = 0.0
+        self.answers: set[bytes] = set()
+        self.stopping = False
+        self.pause = 0.0
+        self.ended: BaseException | None = None
+        self._key = name
+
+    def run(self) -> None:
+        """Write until told to stop."""
+        try:
+            number = tried = 0
+            while not self.stopping:
+                # Each try with a value of its own: one that was refused must never be there.
+                tried += 1
+                key, value = f"{self._key}-{number}", f"{tried}-{VALUE}"
+                (answer,) = self.client.ask(f"set {key} {value}")
+                if answer == OK:
+                    self.kept[key] = value
+                    self.taken_at = time.monotonic()
+                    number += 1
+                    time.sleep(self.pause)
+                else:
+                    self.answers.add(answer)
+                    self.refused_at = time.monotonic()
+                    time.sleep(AGAIN)
+        except (OSError, AssertionError) as error:
+            self.ended = error
+
+    def is_refused(self) -> bool:
+        """Whether it has been, and nothing was taken since, for a while."""
+        return self.refused_at > self.taken_at + 3 * AGAIN
+
+
+def values(client: Lines, names: list[str]) -> dict[str, str]:
+    """What the node holds under some keys."""
+    client.send("".join(f"get {name}\n" for name in names).encode())
+    found = {}
+    for name in names:
+        value, closing = client.answer()
+        assert closing == OK
+        found[name] = value.decode().removeprefix("value ").removesuffix("\n")
+    return found
+
+
+def names_of(client: Lines) -> list[str]:
+    (listed, _) = client.ask("keys")
+    names = [name for name in listed.decode().strip("\n").removeprefix("keys ").split(",") if name]
+    return [name for name in names if name != "$connections"]
+
+
+@pytest.mark.parametrize("durability", ["os", "interval", "disk"])
+def test_a_full_disk_refuses_writes_and_takes_them_again_by_itself(
+    disk: Path, tmp_path: Path, durability: str
+) -> None:
+    ballast = disk / "ballast"
+    ballast.write_bytes(bytes(SIZE // 2))
+    variables = {"NUN_DBS_DIR": str(disk / "dbs"), "NUN_DURABILITY": durability}
+    with Process(tmp_path / "node", variables=variables) as node:
+        node.create("d")
+        reader, watcher = node.select("d"), node.select("d")
+        assert watcher.ask("watch $connections") == [OK]
+        assert reader.ask("set there before") == [OK]
+        writers = [Persistent(node, f"writer{number}") for number in range(3)]
+        for writer in writers:
+            writer.start()
+        wait_until(lambda: all(one.is_refused() for one in writers), "a full disk")
+        kept = sum(len(one.kept) for one in writers)
+        assert kept > SIZE // 4 // len(VALUE)
+        for writer in writers:
+            assert all(b"storage unavailable: " in answer for answer in writer.answers)
+        # Reads and watches go on.
+        assert reader.ask("get there") == [b"value before\n", OK]
+        for writer in writers:
+            # One that began late may have found the disk full.
+            last = list(writer.kept)[-1:]
+            assert values(reader, last) == {name: writer.kept[name] for name in last}
+        assert reader.ask("watch there") == [OK]
+        with node.select("d"):
+            lines = [watcher.line()]
+            while not lines[-1].startswith(b"changed $connections 6"):
+                lines.append(watcher.line())
+        assert "writes: refused" in node.admin("oplog-state")
+        for writer in writers:
+            # Else the disk may be full again before each of them has written.
+            writer.pause = 0.05
+        freed = time.monotonic()
+        ballast.unlink()
+        wait_until(lambda: all(one.taken_at > freed for one in writers), "writes to go on", WITHIN)
+        wait_until(lambda: sum(len(one.kept) for one in writers) > kept + 30, "more writes")
+        for writer in writers:
+            writer.stopping = True
+            writer.join(WITHIN)
+            assert (writer.is_alive(), writer.ended) == (False, None)
+        assert "writes: taken" in node.admin("oplog-state")
+        expected = {"there": "before"}
+        for writer in writers:
+            expected |= writer.kept
+        assert values(reader, names_of(reader)) == expected
+        no_trace_of_trouble(node.log, allowed=TROUBLE)
+        for end in (node.kill, node.stop):
+            end()
+            node.start()
+            with node.select("d") as client:
+                assert values(client, names_of(client)) == expected
+        no_trace_of_trouble(node.log)
+
+
+def writes(node: Process) -> bool:
+    """Whether a node takes a write that needs new blocks."""
+    with node.select("d") as client:
+        return client.ask(f"set large {VALUE}") == [OK]
+
+
+def reads(node: Process) -> bool:
+    with node.select("d") as client:
+        return client.ask("get large") == [f"value {VALUE}\n".encode(), OK]
+
+
+def test_a_node_starts_on_a_full_disk(disk: Path, tmp_path: Path) -> None:
+    with Process(tmp_path / "node", variables={"NUN_DBS_DIR": str(disk / "dbs")}) as node:
+        node.create("d")
+        assert writes(node)
+        # With its reserve, and then without.
+        for _ in range(2):
+            node.kill()
+            fill(disk)
+            node.start()
+            assert reads(node)
+            wait_until(lambda: not writes(node), "a refusal")
+        (disk / "ballast").unlink()
+        wait_until(lambda: writes(node), "writes to go on", WITHIN)
+
+
+def test_a_set_goes_on_with_one_full_disk_and_recovers_from_three(tmp_path: Path) -> None:
+    with ExitStack() as stack:
+        nodes = stack.enter_context(Nodes(tmp_path, NUN_WRITE_CONCERN="majority"))
+        processes = nodes.processes
+        disks = [stack.enter_context(small_disk(one.data)) for one in processes]
+        first = nodes.form()
+        other = processes[first - 1]
+        other.create("d")
+        fill(disks[first])
+        wait_until(lambda: writes(other) and nodes.primary() != first, "another primary", WITHIN)
+
+        for one in disks:
+            fill(one)
+        wait_until(lambda: not writes(other), "a refusal")
+        for one in disks:
+            fill(one)
+        nodes.kill(first)
+        nodes.start(first)
+        assert reads(other)
+        assert not any(writes(one) for one in processes if one is not processes[first])
+        with processes[first].tcp() as client:
+            # Without a primary the restarted node cannot catch up, and says so.
+            assert client.ask("use-db d tok")[0].startswith(b"error unavailable: ")
+
+        for one in disks:
+            (one / "ballast").unlink()
+        wait_until(lambda: nodes.role(first) != "StartingUp", "a primary", WITHIN)
+        nodes.wait_until_equal()
+        wait_until(lambda: all(map(writes, processes)), "writes on all nodes", WITHIN)
+        assert all(map(reads, processes))

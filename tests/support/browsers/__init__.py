@@ -1,0 +1,1 @@
+"""A real browser, and the console in it."""

@@ -1,0 +1,89 @@
+"""The console in a real browser: fixtures that open it, and the check by axe-core.
+
+A test module imports ``browser``, ``pytestmark``, ``node`` and ``console`` as fixtures.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from tests.support.browsers.browser import SECONDS, expect
+from tests.support.processes.harness import PASSWORD, USER, Process
+from tests.support.processes.ports import free_ports
+
+axe = pytest.importorskip("axe_playwright_python.sync_playwright", reason="axe-core is missing")
+
+EXPECTED = ("WebSocket connection to", "Failed to load resource", "nuntwist: no login")
+"""The browser logs these for a lost connection and for a refusal, which the console handles."""
+PHONE = {"width": 375, "height": 740}
+
+
+class Console:
+    """Opens the console of a node, and collects what the browser complains of.
+
+    :ivar complaints: errors of scripts, and violations of the content security policy.
+    """
+
+    def __init__(self, browser: Any, node: Process) -> None:
+        self.node = node
+        self.context = browser.new_context(
+            viewport={"width": 1360, "height": 860}, reduced_motion="reduce"
+        )
+        self.context.set_default_timeout(SECONDS * 1000)
+        self.complaints: list[str] = []
+        self.context.on("weberror", lambda event: self.complaints.append(str(event.error)))
+        self.context.on("console", self._note)
+
+    def _note(self, message: Any) -> None:
+        if message.type == "error" and not message.text.startswith(EXPECTED):
+            self.complaints.append(message.text)
+
+    @property
+    def url(self) -> str:
+        """The address of the console."""
+        return "http://{}:{}/console".format(*self.node.address("HTTP"))
+
+    def open(self, view: str = "", page: Any = None) -> Any:
+        """Sign in, and return the page.
+
+        :param view: the address after ``#/``, such as ``data?db=board``.
+        :param page: the page to use in place of a new one.
+        """
+        page = page or self.context.new_page()
+        page.goto(f"{self.url}#/{view}")
+        page.get_by_label("Admin name").fill(USER)
+        page.get_by_label("Password").fill(PASSWORD)
+        page.keyboard.press("Enter")
+        expect(page.get_by_role("navigation", name="Views")).to_be_visible()
+        return page
+
+
+def check_accessible(page: Any) -> None:
+    """Check with axe-core what the page shows: light on a desktop, and dark on a phone."""
+    before = page.viewport_size
+    for scheme, viewport in (("dark", PHONE), ("light", before)):
+        page.emulate_media(color_scheme=scheme)
+        page.set_viewport_size(viewport)
+        results = axe.Axe().run(page)
+        assert results.violations_count == 0, results.generate_report()
+        assert page.evaluate("document.documentElement.scrollWidth") <= viewport["width"]
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
+    """A node for all tests of a module. It has the same HTTP port after a restart."""
+    variables = {"NUN_HTTP_ADDR": f"127.0.0.1:{free_ports(1)[0]}"}
+    with Process(tmp_path_factory.mktemp("console"), variables=variables) as node:
+        yield node
+
+
+@pytest.fixture
+def console(browser: Any, node: Process) -> Iterator[Console]:
+    """The console of ``node``. At the end, the browser must have complained of nothing."""
+    console = Console(browser, node)
+    yield console
+    console.context.close()
+    assert console.complaints == []

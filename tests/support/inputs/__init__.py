@@ -1,0 +1,1 @@
+"""Files, requests and certificates that tests give to a node."""

@@ -1,0 +1,408 @@
+"""What hostile visitors send to a node with the README's rules, for tests and benchmarks.
+
+Each attack returns how its requests ended, as a count by outcome: ``ok``, the kind of an error, or
+``closed`` if the node hung up first. This module does not use pytest, because the benchmarks run
+without it. Clients choose their addresses in 127.0.0.0/8, which needs Linux.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import json
+import re
+import secrets
+import select
+import socket
+import threading
+import time
+from collections import Counter, deque
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any, Protocol, Self, TypeAlias
+
+from tests.support.processes.harness import CLOSE, PING, PONG, frame, frames_in
+
+HONEST, HOSTILE = "127.2.0.1", "127.3.0.1"
+"""The addresses of the honest clients, and of an attacker who has only one."""
+PATIENCE = 60.0
+"""Seconds for which a client waits for the node."""
+
+Call: TypeAlias = tuple[str, Mapping[str, object]]
+"""A method and its parameters."""
+Outcomes: TypeAlias = Counter[str]
+
+_HANDSHAKE = (
+    b"GET /v1/ws HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
+    b"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13\r\n\r\n"
+)
+_ANSWER = re.compile(rb'\{"jsonrpc":"2.0","id":[^,]*,"(result|error)"')
+
+
+class Refused(OSError):
+    """The node has answered with an error where a result was needed."""
+
+
+def encode(method: str, params: Mapping[str, object]) -> bytes:
+    """Return the frame of a request."""
+    request = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
+    return frame(json.dumps(request, separators=(",", ":")).encode())
+
+
+def outcome_of(answer: bytes) -> str:
+    """Return ``ok`` or the kind of the error. A result, which may be long, is not decoded."""
+    found = _ANSWER.match(answer)
+    if found is not None and found[1] == b"result":
+        return "ok"
+    return str(json.loads(answer)["error"]["data"]["kind"])
+
+
+class Caller:
+    """A blocking client of the JSON dialect over WebSocket. It skips all that is not an answer.
+
+    :param address: of the node's HTTP port.
+    :param database: where to log in; None for no login.
+    :param source: its own address.
+    :param login: further parameters of the login. Without any, it is a new anonymous visitor.
+    :raise OSError: the node has refused the connection or the login.
+    """
+
+    def __init__(
+        self, address: tuple[str, int], database: str | None, source: str = HONEST, **login: str
+    ) -> None:
+        self.socket = socket.create_connection(address, PATIENCE, (source, 0))
+        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.user = self.token = ""
+        self.answers: deque[bytes] = deque()
+        self._input = b""
+        try:
+            self.socket.sendall(_HANDSHAKE)
+            while b"\r\n\r\n" not in self._input:
+                self._input += self._receive()
+            head, self._input = self._input.split(b"\r\n\r\n", 1)
+            if not head.startswith(b"HTTP/1.1 101"):
+                raise Refused(head.decode())
+            if database is not None:
+                self.log_in(database, **login)
+        except OSError:
+            self.close()
+            raise
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Hang up."""
+        self.socket.close()
+
+    def log_in(self, database: str, **login: str) -> None:
+        """Log in, and note the user and the token of a visitor."""
+        answer = self.result("login", database=database, session=secrets.token_hex(16), **login)
+        self.user, self.token = answer["user"], answer.get("token", "")
+
+    def _receive(self) -> bytes:
+        data = self.socket.recv(1 << 18)
+        if not data:
+            raise ConnectionError("the node has closed the connection")
+        return data
+
+    def read(self) -> None:
+        """Wait for some bytes, answer pings, and add the whole answers to ``answers``.
+
+        :raise OSError: the connection has ended, or the node is silent for too long.
+        """
+        frames, self._input = frames_in(self._input + self._receive())
+        for opcode, payload in frames:
+            if opcode == PING:
+                self.socket.sendall(frame(payload, PONG))
+            elif opcode == CLOSE:
+                self.socket.shutdown(socket.SHUT_RD)
+            elif _ANSWER.match(payload):
+                self.answers.append(payload)
+
+    def answer(self) -> bytes:
+        """Wait for the next answer."""
+        while not self.answers:
+            self.read()
+        return self.answers.popleft()
+
+    def result(self, method: str, **params: object) -> Any:
+        """Make a request and return its result.
+
+        :raise Refused: it was answered with an error.
+        """
+        self.socket.sendall(encode(method, params))
+        answer = json.loads(self.answer())
+        if "error" in answer:
+            raise Refused(f"{method}: {answer['error']}")
+        return answer["result"]
+
+    def attempt(self, calls: Sequence[Call]) -> Outcomes:
+        """Send requests at once, and wait for their outcomes.
+
+        :raise TimeoutError: the node neither answers nor hangs up.
+        """
+        outcomes: Outcomes = Counter()
+        try:
+            self.socket.sendall(b"".join(encode(*call) for call in calls))
+            for _ in calls:
+                outcomes[outcome_of(self.answer())] += 1
+        except TimeoutError:
+            raise
+        except OSError:
+            outcomes["closed"] = len(calls) - outcomes.total()
+        return outcomes
+
+
+class Connect(Protocol):
+    """Connects a client to the attacked node, and logs it in. The caller of an attack closes it."""
+
+    def __call__(self, source: str, /, **login: str) -> Caller: ...
+
+
+def answer_pings(callers: Sequence[Caller], patience: float = 0.0) -> None:
+    """Read once from each client for which something has come, so that the node keeps it."""
+    poller = select.poll()
+    by_descriptor = {one.socket.fileno(): one for one in callers if one.socket.fileno() >= 0}
+    for descriptor in by_descriptor:
+        poller.register(descriptor, select.POLLIN)
+    for descriptor, _ in poller.poll(patience * 1000):
+        try:
+            by_descriptor[descriptor].read()
+        except OSError:
+            by_descriptor[descriptor].close()
+
+
+def put_cards(back_end: Caller, count: int) -> None:
+    """Set the cards ``cards/0000`` and onwards."""
+    value = {"text": "An idea that is worth a vote, in about as many words as people use"}
+    for first in range(0, count, 50):
+        numbers = range(first, min(count, first + 50))
+        operations = [{"op": "set", "key": f"cards/{n:04}", "value": value} for n in numbers]
+        back_end.result("transaction", operations=operations)
+
+
+class HonestReader:
+    """A client that reads one card again and again in a thread, as long as a ``with`` block lasts.
+
+    :param clock: measures its waits.
+    :ivar waits: one for each answer. There is at least one, unless it has failed.
+    :ivar failure: why it had to stop, if so.
+    """
+
+    PAUSE = 0.005
+
+    def __init__(self, caller: Caller, clock: Callable[[], float] = time.monotonic) -> None:
+        self.waits: list[float] = []
+        self.failure: OSError | None = None
+        self._caller = caller
+        self._clock = clock
+        self._ending = threading.Event()
+        self._thread = threading.Thread(target=self._run, daemon=True)
+
+    def __enter__(self) -> Self:
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._ending.set()
+        self._thread.join()
+
+    def _run(self) -> None:
+        try:
+            while not self.waits or not self._ending.wait(self.PAUSE):
+                begin = self._clock()
+                self._caller.result("get", key="cards/0000")
+                self.waits.append(self._clock() - begin)
+        except OSError as failure:
+            self.failure = failure
+
+
+# -- costly requests that the rules allow ----------------------------------------------------------
+
+_PATTERNS = {"patterns": [f"cards/{number:04}*" for number in range(1000)]}
+COSTLY: Sequence[Call] = (("watch", _PATTERNS), ("unwatch", _PATTERNS))
+"""The costliest requests that are known. They are sent in turn, to a node with 1,000 cards."""
+_CHECKS = [
+    {"op": "check", "key": f"cards/{number:04}", "if_exists": True} for number in range(1000)
+]
+COSTLY_FORWARDED: Sequence[Call] = (("transaction", {"operations": _CHECKS}),)
+"""The costliest request that a secondary forwards to the primary. No rate applies to it."""
+
+
+def flood(callers: Sequence[Caller], calls: Sequence[Call], until: Callable[[], bool]) -> Outcomes:
+    """Let each client repeat some requests, the next one as soon as the last one is answered."""
+    frames = [encode(*call) for call in calls]
+    turns = {caller: itertools.cycle(frames) for caller in callers}
+    outcomes: Outcomes = Counter()
+    free = list(callers)
+    while turns and not until():
+        for caller in free:
+            with contextlib.suppress(OSError):
+                caller.socket.sendall(next(turns[caller]))
+        answer_pings(list(turns), 0.05)
+        free = [caller for caller in turns if caller.answers]
+        outcomes.update(outcome_of(caller.answers.popleft()) for caller in free)
+        for caller in [one for one in turns if one.socket.fileno() < 0]:
+            outcomes["closed"] += 1
+            del turns[caller]
+        free = [caller for caller in free if caller in turns]
+    return outcomes
+
+
+# -- many windows over the same keys ---------------------------------------------------------------
+
+
+def open_windows(connect: Connect, users: int, each: int) -> tuple[list[Caller], Outcomes]:
+    """Open distinct live queries that all contain the cards; return their clients too."""
+    callers: list[Caller] = []
+    outcomes: Outcomes = Counter()
+    for user in range(users):
+        queries = [{"pattern": "cards/*", "from": f"a{user}-{n}"} for n in range(each)]
+        token = ""
+        for first in range(0, each, 100):
+            callers.append(connect(HOSTILE, **({"token": token} if token else {})))
+            token = token or callers[-1].token
+            calls = [("watch", {"query": query}) for query in queries[first : first + 100]]
+            outcomes += callers[-1].attempt(calls)
+            answer_pings(callers)
+    return callers, outcomes
+
+
+def vote_for_all(voter: Caller, cards: int) -> Outcomes:
+    """Vote for the first cards in one transaction, which changes every window that has them."""
+    keys = [f"votes/{number:04}/{voter.user}" for number in range(cards)]
+    operations = [{"op": "set", "key": key, "value": True} for key in keys]
+    return voter.attempt([("transaction", {"operations": operations})])
+
+
+@contextlib.contextmanager
+def reading(callers: Sequence[Caller]) -> Iterator[None]:
+    """Let clients read all that comes for them, in a thread, so that none is a slow reader."""
+    ending = threading.Event()
+
+    def read() -> None:
+        while not ending.is_set():
+            answer_pings(callers, 0.05)
+
+    thread = threading.Thread(target=read, daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        ending.set()
+        thread.join()
+
+
+# -- a schema whose validation takes exponential time ----------------------------------------------
+
+TREE_RULES = """
+[keys."trees/{id}"]
+create = "anyone"
+schema.oneOf = [
+  { required = ["a"], properties.children.items."$ref" = "#", type = "object" },
+  { required = ["b"], properties.children.items."$ref" = "#", type = "object" },
+]
+"""
+"""A template to add to other rules. A node should refuse it."""
+
+
+def write_tree(visitor: Caller, depth: int) -> Outcomes:
+    """Write a small tree whose only leaf fails the schema of ``TREE_RULES``."""
+    tree: object = 0
+    for _ in range(depth):
+        tree = {"a": 1, "children": [tree]}
+    return visitor.attempt([("set", {"key": "trees/1", "value": tree})])
+
+
+# -- the memory for watches ------------------------------------------------------------------------
+
+
+def fill_memory(connect: Connect, budget: int) -> tuple[list[Caller], Outcomes]:
+    """Fill the memory for watches with long bounds of queries; return the clients too.
+
+    It begins with bounds that are longer than a key, goes on with the longest that a key allows,
+    and takes what is left with short ones. Each size ends when the node refuses it to a new user,
+    or when the bounds exceed the budget by a quarter.
+
+    :param budget: the bytes that the watches of all clients may take.
+    """
+    callers: list[Caller] = []
+    outcomes: Outcomes = Counter()
+    numbers = itertools.count()
+
+    def watch(size: int) -> Call:
+        bounds = {side: f"{side}{next(numbers)}".ljust(size, "x") for side in ("from", "to")}
+        return "watch", {"query": {"pattern": "cards/*", "count": True, **bounds}}
+
+    for size, at_once, most in ((125_000, 1, None), (4_000, 100, None), (1, 100, 2_000)):
+        left = most or budget * 5 // 4 // (2 * size)
+        token = ""
+        while left > 0:
+            is_new_user = not token
+            callers.append(connect(HOSTILE, **({} if is_new_user else {"token": token})))
+            got = callers[-1].attempt([watch(size) for _ in range(at_once)])
+            answer_pings(callers)
+            outcomes += got
+            left -= at_once - got["too_large"]
+            if is_new_user and not got["ok"]:
+                break
+            token = (token or callers[-1].token) if got["ok"] == at_once else ""
+    return callers, outcomes
+
+
+def can_watch(connect: Callable[[], Caller]) -> bool:
+    """Whether a new client can watch a pattern and a live query."""
+    query = {"pattern": "cards/*", "order_by": "votes", "reverse": True, "limit": 20}
+    try:
+        caller = connect()
+    except OSError:
+        return False
+    calls: list[Call] = [("watch", {"patterns": ["online/*"]}), ("watch", {"query": query})]
+    return caller.attempt(calls) == {"ok": 2}
+
+
+# -- values that are costly to refuse --------------------------------------------------------------
+
+
+def merge_large_patches(visitor: Caller, count: int, size: int = 1_000_000) -> Outcomes:
+    """Merge patches of nested empty objects into a key that may have only 50 bytes."""
+    patch: dict[str, object] = {f"{n:06}": {"": {"": {}}} for n in range(size // 22)}
+    key = f"online/{visitor.user}"
+    visitor.result("set", key=key, value="Mallory", ephemeral=True)
+    params = {"key": key, "value": patch, "ephemeral": True}
+    outcomes: Outcomes = Counter()
+    for _ in range(count):
+        outcomes += visitor.attempt([("merge", params)])
+    return outcomes
+
+
+# -- logins that fail before a hash is computed ----------------------------------------------------
+
+
+def log_in_badly(
+    connect: Callable[[], Caller], database: str, count: int, patience: float = 2.0
+) -> Outcomes:
+    """Log in again and again with a token that only looks like a signed one.
+
+    The attack ends when the node lets a login wait. Those that are left count as ``delayed``.
+
+    :param connect: gives a client that has not logged in.
+    :param patience: the seconds after which a login counts as delayed.
+    """
+    login: Call = ("login", {"database": database, "token": "ey.a.b"})
+    outcomes: Outcomes = Counter()
+    caller = None
+    while (left := count - outcomes.total()) > 0:
+        caller = caller or connect()
+        caller.socket.settimeout(patience)
+        try:
+            got = caller.attempt([login])
+        except TimeoutError:
+            got = Counter(delayed=left)
+        outcomes += got
+        if got["closed"]:
+            caller = None
+    return outcomes

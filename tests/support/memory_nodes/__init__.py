@@ -1,0 +1,1 @@
+"""Single nodes in memory, with their clients, disks and plugins."""

@@ -1,0 +1,121 @@
+"""A node in memory whose work takes time, with clients at addresses of the test's choice."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from heapq import heappop
+from typing import Any
+
+import pytest
+from twisted.internet.address import IPv4Address
+
+from nuntwist.testing import HeapClock, MemoryNode, MemoryTransport, PageConnection, client_frame
+from tests.support.memory_nodes.rules import token_of
+
+MS = 0.001
+
+
+class BusyClock(HeapClock):
+    """A clock that also moves while the node works, by what :meth:`spend` is told."""
+
+    def spend(self, seconds: float) -> None:
+        self.now += seconds
+
+    def step(self, until: float) -> None:
+        """Make the next call that is due by a time; if there is none, move on to that time."""
+        if self._heap and self._heap[0][0] <= until:
+            time, _, function, argument = heappop(self._heap)
+            self.now = max(self.now, time)
+            function(argument)
+        else:
+            self.now = max(self.now, until)
+
+    def advance(self, amount: float) -> None:
+        until = self.now + amount
+        while self.now < until or (self._heap and self._heap[0][0] <= self.now):
+            self.step(max(until, self.now))
+
+    def charge(
+        self, patch: pytest.MonkeyPatch, owner: Any, name: str, cost: Callable[..., float]
+    ) -> None:
+        """Let each call of a method take the seconds that ``cost`` gives for its arguments."""
+        usual = getattr(owner, name)
+
+        def slow(*arguments: Any) -> Any:
+            self.spend(cost(*arguments))
+            return usual(*arguments)
+
+        patch.setattr(owner, name, slow)
+
+
+def page_at(node: MemoryNode, address: str) -> PageConnection:
+    """Connect in the JSON dialect from an address."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(MemoryTransport, "getPeer", lambda _: IPv4Address("TCP", address, 50_000))
+        return node.page()
+
+
+def visitor_at(node: MemoryNode, address: str, name: str) -> PageConnection:
+    """Log in to the database ``d`` as a visitor with a signed token."""
+    page = page_at(node, address)
+    answer = call(page, "login", database="d", token=token_of(name))
+    assert answer["user"] == f"signed:{name}", answer
+    return page
+
+
+def send(page: PageConnection, method: str, **params: Any) -> None:
+    """Deliver a request, and run no turn of the node."""
+    request = {"jsonrpc": "2.0", "id": "sent", "method": method, "params": params}
+    page.protocol.dataReceived(client_frame(json.dumps(request).encode()))
+
+
+def call(page: PageConnection, method: str, **params: Any) -> Any:
+    """Send a request, and let time pass until it is answered; return the result or the error."""
+    send(page, method, **params)
+    for _ in range(10_000):
+        page.node.settle()
+        for message in page.messages():
+            if message.get("id") == "sent":
+                return message.get("result", message.get("error"))
+        page.node.clock.advance(MS)
+    raise AssertionError(f"{method} is not answered")
+
+
+class Caller:
+    """Repeats a request, each time a while after the answer to the one before.
+
+    :ivar waits: the seconds until each answer, from when the request was due.
+    """
+
+    def __init__(self, page: PageConnection, think: float, method: str, **params: Any) -> None:
+        self.page, self._think, self._request = page, think, (method, params)
+        self.waits: list[float] = []
+        self._due, self._is_waiting = page.node.clock.seconds(), False
+        write = page.transport.write
+
+        def answered(data: bytes) -> None:
+            write(data)
+            if b'"id":"sent"' in data:
+                now = page.node.clock.seconds()
+                self.waits.append(now - self._due)
+                self._due, self._is_waiting = now + think, False
+
+        page.protocol.client.write = answered
+
+    def poll(self) -> None:
+        """Send the request if it is due and the node reads."""
+        is_read = self.page.transport.producerState == "producing"
+        if is_read and not self._is_waiting and self._due <= self.page.node.clock.seconds():
+            self._is_waiting = True
+            self.page.transport.clear()
+            send(self.page, self._request[0], **self._request[1])
+
+
+def run(clock: BusyClock, seconds: float, callers: list[Caller]) -> None:
+    """Run the node, and read the callers between any two of its calls, as a reactor does."""
+    end = clock.now + seconds
+    while clock.now < end:
+        for caller in callers:
+            caller.poll()
+        clock.step(clock.now + 0.1 * MS)

@@ -1,0 +1,96 @@
+"""Small plugins for tests, and the results of requests inside the process."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+from zope.interface import implementer
+
+from nuntwist.interfaces import IChangeListener, ICommandProvider, IWriteValidator
+from nuntwist.plugins import Changes, Command, CommandContext, ProposedWrite, Refused
+from nuntwist.testing import HeapClock, MemoryNode
+from tests.support.memory_sets.memory_set import MemorySet
+
+
+def append(context: CommandContext, key: str, value: Any) -> int:
+    items = [*context.get(key, []), value]
+    context.set(key, items)
+    return len(items)
+
+
+APPEND = Command("append", append, "w", "Appends to a list.")
+LENGTH = Command("length", lambda context, key, _: len(context.get(key, [])), "r", "Counts.")
+
+
+@implementer(ICommandProvider)
+class Commands:
+    name = "commands"
+
+    def __init__(self, *commands: Command) -> None:
+        self.commands = commands or (APPEND, LENGTH)
+
+
+def refuse_bad(write: ProposedWrite) -> None:
+    if "bad" in str(write.new):
+        raise Refused("that is bad")
+
+
+@implementer(IWriteValidator)
+class Validator:
+    name, database, patterns = "validator", "d", ("*",)
+
+    def __init__(self, validate: Callable[[ProposedWrite], Any] = refuse_bad, **given: Any) -> None:
+        vars(self).update(given, validate=validate)
+
+
+@implementer(IChangeListener)
+class Listener:
+    """Keeps what it is told in ``told``, and returns what ``then`` returns."""
+
+    name, database, patterns, primary_only = "listener", "d", ("a*",), False
+    stored: str | None = None
+
+    def __init__(self, **given: Any) -> None:
+        self.told: list[Changes] = []
+        self.then: Callable[[], Any] = lambda: None
+        vars(self).update(given)
+
+    def position(self, db: Any) -> str | None:
+        return self.stored
+
+    def changed(self, db: Any, changes: Changes) -> Any:
+        self.told.append(changes)
+        return self.then()
+
+    def taken(self) -> list[tuple[dict[str, Any], list[str], bool]]:
+        """Return values, removed keys and reset of each call since the last look."""
+        told, self.told = self.told, []
+        return [(one.values, one.removed, one.reset) for one in told]
+
+
+def result(clock: HeapClock, request: Deferred[Any], seconds: float = 0.1) -> Any:
+    """Let time pass, and return the result of a request or raise its exception."""
+    results: list[Any] = []
+    request.addBoth(results.append)
+    clock.advance(seconds)
+    (found,) = results
+    return found.raiseException() if isinstance(found, Failure) else found
+
+
+def node_with(*plugins: object, **options: Any) -> MemoryNode:
+    """Return a node that has the database ``d`` with the token ``tok``."""
+    node = MemoryNode(plugins=plugins, **options)
+    node.admin("create-db d tok").close()
+    node.clock.advance(0.5)
+    return node
+
+
+def set_with(plugins: Callable[[int], list[Any]]) -> MemorySet:
+    """Return a formed set of three that has that database."""
+    nodes = MemorySet(plugins=plugins)
+    nodes.run(10)
+    assert result(nodes.clock, nodes.nodes[nodes.secondaries()[0]].database("d").create("tok"), 1)
+    return nodes

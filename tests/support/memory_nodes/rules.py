@@ -1,0 +1,100 @@
+"""Databases with rules on a node in memory, and their visitors."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from nuntwist.testing import PASSWORD, USER, MemoryNode, PageConnection
+from tests.support.memory_nodes.signed_tokens import SECRET, signed
+
+QA = """
+[auth]
+anonymous = "600/hour"
+
+[keys."questions/{id}"]
+list = "anyone"
+create = "anyone"
+update = ["owner", "role moderator"]
+delete = ["owner", "role moderator"]
+rate = "5/minute"
+owner = "author"
+created = "at"
+counts = { votes = "votes/{id}/*" }
+order_by = ["votes"]
+schema.type = "object"
+schema.required = ["text"]
+schema.additionalProperties = false
+schema.properties.text = { type = "string", maxLength = 280 }
+
+[keys."votes/{question}/{user}"]
+read = "{user}"
+create = "{user} and exists questions/{question}"
+delete = "{user}"
+schema = { const = true }
+
+[keys."online/{user}/{tab}"]
+list = "anyone"
+write = "{user}"
+ephemeral = true
+schema = { type = "string", maxLength = 40 }
+"""
+BOARDS = """
+[auth]
+anonymous = "600/hour"
+
+[keys."invites/{by}/{board}/{code}"]
+list = "{by}"
+write = "{by}"
+
+[keys."members/{by}/{board}/{user}/{code}"]
+list = ["{by}", "{user}"]
+create = "{user} and exists invites/{by}/{board}/{code} and not exists bans/{me}"
+delete = ["{by}", "{user}"]
+
+[keys."cards/{by}/{board}/{id}"]
+list = ["{by}", "exists members/{by}/{board}/{me}/*"]
+write = ["{by}", "exists members/{by}/{board}/{me}/*"]
+publish = ["{by}", "exists members/{by}/{board}/{me}/*"]
+order_by = ["at"]
+"""
+
+
+class Site:
+    """The database ``d`` with some rules.
+
+    :ivar admin: a session of the admin in it.
+    :ivar back_end: one with its token.
+    """
+
+    def __init__(self, rules: str, node: MemoryNode | None = None) -> None:
+        self.node = node or MemoryNode()
+        self.node.admin("create-db d t", "use-db d t", f"set-signing-keys keep {SECRET}")
+        self.admin = self.node.page("d", PASSWORD, user=USER)
+        assert self.admin.call("set_rules", text=rules) == {}
+        self.back_end = self.node.page("d", "t")
+
+    def visitor(self, name: str, *roles: str, session: str = "") -> PageConnection:
+        """Log in as the user ``signed:NAME``."""
+        page = self.node.page()
+        answer = page.call("login", database="d", token=token_of(name, *roles), session=session)
+        assert answer["user"] == f"signed:{name}", answer
+        return page
+
+    def value(self, key: str) -> Any:
+        """Read a key as the back end."""
+        return self.back_end.call("get", key=key).get("value")
+
+    def set(self, values: dict[str, Any]) -> None:
+        """Set keys as the back end."""
+        for key, value in values.items():
+            assert "version" in (answer := self.back_end.call("set", key=key, value=value)), answer
+
+
+def token_of(name: str, *roles: str) -> str:
+    """Sign the token of a visitor, for a day."""
+    return signed(sub=name, permissions=None, roles=list(roles), exp=1_767_312_000)
+
+
+def refused(answer: Any) -> tuple[str, str | None, str]:
+    """The kind, the template and the action of an error of the rules."""
+    return answer["data"]["kind"], answer["data"]["template"], answer["data"]["action"]

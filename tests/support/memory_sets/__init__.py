@@ -1,0 +1,1 @@
+"""Replica sets and linked sites in memory, on one simulated clock."""

@@ -1,0 +1,258 @@
+"""A set in memory with a node in each role, which a test can put into each state."""
+
+from __future__ import annotations
+
+import json
+import random
+from collections.abc import Callable, Iterable
+from dataclasses import replace
+from functools import partial
+from typing import Any, Final, cast
+
+from nuntwist.commit.journal import Currency
+from nuntwist.config import NodeConfig
+from nuntwist.net.limits import ConnectionPolicy
+from nuntwist.net.tcp import TcpFactory
+from nuntwist.net.websocket import WebSocketFactory
+from nuntwist.server.node import Node
+from nuntwist.server.workers.channel import Channel
+from nuntwist.server.workers.fresh_sessions import FreshSessions
+from nuntwist.server.workers.relay import relay_operations, run_relayed
+from nuntwist.testing import (
+    PASSWORD,
+    USER,
+    HeapClock,
+    LineConnection,
+    MemoryNode,
+    MemoryTransport,
+    PageConnection,
+)
+from nuntwist.testing.clock import Process
+from nuntwist.testing.engine import MemoryEngine
+from tests.simulation.node import CHECK_SECONDS, SimulatedNode, address_of
+from tests.support.inputs.examples import DATABASE, Example
+from tests.support.memory_nodes.plugins import Commands
+from tests.support.memory_sets.quiet_set import QuietSet
+
+KINDS: Final = {
+    "majority": NodeConfig(write_concern="majority"),
+    "primary": NodeConfig(write_concern="primary"),
+    "engine": NodeConfig(oplog_url="memory://"),
+}
+"""Bully sets by their write concern, and a set on an engine."""
+PRIMARY, SECONDARY, READER = 1, 2, 4
+ROLES: Final = {
+    "primary": (PRIMARY,),
+    "secondary": (SECONDARY,),
+    "reader": (READER,),
+    "worker-of-primary": (READER, PRIMARY),
+    "worker-of-secondary": (READER, SECONDARY),
+}
+"""The place of the process that has the clients, and that of its main process."""
+
+
+class _Ports:
+    """What the clients of :mod:`nuntwist.testing` use of a node."""
+
+    def __init__(self, node: SimulatedNode, clock: HeapClock) -> None:
+        process, pipeline = node.process, node.node.pipeline
+        policy = ConnectionPolicy(node.node.counters, process.callLater, process.seconds)
+        self.clock, self.node = clock, node.node
+        self.lines = TcpFactory(pipeline, policy)
+        self.frames = WebSocketFactory(pipeline, policy, process)
+
+    def settle(self) -> None:
+        self.clock.advance(0)
+
+
+class _Socket(MemoryTransport):
+    """One end of the socket pair of a worker."""
+
+    def __init__(self, clock: HeapClock, other: Channel) -> None:
+        super().__init__()
+        self._clock, self._other = clock, other
+
+    def write(self, data: bytes) -> None:
+        self._clock.callLater(0.0, self._other.dataReceived, data)
+
+
+class Asker:
+    """A client that makes one example request, in the dialect of the example.
+
+    :ivar text: all that it was sent since the request.
+    :ivar is_refused: whether the answer is an error; None until there is an answer.
+    """
+
+    def __init__(self, node: MemoryNode, example: Example, database: str) -> None:
+        self.example, self.database, self._node = example, database, node
+        self._client = PageConnection(node) if example.is_json else LineConnection(node)
+        self.text = ""
+        self.is_refused: bool | None = None
+
+    def __repr__(self) -> str:
+        return f"{self.example.text} -> {self.text or 'no answer'}"
+
+    def prepare(self, commands: Iterable[str]) -> None:
+        """Send classic commands, and as JSON what stands for them. Each has to succeed."""
+        for command in commands:
+            word, *words = command.replace(DATABASE, self.database).split()
+            method, params = "command", {"text": command}
+            if word == "use-db":
+                user = words[1] if len(words) == 3 else USER if words[1] == PASSWORD else ""
+                method, params = "login", {"database": words[0], "user": user, "token": words[-1]}
+                params["session"] = f"{id(self):032}"
+            message = json.dumps({"id": 1, "method": method, "params": params})
+            self._client.send(message if self.example.is_json else " ".join([word, *words]))
+
+    def ask(self) -> None:
+        """Make the request."""
+        self._client.deliver(b"")
+        prepared = str(self._client.received())
+        assert "error" not in prepared, prepared
+        if self.example.arguments is None:
+            self._client.send(self.example.text.replace(DATABASE, self.database))
+        else:
+            session = self._client.protocol.client
+            self._node.node.pipeline.receive(session, ((self.example.call(),), False))
+            self._node.settle()
+
+    def read(self) -> bool:
+        """Take what the node has sent; return whether the request is answered."""
+        if isinstance(self._client, PageConnection):
+            for _, payload in self._client.received_frames():
+                self.text += payload.decode("utf-8", "replace")
+                if payload.startswith(b'{"jsonrpc":"2.0","id":0,'):
+                    self.is_refused = "error" in json.loads(payload)
+        else:
+            self.text += self._client.received()
+            closing = [one for one in self.text.split("\n") if one.startswith(("ok ", "error "))]
+            self.is_refused = closing[-1] != "ok " if closing else None
+        return self.is_refused is not None
+
+
+class AllRoles(QuietSet):
+    """Three members and a reader with a plugin, formed. The first node is the primary.
+
+    :param kind: one of ``KINDS``.
+    :param role: one of ``ROLES``: that of the node which the test asks.
+    """
+
+    def __init__(self, kind: str, role: str) -> None:
+        super().__init__(0)
+        self._own = ROLES[role]
+        self._held: list[Callable[[], None]] = []
+        self.engine = MemoryEngine(self.clock, random.Random(1)) if kind == "engine" else None
+        members = () if self.engine else tuple(map(address_of, range(1, READER)))
+        for place in range(1, READER + 1):
+            config = replace(
+                KINDS[kind],
+                replicate_addresses=members,
+                external_address=address_of(place),
+                role="reader" if place == READER else "member",
+            )
+            chance, process = random.Random(place), partial(Process, self.clock)
+            node = SimulatedNode(place, config, self.network, chance, process, self.engine)
+            self.nodes[place], node.plugins = node, (Commands(),)
+            node.limits = replace(node.limits, snapshot_commit=2.0)
+        self.start(PRIMARY)
+        self.until(lambda: self.primary.journal.not_primary is None)
+        self.start(*range(SECONDARY, READER + 1))
+        self.until(self._has_members)
+        self._open_ports()
+
+    @property
+    def primary(self) -> Node:
+        """The node that was primary at first."""
+        return self.nodes[PRIMARY].node
+
+    @property
+    def asked(self) -> Node:
+        """The node in the role."""
+        return self.nodes[self._own[0]].node
+
+    def _has_members(self) -> bool:
+        if self.engine is None and len(self.nodes[PRIMARY].member.peers.members) < READER - 1:
+            return False
+        return self.is_equal() and all(
+            node.node.replica_set.not_serving() is None for node in self.running()
+        )
+
+    def is_equal(self) -> bool:
+        """Whether all nodes have applied the whole log, and know that it is committed."""
+        journals = [node.node.journal for node in self.running()]
+        return len({index for one in journals for index in (one.index, one.committed)}) == 1
+
+    def _open_ports(self) -> None:
+        if len(self._own) > 1:
+            main = Channel({"operation": partial(run_relayed, self.nodes[self._own[1]].node)})
+            worker = Channel({})
+            main.makeConnection(_Socket(self.clock, worker))
+            worker.makeConnection(_Socket(self.clock, main))
+            relay_operations(self.asked.registry, worker)
+            FreshSessions(self.asked.pipeline, self.asked.info)
+        self._ports = cast("MemoryNode", _Ports(self.nodes[self._own[0]], self.clock))
+
+    def asker(self, example: Example, database: str, *commands: str) -> Asker:
+        """Connect to the node in the role, and send the commands that come before the example."""
+        asker = Asker(self._ports, example, database)
+        asker.prepare(commands)
+        return asker
+
+    def page(self) -> PageConnection:
+        """Connect to the node in the role, in the JSON dialect."""
+        return PageConnection(self._ports)
+
+    def admin(self, place: int, *commands: str) -> None:
+        """Pipeline the commands of an admin, and wait until all have succeeded."""
+        client = LineConnection(cast("MemoryNode", _Ports(self.nodes[place], self.clock)))
+        client.send("\n".join([f"auth {USER} {PASSWORD}", *commands]))
+        self.until(lambda: client.transport.value().count(b"ok \n") > len(commands))
+        client.close()
+
+    # -- states --------------------------------------------------------------------------------
+
+    def hold_commits(self, everywhere: bool = False) -> None:
+        """Keep the commit index from the node in the role, unless that is the primary; or from all
+        nodes. All messages still arrive."""
+        for place in self.nodes if everywhere else set(self._own) - {PRIMARY}:
+            node = self.nodes[place]
+            replica: Any = (node.shared if self.engine else node.member).replica
+            replica.commit = partial(self._hold, replica)
+
+    def _hold(self, replica: Any, index: int) -> None:
+        self._held.append(partial(type(replica).commit, replica, index))
+
+    def release_commits(self) -> None:
+        """Let all nodes learn what is committed."""
+        for node in self.running():
+            vars((node.shared if self.engine else node.member).replica).pop("commit", None)
+        held, self._held = self._held, []
+        for commit in held:
+            commit()
+
+    def _isolate(self) -> None:
+        for place in self._own:
+            for other in self.nodes.keys() - {place}:
+                self.network.cut |= {(place, other), (other, place)}
+            if self.engine is not None:
+                self.engine.cut.add(place)
+
+    def cut_off(self) -> None:
+        """Let the node in the role reach neither a peer nor the engine, until it knows that."""
+        # The primary's next comparison of the state would leave an uncommitted entry in its log.
+        self.run(CHECK_SECONDS + 0.1)
+        self._isolate()
+        own = [self.nodes[place].node.journal for place in self._own]
+        self.until(lambda: all(journal.currency is Currency.CUT_OFF for journal in own))
+
+    def restart_alone(self) -> None:
+        """Start the node in the role again with its data, but without peers or an engine."""
+        for place in self._own:
+            self.nodes[place].node.snapshots.take_changed()
+        self.run(1.0)
+        self._isolate()
+        for place in self._own:
+            self.nodes[place].crash()
+            self.nodes[place].start()
+        self._open_ports()
+        assert self.asked.journal.currency is Currency.STARTING

@@ -1,0 +1,31 @@
+"""The check that the nodes of a set in memory have the same log and state."""
+
+from __future__ import annotations
+
+from nuntwist.base.log_entry import INDEX, KEY, VALUE, VERSION
+from tests.support.memory_sets.memory_set import MemorySet
+
+SETUP = ("create-db d t", "use-db d t", "set a 1", "set b 1", "set gone 1")
+
+
+def entries(nodes: MemorySet, me: int) -> dict[tuple[int, bytes], tuple[object, ...]]:
+    """All that a node holds of what is logged: values, versions and indexes."""
+    return {
+        (number, op[KEY]): (op[VALUE], op[VERSION], op[INDEX])
+        for number, database in nodes.nodes[me].node.catalogue.by_id.items()
+        for shard in database.shards
+        for op in shard.values()
+        if op[KEY] not in (b"$connections", b"$$token")
+    }
+
+
+def assert_all_alike(nodes: MemorySet) -> None:
+    """Every node is what the primary is."""
+    primary = nodes.primary()
+    for me in nodes.ids:
+        assert nodes.nodes[me].oplog.last == nodes.nodes[primary].oplog.last
+        assert entries(nodes, me) == entries(nodes, primary), me
+        journal = nodes.nodes[me].node.pipeline.journal
+        assert (journal.index, journal.visible) == (nodes.nodes[me].oplog.last.index,) * 2
+        for database in nodes.nodes[me].node.catalogue.by_id.values():
+            assert database.last_index <= journal.index

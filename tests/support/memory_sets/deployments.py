@@ -1,0 +1,75 @@
+"""A database with rules, whose visitors come to a single node or to a secondary of a set."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+from nuntwist.testing import PASSWORD, USER, Connection, MemoryNode, PageConnection
+from tests.support.memory_nodes.signed_tokens import SECRET
+from tests.support.memory_sets.memory_set import MemorySet
+
+
+class Deployment:
+    """The database ``d`` with the token ``t`` and a signing key.
+
+    :ivar primary: the node that decides writes.
+    :ivar node: the node that clients connect to.
+    :ivar admin: a session of the admin on the primary.
+    """
+
+    def __init__(self, is_set: bool) -> None:
+        self.nodes = MemorySet() if is_set else None
+        if self.nodes is None:
+            self.primary = self.node = MemoryNode()
+        else:
+            self.nodes.run(5)
+            self.primary = self.nodes.nodes[self.nodes.primary()]
+            self.node = self.nodes.nodes[self.nodes.secondaries()[0]]
+        self.primary.admin("create-db d t", "use-db d t", f"set-signing-keys keep {SECRET}")
+        self.wait()
+        self.admin = self.primary.page()
+        self.call(self.admin, "login", database="d", token=PASSWORD, user=USER)
+
+    def wait(self, seconds: float = 0.1) -> None:
+        """Let time pass; by default enough for replication."""
+        self.node.clock.advance(seconds)
+
+    def call(self, page: PageConnection, method: str, /, **params: Any) -> Any:
+        """Send a request, and return its result or its error; None if it is not answered soon."""
+        page.send(json.dumps({"id": 0, "method": method, "params": params}))
+        self.wait()
+        answers = [one for one in page.messages() if "id" in one]
+        return answers[0].get("result", answers[0].get("error")) if answers else None
+
+    def set_rules(self, text: str | None) -> None:
+        """Set the rules, or remove them."""
+        assert self.call(self.admin, "set_rules", text=text) == {}
+
+    def page(self, token: str) -> PageConnection:
+        """Connect and log in."""
+        page = self.node.page()
+        assert "rights" in (answer := self.call(page, "login", database="d", token=token)), answer
+        return page
+
+    def http(self, method: str, path: str, token: str, body: Any = None) -> bytes:
+        """Send a request below ``/v1/db/d/``, and return all that is answered."""
+        text = b"" if body is None else json.dumps(body).encode()
+        head = (
+            f"{method} /v1/db/d/{path} HTTP/1.1\r\nHost: localhost:3013\r\n"
+            f"Authorization: Bearer {token}\r\nContent-Type: application/json\r\n"
+            f"Content-Length: {len(text)}\r\n\r\n"
+        )
+        connection = Connection(self.node, self.node.site)
+        connection.deliver(head.encode() + text)
+        self.wait()
+        answer = connection.taken()
+        connection.close()
+        return answer
+
+
+@pytest.fixture(params=["alone", "secondary"])
+def deployment(request: pytest.FixtureRequest) -> Deployment:
+    return Deployment(request.param == "secondary")

@@ -1,0 +1,71 @@
+"""Whole nodes on an engine in memory and on one clock, told what to do by a test."""
+
+from __future__ import annotations
+
+import random
+from dataclasses import replace
+
+from nuntwist.config import NodeConfig
+from nuntwist.testing.clock import Process
+from nuntwist.testing.engine import MemoryEngine, StoredLog
+from tests.simulation.node import SimulatedNode, address_of
+from tests.support.memory_sets.quiet_set import QuietSet
+
+SET = NodeConfig().set_name
+
+
+class EngineSet(QuietSet):
+    """Nodes that may lead, and readers at the places after them; none runs at first.
+
+    :param replay: the bytes of the log after which a snapshot is due. A checkpoint is due after a
+        quarter of that.
+    """
+
+    def __init__(
+        self, size: int = 2, readers: int = 0, seed: int = 1, replay: int | None = None
+    ) -> None:
+        super().__init__(0, seed)
+        self.engine = MemoryEngine(self.clock, random.Random(f"{seed} engine"))
+        self.places = list(range(1, size + readers + 1))
+        self._size, self._seed, self._replay = size, seed, replay
+        for place in self.places:
+            self.replace(place)
+
+    def replace(self, place: int) -> None:
+        """Put a node with empty files at a place, and kill the one that is there."""
+        old = self.nodes.get(place)
+        if old is not None and old.running:
+            old.crash()
+        config = replace(
+            NodeConfig(oplog_url="memory://"),
+            external_address=address_of(place),
+            role="member" if place <= self._size else "reader",
+        )
+        generation = 0 if old is None else old.generation + 1
+        chance = random.Random(f"{self._seed} {place} {generation}")
+        node = self.nodes[place] = SimulatedNode(
+            place, config, self.network, chance, lambda: Process(self.clock), self.engine
+        )
+        node.generation = generation
+        if self._replay is not None:
+            node.limits = replace(node.limits, replay=self._replay)
+
+    @property
+    def entries(self) -> StoredLog:
+        """What the engine holds of the log."""
+        return self.engine.log(SET)
+
+    @property
+    def checkpoints(self) -> StoredLog:
+        """What the engine holds of the checkpoints."""
+        return self.engine.log(SET, "checkpoints")
+
+    def primaries(self) -> list[int]:
+        return [node.place for node in self.running() if node.shared.appender is not None]
+
+    def is_formed(self) -> bool:
+        """Whether all that run serve, follow the same primary and have applied the same log."""
+        nodes = [node.node for node in self.running()]
+        ends = {(node.journal.oplog.last, node.journal.visible) for node in nodes}
+        all_serve = all(node.replica_set.not_serving() is None for node in nodes)
+        return len(self.primaries()) == 1 and len(ends) == 1 and all_serve

@@ -1,0 +1,121 @@
+"""A set in memory with clients of its nodes, for tests of forwarded writes."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import cache
+
+from nuntwist.cluster.forwarding.executor import Executor
+from nuntwist.cluster.forwarding.forwarder import Forwarder
+from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward, encode_call
+from nuntwist.pipeline.registry import Registry
+from nuntwist.protocol.calls.results import WriteResult
+from nuntwist.protocol.classic import parser as classic
+from nuntwist.protocol.jsonrpc import parser as jsonrpc
+from nuntwist.testing import LineConnection, MemoryNode
+from tests.support.memory_sets.memory_set import MemorySet
+
+NO_DATABASE = "error no-db-selected\nerror error no-db-selected\n \n"
+
+
+def formed(nodes: MemorySet | None = None) -> MemorySet:
+    """A set whose primary is the first, with the database ``d``."""
+    nodes = nodes or MemorySet()
+    nodes.run(2.0)
+    nodes.nodes[1].admin("create-db d t")
+    nodes.run(0.1)
+    assert (nodes.primary(), nodes.secondaries()) == (1, [2, 3])
+    for me in (2, 3):
+        # The first one opens a session.
+        assert answers(nodes, at(nodes, me), "remove x") == "ok \n"
+    return nodes
+
+
+def at(nodes: MemorySet, me: int, use: str = "use-db d t") -> LineConnection:
+    """A client of a node."""
+    client = nodes.nodes[me].tcp()
+    assert client.ask(use) == "ok \n"
+    return client
+
+
+def until_current(nodes: MemorySet, me: int) -> None:
+    """Heal the network, and run until a node that was started takes clients."""
+    for _ in range(3_000):
+        if nodes.nodes[me].node.replica_set.not_serving() is None:
+            return
+        nodes.heal()
+        nodes.run(0.01)
+    raise AssertionError(f"node {me} does not catch up")
+
+
+def forwarder(nodes: MemorySet, me: int) -> Forwarder:
+    """What sends the writes of a node's clients."""
+    return nodes.members[me].services.forwarding.forwarder
+
+
+def executor_of(node: MemoryNode) -> Executor:
+    """Make an executor for a node that runs alone."""
+    pipeline = node.node.pipeline
+    return Executor(
+        pipeline.dispatcher,
+        pipeline.retries,
+        node.node.catalogue,
+        pipeline.journal,
+        pipeline.scheduler,
+        pipeline.limits,
+    )
+
+
+@cache
+def _registry() -> Registry:
+    return MemoryNode().node.registry
+
+
+def encoded(text: bytes) -> bytes:
+    """Encode a classic command, or a message of the JSON dialect, as a secondary forwards it."""
+    registry = _registry()
+    if text.startswith(b"{"):
+        call = jsonrpc.parse(text, registry.methods, registry.commands)
+    else:
+        call = classic.parse(text)
+    return encode_call(call, registry.operations[call.operation])
+
+
+def run(
+    executor: Executor, items: Sequence[tuple[ClientIdentity, bytes]], heard: list[WriteResult]
+) -> None:
+    """Let a primary run a request, in a session of its own."""
+    opened: list[int] = []
+    executor.run("x", Forward(0, 0, 0, 0, ()), lambda session, *_: opened.append(session))
+    message = Forward(0, opened[0], 1, 1, tuple(items))
+    executor.run("x", message, lambda session, index, replies, _: heard.extend(replies))
+
+
+def answers(nodes: MemorySet, client: LineConnection, text: str, seconds: float = 0.1) -> str:
+    """Send, and give what comes within a time."""
+    client.received()
+    client.send(text)
+    nodes.run(seconds)
+    return client.received()
+
+
+def rest(nodes: MemorySet, client: LineConnection) -> str:
+    """What comes until nothing more does, where the node did not read all that was sent."""
+    heard = ""
+    for _ in range(100):
+        client.deliver(b"")
+        nodes.run(0.1)
+        heard += client.received()
+    return heard
+
+
+class LateSet(MemorySet):
+    """The flushes of each node's log wait while its ``threads`` hold."""
+
+    def __init__(self) -> None:
+        super().__init__(durability="disk")
+
+    def flush(self, me: int) -> None:
+        while self.threads[me].busy:
+            self.threads[me].run_one()
+        self.run(0.02)

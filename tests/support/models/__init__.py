@@ -1,0 +1,1 @@
+"""Plain reference implementations, with which tests compare the answers of a node."""

@@ -1,0 +1,1 @@
+"""Real nodes and clients in child processes, for the integration tests and the benchmarks."""

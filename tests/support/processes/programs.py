@@ -1,0 +1,32 @@
+"""Runs Python and pytest in a child process, as a user of the client does."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+from tests.support.processes.harness import clean_environment
+
+PYTEST = ("-m", "pytest", "-q", "-p", "nuntwist.pytest_plugin", "-p", "no:cacheprovider")
+"""Arguments for a pytest with the fixture. The tests of the installation cover its entry point."""
+
+
+def environment(**variables: str) -> dict[str, str]:
+    """Keep out the other plugins of this environment, one of which imports Twisted."""
+    return {**clean_environment(), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", **variables}
+
+
+def python(directory: Path, *arguments: str, status: int = 0, **variables: str) -> str:
+    """Run Python to its end, check its exit status, and return its standard output."""
+    done = subprocess.run(
+        [sys.executable, *arguments],
+        cwd=directory,
+        env=environment(**variables),
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        timeout=280,
+    )
+    assert done.returncode == status, done.stdout + done.stderr
+    return done.stdout

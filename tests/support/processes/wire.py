@@ -1,0 +1,54 @@
+"""A client of the JSON dialect on a plain socket, which sends whatever it is given."""
+
+from __future__ import annotations
+
+import json
+import secrets
+from collections.abc import Callable
+from typing import Any
+
+from tests.support.processes.harness import PASSWORD, USER, Process
+
+
+class Wire:
+    """A session in a database of a real node. Without a token it is an anonymous visitor.
+
+    :ivar heard: the messages of the node that were no answers, as far as they have been read.
+    """
+
+    def __init__(self, node: Process, database: str, **login: str) -> None:
+        self._lines = node.tcp()
+        self._lines.send(b"hello v1\n")
+        self.heard: list[Any] = []
+        answer = self.call("login", database=database, session=secrets.token_hex(16), **login)
+        assert "user" in answer, answer
+        self.user: str = answer["user"]
+
+    def call(self, method: str, **params: Any) -> Any:
+        """Return the result of a request, or its error."""
+        request = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
+        self._lines.send(json.dumps(request).encode() + b"\n")
+        answer = self.read_until(lambda message: "id" in message)
+        return answer.get("result", answer.get("error"))
+
+    def read_until(self, is_last: Callable[[Any], bool]) -> Any:
+        """Read messages up to a certain one, and return that."""
+        while True:
+            message = json.loads(self._lines.line())
+            if "id" not in message:
+                self.heard.append(message)
+            if is_last(message):
+                return message
+
+    def close(self) -> None:
+        """Hang up."""
+        self._lines.close()
+
+
+def create_with_rules(node: Process, name: str, rules: str) -> None:
+    """Make a database whose token is ``NAME-token``, and set its rules."""
+    node.create(name, f"{name}-token")
+    admin = Wire(node, name, user=USER, token=PASSWORD)
+    answer = admin.call("set_rules", text=rules)
+    assert answer == {}, answer
+    admin.close()

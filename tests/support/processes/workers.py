@@ -1,0 +1,49 @@
+"""Finds the worker of a real node, and lets it accept a connection."""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import psutil
+
+from tests.support.processes.harness import Frames, Process, wait_until
+
+
+def worker_of(node: Process, start: int = 1) -> int:
+    """Wait until the worker takes clients after its n-th start; return its process id."""
+
+    def found() -> list[str]:
+        return re.findall(r"takes clients, as process (\d+)", node.log)
+
+    wait_until(lambda: len(found()) >= start, "a worker")
+    return int(found()[start - 1])
+
+
+def state_of(pid: int) -> str:
+    """Return one of the ``STATUS_`` constants of psutil; a process that is gone is a zombie."""
+    try:
+        return psutil.Process(pid).status()
+    except psutil.NoSuchProcess:
+        return psutil.STATUS_ZOMBIE
+
+
+@contextmanager
+def paused(pid: int) -> Iterator[None]:
+    """Let the other process accept all connections."""
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        wait_until(lambda: state_of(pid) == psutil.STATUS_STOPPED, "the pause")
+        yield
+    finally:
+        os.kill(pid, signal.SIGCONT)
+
+
+def on_worker(node: Process, first: str) -> Frames:
+    with paused(node.pid):
+        client = node.ws()
+    assert b"error" not in b"".join(client.ask(first))
+    return client

@@ -1,0 +1,221 @@
+"""Real PostgreSQL servers for tests: one alone, or a primary with a synchronous standby."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import socket
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any, Self
+
+import psutil
+import psycopg
+import pytest
+
+from tests.support.processes.harness import wait_until
+from tests.support.processes.ports import free_ports
+
+PASSWORD = "s3cret-of-the-engine"
+WAITING = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
+"""Finds the commits that wait for a standby."""
+_SETTINGS = """
+listen_addresses = '127.0.0.1'
+unix_socket_directories = ''
+shared_buffers = 16MB
+dynamic_shared_memory_type = mmap
+wal_keep_size = 256MB
+wal_retrieve_retry_interval = 100ms
+"""
+_ACCESS = """
+host all postgres 127.0.0.1/32 trust
+host replication postgres 127.0.0.1/32 trust
+host all all 127.0.0.1/32 scram-sha-256
+"""
+_POOLER = """
+[databases]
+nuntwist = host=127.0.0.1 port={server}
+[pgbouncer]
+listen_addr = 127.0.0.1
+listen_port = {port}
+unix_socket_dir =
+auth_type = plain
+auth_file = pooler-users
+"""
+# PostgreSQL refuses to run as root.
+_OWNER: dict[str, Any] = {"user": "nobody", "extra_groups": []} if os.getuid() == 0 else {}
+
+
+def program(name: str) -> str:
+    """Find a program of PostgreSQL; Debian keeps them out of PATH. Skip the test without it."""
+    debian = sorted(Path("/usr/lib/postgresql").glob(f"*/bin/{name}"))
+    found = str(debian[-1]) if debian else shutil.which(name)
+    if found is None:
+        stop = pytest.fail if os.environ.get("NUNTWIST_NEEDS_ENGINES") == "1" else pytest.skip
+        stop("PostgreSQL is not installed")
+    return found
+
+
+def url_of(*ports: int, database: str = "nuntwist") -> str:
+    """Return the URL with which a role without privileges reaches its database."""
+    hosts = ",".join(f"127.0.0.1:{port}" for port in ports)
+    return f"postgresql://nuntwist:{PASSWORD}@{hosts}/{database}"
+
+
+class Postgres:
+    """A running server with the role and the database ``nuntwist``; a context manager.
+
+    :param primary: the server whose standby it is.
+    :param port: where it listens; by default on a free port.
+    """
+
+    def __init__(self, primary: Postgres | None = None, port: int = 0) -> None:
+        self._program = program("postgres")
+        self.port = port or free_ports(1)[0]
+        self.url = url_of(self.port)
+        # Another user cannot enter the temporary directories of pytest.
+        self.directory = Path(tempfile.mkdtemp(prefix="nuntwist-postgresql-"))
+        self._own(self.directory)
+        self._process: subprocess.Popen[bytes] | None = None
+        try:
+            if primary is None:
+                self._create()
+            else:
+                source = ("-h", "127.0.0.1", "-p", str(primary.port))
+                self._run("pg_basebackup", *source, "--write-recovery-conf", "--checkpoint=fast")
+                self.start()
+        except BaseException:
+            self.close()
+            raise
+
+    def _create(self) -> None:
+        self._run("initdb", "--auth=trust", "--locale=C", "--encoding=UTF8", "--wal-segsize=1")
+        with (self.directory / "postgresql.conf").open("a") as settings:
+            settings.write(_SETTINGS)
+        (self.directory / "pg_hba.conf").write_text(_ACCESS)
+        self.start()
+        self.sql(f"CREATE ROLE nuntwist LOGIN PASSWORD '{PASSWORD}'", "postgres")
+        self.sql("CREATE DATABASE nuntwist OWNER nuntwist", "postgres")
+
+    def _own(self, path: Path) -> None:
+        if _OWNER:
+            shutil.chown(path, _OWNER["user"])
+
+    def _run(self, name: str, *arguments: str) -> None:
+        command = [program(name), "-D", self.directory, "-U", "postgres", "--no-sync", *arguments]
+        done = subprocess.run(command, cwd="/", capture_output=True, timeout=120, **_OWNER)
+        assert done.returncode == 0, done.stderr
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Stop the server, and remove its data."""
+        self.crash()
+        shutil.rmtree(self.directory, ignore_errors=True)
+
+    def start(self) -> None:
+        """Start the server, and wait until it answers."""
+        log = self.directory / "server.log"
+        with log.open("ab") as output:
+            command = [self._program, "-D", self.directory, "-p", str(self.port)]
+            process = subprocess.Popen(command, cwd="/", stdout=output, stderr=output, **_OWNER)
+        self._own(log)
+        self._process = process
+
+        def answers() -> bool:
+            assert process.poll() is None, log.read_text()
+            with suppress(psycopg.OperationalError):
+                return bool(self.sql("SELECT 1", "postgres"))
+            return False
+
+        wait_until(answers, "PostgreSQL")
+
+    def crash(self) -> None:
+        """Stop the server at once, so that its next start is a recovery."""
+        if self._process is not None:
+            self.resume()
+            self._process.send_signal(signal.SIGQUIT)
+            self._process.wait(60)
+            self._process = None
+
+    def pause(self) -> None:
+        """Stop all processes of the server; their connections stay open."""
+        self._signal_all(signal.SIGSTOP)
+
+    def resume(self) -> None:
+        self._signal_all(signal.SIGCONT)
+
+    def _signal_all(self, number: int) -> None:
+        # Each child has a process group of its own.
+        assert self._process is not None
+        self._process.send_signal(number)
+        for child in psutil.Process(self._process.pid).children():
+            with suppress(psutil.NoSuchProcess):
+                child.send_signal(number)
+
+    def sql(self, statement: str, database: str = "nuntwist") -> list[Any]:
+        """Run a statement as the superuser, without waiting for a standby, and return its rows."""
+        with psycopg.connect(
+            f"postgresql://postgres@127.0.0.1:{self.port}/{database}",
+            options="-c synchronous_commit=local",
+            connect_timeout=30,
+            autocommit=True,
+        ) as connection:
+            cursor = connection.execute(statement)
+            return cursor.fetchall() if cursor.description else []
+
+    def configure(self, name: str, value: str) -> None:
+        """Change a setting, and wait until new sessions have it."""
+        self.sql(f"ALTER SYSTEM SET {name} = '{value}'")
+        self.sql("SELECT pg_reload_conf()")
+        wait_until(lambda: self.sql(f"SHOW {name}") == [(value,)], name)
+
+    def use_tls(self, key: Path, certificate: Path) -> None:
+        for source, name in ((key, "server.key"), (certificate, "server.crt")):
+            copy = Path(shutil.copy(source, self.directory / name))
+            copy.chmod(0o600)
+            self._own(copy)
+        self.configure("ssl", "on")
+
+    def add_standby(self, port: int = 0) -> Postgres:
+        """Start a synchronous standby. It inherits the setting, so after a promotion it accepts no
+        write until it has a standby of its own."""
+        self.configure("synchronous_standby_names", "*")
+        standby = Postgres(self, port)
+        states = "SELECT sync_state FROM pg_stat_replication"
+        wait_until(lambda: ("sync",) in self.sql(states), "the standby")
+        return standby
+
+    def promote(self) -> None:
+        assert self.sql("SELECT pg_promote()") == [(True,)]
+
+    @contextmanager
+    def pooler(self, *settings: str) -> Iterator[str]:
+        """Run PgBouncer in front of the server, and yield its URL. Skip the test without it."""
+        found = shutil.which("pgbouncer") or shutil.which("/usr/sbin/pgbouncer")
+        if found is None:
+            pytest.skip("PgBouncer is not installed")
+        (port,) = free_ports(1)
+        text = _POOLER.format(server=self.port, port=port) + "\n".join([*settings, ""])
+        for name, content in (("pooler.ini", text), ("pooler-users", f'"nuntwist" "{PASSWORD}"\n')):
+            (self.directory / name).write_text(content)
+            self._own(self.directory / name)
+
+        def listens() -> bool:
+            with socket.socket() as probe:
+                return probe.connect_ex(("127.0.0.1", port)) == 0
+
+        with subprocess.Popen([found, "-q", "pooler.ini"], cwd=self.directory, **_OWNER) as process:
+            try:
+                wait_until(listens, "PgBouncer")
+                yield url_of(port)
+            finally:
+                process.kill()
