@@ -12,7 +12,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from nuntwist.base.log_entry import Op
+from nuntwist.base.log_entry import LogEntry
 
 SHOWN: Final = 64
 """How many bytes of bad input an error message repeats."""
@@ -68,7 +68,7 @@ class Error(Struct, frozen=True, array_like=True, tag=True, omit_defaults=True):
     code: str = ""
     retry: bool = False
     index: int | None = None
-    current: Op | None = None
+    current: LogEntry | None = None
     details: dict[str, str | int | None] | None = None
 
     @property

@@ -21,7 +21,7 @@ from twisted.internet.defer import Deferred
 from twisted.plugin import getPlugins
 from zope.interface import Attribute, Interface
 
-from nuntwist.base.log_entry import NO_EPOCH, Epoch, Op, Position
+from nuntwist.base.log_entry import NO_EPOCH, Epoch, LogEntry, Position
 from nuntwist.errors import StartError
 
 
@@ -62,7 +62,7 @@ class Received:
     """
 
     epoch: Epoch
-    ops: Sequence[Op]
+    ops: Sequence[LogEntry]
     data: bytes
 
 
@@ -108,17 +108,18 @@ class IOplog(Interface):
         :raise StartError: if it could not be written.
         """
 
-    def read(after: int) -> Iterator[Sequence[Op]]:
+    def read(after: int) -> Iterator[Sequence[LogEntry]]:
         """Return the operations with an index above ``after``, in order, a record at a time."""
 
-    def append(epoch: Epoch, ops: Sequence[Op], committed: int = 0) -> None:
+    def append(epoch: Epoch, entries: Sequence[LogEntry], committed: int = 0) -> None:
         """Append operations as one record: after a crash all of them are there, or none.
 
         This cannot fail: a log that cannot be written ends the process. ``durable`` advances when
         the record is safe, which may be later.
 
         :param epoch: in which they were decided.
-        :param ops: one or more; the first has the index ``last.index + 1``, and there is no gap.
+        :param entries: one or more; the first has the index ``last.index + 1``, and there is no
+            gap.
         :param committed: the commit index.
         """
 
@@ -217,7 +218,7 @@ class IOplog(Interface):
 class ISnapshotWriter(Interface):
     """Writes one snapshot, which has no effect until it is committed."""
 
-    def write(partition: int, entries: Sequence[Op]) -> None:
+    def write(partition: int, entries: Sequence[LogEntry]) -> None:
         """Add entries.
 
         :param partition: a partition that is to be written.
@@ -249,7 +250,7 @@ class IStorage(Interface):
         """
 
     def load(
-        database: Callable[[SnapshotHeader], None], entries: Callable[[Sequence[Op]], None]
+        database: Callable[[SnapshotHeader], None], entries: Callable[[Sequence[LogEntry]], None]
     ) -> Deferred[None]:
         """Load all snapshots, by rising id.
 

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
-from nuntwist.base.log_entry import INDEX, KEY, VALUE, Op
+from nuntwist.base.log_entry import INDEX, KEY, VALUE, LogEntry
 
 TELL_SECONDS: Final = 60.0
 """The least time between two log lines about a full database."""
@@ -37,7 +37,7 @@ class Quota:
 UNLIMITED: Final = Quota()
 
 
-Write: TypeAlias = tuple[Op | None, bytes, bytes]
+Write: TypeAlias = tuple[LogEntry | None, bytes, bytes]
 """The entry that a write would replace, its key and its value."""
 
 
@@ -56,18 +56,18 @@ class Usage:
         self.keys = self.size = 0
         self.told_at: float | None = None
 
-    def note(self, old: Op | None, new: Op | None) -> None:
+    def note(self, old: LogEntry | None, new: LogEntry | None) -> None:
         """An entry was replaced by another one."""
-        for op, sign in ((old, -1), (new, 1)):
+        for entry, sign in ((old, -1), (new, 1)):
             # Entries without an index exist on this node only.
-            if op is not None and op[INDEX] and (value := op[VALUE]) is not None:
+            if entry is not None and entry[INDEX] and (value := entry[VALUE]) is not None:
                 self.keys += sign
-                self.size += sign * (len(op[KEY]) + len(value))
+                self.size += sign * (len(entry[KEY]) + len(value))
 
-    def add(self, ops: Iterable[Op]) -> None:
+    def add(self, entries: Iterable[LogEntry]) -> None:
         """Entries of new keys were added."""
-        for op in ops:
-            self.note(None, op)
+        for entry in entries:
+            self.note(None, entry)
 
     def refusal(self, *writes: Write) -> bytes | None:
         """The error if these writes together exceed the quota; None if they fit."""

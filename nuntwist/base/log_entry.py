@@ -6,14 +6,14 @@ first time, but visits objects with slots again and again. The log encodes this 
 takes it, and the database keeps it as the entry of the key, so it is made once. Use the names below
 to read its fields::
 
-    op[VALUE]     the new value of the key; None if the key is removed
-    op[VERSION]   the version of the value (-2: a conflict on the key waits for the arbiter)
-    op[INDEX]     its place in the log, from 1 without gaps; 0 if it was never in the log
-    op[STAMP]     when it was decided, by the hybrid clock below; a batch may share one
-    op[KIND]      SET, REMOVE, CREATE_DATABASE, DROP_DATABASE, NAME_DATABASE, BEGIN_EPOCH,
+    entry[VALUE]     the new value of the key; None if the key is removed
+    entry[VERSION]   the version of the value (-2: a conflict on the key waits for the arbiter)
+    entry[INDEX]     its place in the log, from 1 without gaps; 0 if it was never in the log
+    entry[STAMP]     when it was decided, by the hybrid clock below; a batch may share one
+    entry[KIND]      SET, REMOVE, CREATE_DATABASE, DROP_DATABASE, NAME_DATABASE, BEGIN_EPOCH,
                   CHECK_STATE, PUBLISH
-    op[DATABASE]  the id of the database (the index of the operation that created it; ADMIN_ID)
-    op[KEY]       the key; the name of the database if one is created, dropped or named
+    entry[DATABASE]  the id of the database (the index of the operation that created it; ADMIN_ID)
+    entry[KEY]       the key; the name of the database if one is created, dropped or named
 
 The value of CREATE_DATABASE is ``STRATEGY SP TOKENHASH``. That of NAME_DATABASE is the id, in
 decimal, of the database that had the name until then and is dropped, or nothing. BEGIN_EPOCH
@@ -30,7 +30,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from msgspec import Struct
 
-Op: TypeAlias = tuple[bytes | None, int, int, int, int, int, bytes]
+LogEntry: TypeAlias = tuple[bytes | None, int, int, int, int, int, bytes]
 
 VALUE: Final = 0
 VERSION: Final = 1

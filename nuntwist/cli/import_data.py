@@ -26,7 +26,7 @@ import click
 
 from nuntwist import __version__
 from nuntwist.access.tokens.secrets import hash_secret
-from nuntwist.base.log_entry import Op
+from nuntwist.base.log_entry import LogEntry
 from nuntwist.cli.client import Refused, RemoteNode, batches, first_line, word
 from nuntwist.cli.exec import STRATEGIES
 from nuntwist.cli.files import STANDARD, file_errors, reading
@@ -54,7 +54,7 @@ EMPTY, HIDDEN = "<Empty>", "<hidden>"
 TOO_LARGE: Final = 413
 _VALUE: Final = re.compile(r"value-version (-?[0-9]{1,19}) (.*)\Z", re.DOTALL)
 
-Database = tuple[DatabaseHead, Iterable[Op]]
+Database = tuple[DatabaseHead, Iterable[LogEntry]]
 
 
 @click.command()
@@ -122,7 +122,7 @@ def import_data(
     return 0 if copy is None else copy.report()
 
 
-def _named(name: str, strategy: str | None, entries: Iterable[Op]) -> Database:
+def _named(name: str, strategy: str | None, entries: Iterable[LogEntry]) -> Database:
     chosen = b"newer" if name.encode() == ADMIN_NAME else (strategy or "none").encode()
     return DatabaseHead(name.encode(), chosen), entries
 
@@ -133,7 +133,7 @@ def _restore(node: RemoteNode, mode: str, databases: list[Database], token: str 
     :param token: the token of a new database; None if the entries hold it.
     """
 
-    def prepared(name: bytes, entries: Iterable[Op]) -> Iterable[Op]:
+    def prepared(name: bytes, entries: Iterable[LogEntry]) -> Iterable[LogEntry]:
         new = None if token is None or name == ADMIN_NAME else token.encode()
         found = sources.secured(
             entries, new, lambda secret: hash_secret(secret, os.urandom(16), COST)
@@ -150,7 +150,7 @@ def _restore(node: RemoteNode, mode: str, databases: list[Database], token: str 
         send(node, mode, file, [one.name.decode() for one in head.databases])
 
 
-def _lines(name: str, opened: ExitStack) -> Iterator[Op]:
+def _lines(name: str, opened: ExitStack) -> Iterator[LogEntry]:
     file = opened.enter_context(reading(name))
     try:
         yield from sources.read_lines(iter(lambda: file.readline(sources.LONGEST + 1), b""))
@@ -220,7 +220,7 @@ class _Copy:
         # A key with a comma is listed as several, which may be the names of others.
         keys = dict.fromkeys(listed)
         self.missing = len(listed) - len(keys)
-        entries: list[Op] = []
+        entries: list[LogEntry] = []
         with progress("Copying", len(keys)) as bar:
             for batch in batches(keys, BATCH_SIZE):
                 for key, version, value in self._values(batch):
@@ -278,7 +278,7 @@ class _Copy:
             yield from self._values(keys[:middle])
             yield from self._values(keys[middle:])
 
-    def _entry(self, key: str, version: int, value: str) -> list[Op]:
+    def _entry(self, key: str, version: int, value: str) -> list[LogEntry]:
         """Make the entry of a key; the list is empty if its value could not be read."""
         name = key.encode()
         if value == EMPTY:

@@ -37,7 +37,7 @@ from nuntwist.base.log_entry import (
     VALUE,
     VERSION,
     Epoch,
-    Op,
+    LogEntry,
 )
 from nuntwist.cli.client import RemoteNode, batches, first_line
 from nuntwist.cli.exec import parts_of
@@ -216,8 +216,8 @@ def replay(node: RemoteNode, file: str) -> int:
     answers: Counter[str] = Counter()
     latest = _latest(os.path.expanduser(file))
     commands = (
-        _command(op, latest.get((number, LIFETIME_PREFIX + key)))
-        for (number, key), op in latest.items()
+        _command(entry, latest.get((number, LIFETIME_PREFIX + key)))
+        for (number, key), entry in latest.items()
         if not key.startswith(b"$")
     )
     with interruptible("Interrupted; some entries may have been written."):
@@ -230,10 +230,10 @@ def replay(node: RemoteNode, file: str) -> int:
     return int(bool(answers))
 
 
-def _latest(path: str) -> dict[tuple[int, bytes], Op]:
+def _latest(path: str) -> dict[tuple[int, bytes], LogEntry]:
     """The last entry of each key, by the id of its database and the key."""
     directory, name = os.path.split(path)
-    latest: dict[tuple[int, bytes], Op] = {}
+    latest: dict[tuple[int, bytes], LogEntry] = {}
     for found in operations(DiskFiles(directory or ".", create=False), name=name or "."):
         if isinstance(found, Logged) and found.op[KIND] == SET:
             latest[found.op[DATABASE], found.op[KEY]] = found.op
@@ -242,10 +242,10 @@ def _latest(path: str) -> dict[tuple[int, bytes], Op]:
     return latest
 
 
-def _command(op: Op, lifetime: Op | None) -> str:
+def _command(entry: LogEntry, lifetime: LogEntry | None) -> str:
     ends = None if lifetime is None else lifetime[VALUE]
-    texts = [b64encode(text or b"").decode() for text in (op[KEY], op[VALUE], ends)]
-    return f"replay {op[DATABASE]} {op[STAMP]} {op[VERSION]} {' '.join(texts)}".rstrip()
+    texts = [b64encode(text or b"").decode() for text in (entry[KEY], entry[VALUE], ends)]
+    return f"replay {entry[DATABASE]} {entry[STAMP]} {entry[VERSION]} {' '.join(texts)}".rstrip()
 
 
 # -- repair ----------------------------------------------------------------------------------------
@@ -272,9 +272,9 @@ def _held(files: Files) -> Held:
         if header.database_id == ADMIN_ID:
             covered = header.index
 
-    def entries(ops: Sequence[Op]) -> None:
+    def entries(log_entries: Sequence[LogEntry]) -> None:
         nonlocal last
-        last = max(last, *(op[INDEX] for op in ops))
+        last = max(last, *(entry[INDEX] for entry in log_entries))
 
     storage = DiskStorage(files, execute)
     storage.open()

@@ -16,7 +16,7 @@ from typing import IO, Final
 
 import click
 
-from nuntwist.base.log_entry import KEY, Op
+from nuntwist.base.log_entry import KEY, LogEntry
 from nuntwist.cli.client import Refused, RemoteNode, batches, word
 from nuntwist.cli.files import S3, STANDARD, reading, writing
 from nuntwist.cli.output import CliError, complain, interruptible, progress, remark, say, shown
@@ -81,13 +81,13 @@ class Contents:
         """The number of entries, as text for the summary."""
         return counted(sum(self.counts.values()), "entry", "entries")
 
-    def feed(self, data: bytes) -> list[Op]:
+    def feed(self, data: bytes) -> list[LogEntry]:
         """Take the next bytes; return the entries in them.
 
         :raise CorruptData: if they are damaged.
         """
         self.size += len(data)
-        found: list[Op] = []
+        found: list[LogEntry] = []
         for piece in self._reader.feed(data):
             if isinstance(piece, Head):
                 self.head = piece
@@ -146,9 +146,9 @@ def export(node: RemoteNode, names: list[str], secure: bool, force: bool, file: 
     began, keys, size = time.monotonic(), 0, 0
     with writing(file, force) as write:
 
-        def take(_: bytes, entries: list[Op]) -> None:
+        def take(_: bytes, entries: list[LogEntry]) -> None:
             nonlocal keys, size
-            lines = [f"{line_of(op)}\n" for op in entries if _is_exported(op[KEY], secure)]
+            lines = [f"{line_of(entry)}\n" for entry in entries if _is_exported(entry[KEY], secure)]
             text = "".join(lines).encode()
             keys, size = keys + len(lines), size + len(text)
             write(text)
@@ -174,7 +174,7 @@ def _since(began: float) -> str:
 
 
 def _fetch(
-    node: RemoteNode, names: list[str], take: Callable[[bytes, list[Op]], object]
+    node: RemoteNode, names: list[str], take: Callable[[bytes, list[LogEntry]], object]
 ) -> Contents:
     """Make a backup; return its contents when it is complete.
 

@@ -60,22 +60,22 @@ class Presence:
                 self._unrenewed[operation["key"]] = None
 
     def _record(self, operation: dict[str, Any], value: Raw) -> None:
-        op, key = operation["op"], operation["key"]
-        if op == "remove" or (op == "set" and not operation.get("keep_ttl")):
+        entry, key = operation["op"], operation["key"]
+        if entry == "remove" or (entry == "set" and not operation.get("keep_ttl")):
             self._own.pop(key, None)
         before = self._own.get(key)
-        if op not in _SETS or not (before or operation.get("ephemeral")):
+        if entry not in _SETS or not (before or operation.get("ephemeral")):
             return
-        if op == "merge" and before and before.value:
+        if entry == "merge" and before and before.value:
             value = Raw(json.encode(merged(json.decode(before.value), json.decode(value))))
-        elif op == "merge" or (op == "increment" and bytes(value) == b"null"):
+        elif entry == "merge" or (entry == "increment" and bytes(value) == b"null"):
             # The other members are not known, or the user may not read the sum.
             value = MISSING
         until = before.until if before else None
         if operation.get("ttl_ms"):
             until = self._seconds() + operation["ttl_ms"] / 1000
         own = self._own[key] = _Own(value, until)
-        if op == "merge" and not value:
+        if entry == "merge" and not value:
             self._requests.add(Request("get", {"key": key}, Kind.READ, partial(_learn, own)))
 
     def reconnected(self) -> None:

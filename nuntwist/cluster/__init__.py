@@ -25,7 +25,7 @@ All else is common to both:
 - ``services``: builds the following parts, and tells them of each change.
 - ``forwarding/``: writes on a secondary, executed once by the primary.
 - ``full_sync/``: the whole state, sent and installed.
-- ``currency``: whether the state of this node is current.
+- ``staleness``: whether the state of this node is current.
 - ``readiness``: whether this node can take writes.
 - ``read_index``: linearizable reads.
 - ``arbiters``: which databases have an arbiter on any node.

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from twisted.internet.defer import Deferred
 
-from nuntwist.base.log_entry import INDEX, Epoch, Op
+from nuntwist.base.log_entry import INDEX, Epoch, LogEntry
 from nuntwist.cluster.full_sync.install import Installer
 from nuntwist.cluster.full_sync.sender import SyncSender
 from nuntwist.cluster.peers.table import Peers
@@ -34,14 +34,14 @@ class SetLog:
     has_arbiter: Callable[[int], bool]
     arbiters_changed: Callable[[], None]
 
-    def append(self, epoch: Epoch, ops: Sequence[Op], committed: int) -> int:
+    def append(self, epoch: Epoch, entries: Sequence[LogEntry], committed: int) -> int:
         if not self.peers.is_followed:
             # On a node alone, a record is committed as soon as it is written. Counting
             # acknowledgements would make a set 3 to 7 % slower.
-            self.oplog.append(epoch, ops, ops[-1][INDEX])
+            self.oplog.append(epoch, entries, entries[-1][INDEX])
             committed = self.oplog.durable
         else:
-            self.oplog.append(epoch, ops, committed)
+            self.oplog.append(epoch, entries, committed)
         return committed
 
     def confirm(self) -> Deferred[int]:

@@ -27,7 +27,7 @@ from nuntwist.base.log_entry import (
     VALUE,
     VERSION,
     Epoch,
-    Op,
+    LogEntry,
     Position,
 )
 from nuntwist.base.metrics import Counters, NodeInfo
@@ -78,16 +78,18 @@ class Replica:
         self._foreign_stamps = foreign_stamps
         self.info = info
         self._on_lead = on_lead
-        self._waiting: deque[Op] = deque()
+        self._waiting: deque[LogEntry] = deque()
         # Lists of members in the log that are not applied yet.
-        self._members: list[Op] = []
+        self._members: list[LogEntry] = []
         self.committed = 0
         self.journal.reset_listeners.append(self._forget)
         self._find_members(chain.from_iterable(self.journal.oplog.read(self.journal.index)))
 
-    def _find_members(self, ops: Iterable[Op]) -> None:
-        known = [op for op in self._members if op[INDEX] > self.journal.index]
-        new = [op for op in ops if op[KEY] == MEMBERS_KEY and op[DATABASE] == ADMIN_ID]
+    def _find_members(self, entries: Iterable[LogEntry]) -> None:
+        known = [entry for entry in self._members if entry[INDEX] > self.journal.index]
+        new = [
+            entry for entry in entries if entry[KEY] == MEMBERS_KEY and entry[DATABASE] == ADMIN_ID
+        ]
         self._members = known + new
 
     def _forget(self) -> None:
@@ -173,7 +175,7 @@ class Replica:
         entry = self._members_entry()
         return 0 if entry is None else entry[INDEX]
 
-    def _members_entry(self) -> Op | None:
+    def _members_entry(self) -> LogEntry | None:
         if self._members and self._members[-1][INDEX] > self.journal.index:
             return self._members[-1]
         return self.catalogue.admin.find(MEMBERS_KEY)
@@ -211,16 +213,16 @@ class Replica:
         oplog = self.journal.oplog
         if oplog.refusal is not None:
             raise StorageUnavailable(oplog.refusal)
-        ops = list(chain.from_iterable(record.ops for record in records))
+        entries = list(chain.from_iterable(record.ops for record in records))
         oplog.append_records(records)
-        self._foreign_stamps.observe(ops[-1][STAMP], ops)
+        self._foreign_stamps.observe(entries[-1][STAMP], entries)
         # A search of the bytes costs much less than one of the operations.
         if any(MEMBERS_KEY in record.data for record in records):
-            self._find_members(ops)
-        if len(self._waiting) + len(ops) > KEPT:
+            self._find_members(entries)
+        if len(self._waiting) + len(entries) > KEPT:
             # They are read from the log again.
             self._waiting.clear()
-        self._waiting.extend(ops)
+        self._waiting.extend(entries)
 
     def commit(self, index: int) -> None:
         """The commit index has advanced: apply the entries up to it."""
@@ -250,16 +252,16 @@ class Replica:
         :return: whether there were any.
         """
         before = self.journal.index
-        for op in chain.from_iterable(self.journal.oplog.read(before)):
-            if op[INDEX] > last:
+        for entry in chain.from_iterable(self.journal.oplog.read(before)):
+            if entry[INDEX] > last:
                 break
-            self._apply_one(op)
+            self._apply_one(entry)
         return self.journal.index > before
 
-    def _apply_one(self, op: Op) -> None:
-        if op[INDEX] > self.journal.index:
-            self.journal.index = op[INDEX]
-            self.state.apply(op)
+    def _apply_one(self, entry: LogEntry) -> None:
+        if entry[INDEX] > self.journal.index:
+            self.journal.index = entry[INDEX]
+            self.state.apply(entry)
 
     def reset(self) -> None:
         """Forget the commit index, because the node joins another set."""
@@ -288,7 +290,7 @@ class Replica:
         count = oplog.cut(index, name)
         while self._waiting and self._waiting[-1][INDEX] > index:
             self._waiting.pop()
-        self._members = [op for op in self._members if op[INDEX] <= index]
+        self._members = [entry for entry in self._members if entry[INDEX] <= index]
         counters = self.counters
         counters.tails_cut += 1
         counters.operations_cut += count

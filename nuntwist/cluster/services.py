@@ -18,7 +18,7 @@ from nuntwist.cluster.peers.table import Peers
 from nuntwist.cluster.read_index import ReadIndex
 from nuntwist.cluster.readiness import Readiness
 from nuntwist.cluster.replica import Replica
-from nuntwist.cluster.staleness import CurrencyTracker
+from nuntwist.cluster.staleness import StalenessTracker
 from nuntwist.commit.replica_set import Obstacle
 from nuntwist.pipeline.arbitration import Arbitration
 from nuntwist.pipeline.pipeline import Pipeline
@@ -91,7 +91,7 @@ class Services:
             syncs_committed,
         )
         peers.handlers |= {SyncRequest: sender.requested, SyncAck: sender.acknowledged}
-        self.currency = CurrencyTracker(peers, parts.replica)
+        self.staleness = StalenessTracker(peers, parts.replica)
         self.forwarding = ForwardingService(peers, pipeline, catalogue, consensus.trouble)
         self.readiness = Readiness(
             peers, journal, self._stalls, self.forwarding, consensus.log_obstacle
@@ -124,9 +124,9 @@ class Services:
     def in_sync_changed(self) -> None:
         """This node is in sync with another primary, is the primary, or is not in sync."""
         if self._peers.in_sync_with == self._peers.me:
-            self.currency.caught_up()
+            self.staleness.caught_up()
         elif self._peers.in_sync_with is None:
-            self.currency.primary_lost()
+            self.staleness.primary_lost()
         self.forwarding.follow()
         self._arbiters.follow()
 
@@ -146,7 +146,7 @@ class Services:
 
     def stop(self) -> None:
         """The node takes part in its set no longer."""
-        self.currency.stop()
+        self.staleness.stop()
         self._stalls.stop()
         self.readiness.stop()
         self.forwarding.forwarder.stop()

@@ -7,7 +7,7 @@
                                └──────────────────────── caught up ─────────────────────┘
 
 A node has caught up when it is the primary, or has applied all that its primary has reported as
-committed. :class:`nuntwist.commit.journal.Currency` says what clients get in each state.
+committed. :class:`nuntwist.commit.journal.Staleness` says what clients get in each state.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from twisted.logger import Logger
 
 from nuntwist.cluster.peers.table import Peers
 from nuntwist.cluster.replica import Replica
-from nuntwist.commit.journal import Currency
+from nuntwist.commit.journal import Staleness
 
 CUT_OFF_ROUNDS: Final = 3.0
 """How long a node stays current without a primary, in election timeouts. A failover takes about
@@ -28,8 +28,8 @@ one, so watchers do not notice it."""
 _log = Logger()
 
 
-class CurrencyTracker:
-    """Keeps ``Journal.currency`` of one node."""
+class StalenessTracker:
+    """Keeps ``Journal.staleness`` of one node."""
 
     def __init__(self, peers: Peers, replica: Replica) -> None:
         self._peers = peers
@@ -40,7 +40,7 @@ class CurrencyTracker:
     def start(self) -> None:
         """The node starts or joins another set, so its state may be of any age."""
         self.stop()
-        self._journal.currency = Currency.STARTING
+        self._journal.staleness = Staleness.STARTING
         self._replica.state.end_json_watches()
 
     def stop(self) -> None:
@@ -52,21 +52,21 @@ class CurrencyTracker:
     def caught_up(self) -> None:
         """The state has all that the set is known to have committed."""
         self.stop()
-        if self._journal.currency is Currency.CUT_OFF:
+        if self._journal.staleness is Staleness.CUT_OFF:
             _log.info("this node has caught up with its set, and takes watches again")
-        self._journal.currency = Currency.CURRENT
+        self._journal.staleness = Staleness.CURRENT
 
     def primary_lost(self) -> None:
         """The node follows no primary; it is cut off unless it catches up again soon."""
-        if self._timer is None and self._journal.currency is Currency.CURRENT:
+        if self._timer is None and self._journal.staleness is Staleness.CURRENT:
             seconds = CUT_OFF_ROUNDS * self._peers.options.timing.round
             self._timer = self._peers.clock.callLater(seconds, self.cut_off)
 
     def cut_off(self) -> None:
         """The node gets no more changes: end the watches of the JSON dialect."""
         self.stop()
-        if self._journal.currency is Currency.CURRENT:
-            self._journal.currency = Currency.CUT_OFF
+        if self._journal.staleness is Staleness.CURRENT:
+            self._journal.staleness = Staleness.CUT_OFF
             _log.warn(
                 "this node gets no changes from a primary, so its pages are told to use another"
                 " node; single reads go on. Check the other nodes and the network"

@@ -56,44 +56,44 @@ class WriteConcerns:
 
     # -- whose concern rules -----------------------------------------------------------------
 
-    def of(self, client: Session) -> Concern:
+    def of(self, session: Session) -> Concern:
         """The write concern that applies to a session, with its timeout."""
-        own = client.concern
+        own = session.concern
         if own is None or own.milliseconds is not None:
             return own or self.default
         return Concern(own.majority, self.default.milliseconds)
 
-    def time_of(self, client: Session) -> int:
+    def time_of(self, session: Session) -> int:
         """For how many milliseconds the writes of a session wait."""
-        return self.of(client).milliseconds or TIMEOUT_MS
+        return self.of(session).milliseconds or TIMEOUT_MS
 
-    def holds(self, client: Session, operation: Operation) -> bool:
+    def holds(self, session: Session, operation: Operation) -> bool:
         """Whether an operation of this session waits for a concern of its own."""
         if operation.writes:
-            return client.concern is not None
-        return client.linearizable and operation.reads
+            return session.concern is not None
+        return session.linearizable and operation.reads
 
     # -- writes ------------------------------------------------------------------------------
 
-    def outcome(self, client: Session, outcome: Any) -> Any:
+    def outcome(self, session: Session, outcome: Any) -> Any:
         """Delay the outcome of a write until its concern is met. A write that has logged nothing
         waits too, because it may repeat one that has not met the concern yet."""
         if isinstance(outcome, Deferred):
-            return outcome.addCallback(lambda result: self._after(client, result))
-        return self._after(client, outcome)
+            return outcome.addCallback(lambda result: self._after(session, result))
+        return self._after(session, outcome)
 
-    def _after(self, client: Session, result: Any) -> Any:
+    def _after(self, session: Session, result: Any) -> Any:
         if isinstance(result, Error):
             return result
-        journal, milliseconds = self._journal, self.time_of(client)
+        journal, milliseconds = self._journal, self.time_of(session)
         self._commit()
-        met = self._when_stored(journal.index, self.of(client).majority)
+        met = self._when_stored(journal.index, self.of(session).majority)
         self._writers[met] = None
 
         def answer(failure: Failure | None) -> Any:
             del self._writers[met]
             # The wait is over, so the answer does not wait until the operation is visible to all.
-            client.needed = min(client.needed, journal.visible)
+            session.needed = min(session.needed, journal.visible)
             return failure or result
 
         return self._within(met, milliseconds, not_met(milliseconds)).addBoth(answer)

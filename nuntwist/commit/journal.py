@@ -22,7 +22,7 @@ from typing import Final
 
 from twisted.internet.defer import Deferred
 
-from nuntwist.base.log_entry import INDEX, NO_EPOCH, REMOVE, Op, StampClock
+from nuntwist.base.log_entry import INDEX, NO_EPOCH, REMOVE, LogEntry, StampClock
 from nuntwist.commit.replica_set import ReplicatedLog
 from nuntwist.database.database import TOMBSTONE_VERSION, Database
 from nuntwist.errors import CommandError, Error, StorageUnavailable, storage_unavailable
@@ -31,7 +31,7 @@ from nuntwist.interfaces import IOplog
 REPLACED: Final = "storage unavailable: the state was replaced by that of the primary"
 
 
-class Currency(Enum):
+class Staleness(Enum):
     """How current the state of a node is."""
 
     STARTING = auto()
@@ -56,7 +56,7 @@ class Journal:
     :ivar not_primary: why clients may not write here; None on a primary.
     :ivar congestion: why the log of the set takes no more for now; None while it does.
     :ivar refusal: the error with which writes are refused; None while they are taken.
-    :ivar currency: how current the state is; the log of the set keeps it.
+    :ivar staleness: how current the state is; the log of the set keeps it.
     :ivar reset_listeners: are called when another state was loaded.
     """
 
@@ -70,20 +70,20 @@ class Journal:
         self.index: int = oplog.last.index
         self.visible: int = self.index
         self.committed: int = self.index
-        self.ops: list[Op] = []
+        self.ops: list[LogEntry] = []
         self.not_primary: Error | None = None
         self.congestion: str | None = None
         self.refusal: Error | None = None
-        self.currency = Currency.CURRENT
+        self.staleness = Staleness.CURRENT
         self.reset_listeners: list[Callable[[], None]] = []
-        self._tombstones: list[tuple[Database, Op]] = []
+        self._tombstones: list[tuple[Database, LogEntry]] = []
         self._waiting: list[tuple[Callable[[], bool], Deferred[None]]] = []
 
     # -- the batch ---------------------------------------------------------------------------
 
     def add(
         self, kind: int, database: int | None, key: bytes, value: bytes | None, version: int = 0
-    ) -> Op:
+    ) -> LogEntry:
         """Make an operation, and add it to the current batch. The caller applies it at once.
 
         :param database: its id; None for a new one.
@@ -95,14 +95,14 @@ class Journal:
             value, version = None, version or TOMBSTONE_VERSION
         self.index += 1
         number = self.index if database is None else database
-        op: Op = (value, version, self.index, self.stamps.next(), kind, number, key)
-        self.ops.append(op)
-        return op
+        entry: LogEntry = (value, version, self.index, self.stamps.next(), kind, number, key)
+        self.ops.append(entry)
+        return entry
 
     def write(self) -> None:
         """Write the current batch to the log, and begin a new one."""
-        ops, self.ops = self.ops, []
-        self.committed = self.log.append(self.epoch, ops, self.committed)
+        entries, self.ops = self.ops, []
+        self.committed = self.log.append(self.epoch, entries, self.committed)
         self.update()
 
     @property
@@ -207,7 +207,7 @@ class Journal:
 
     # -- removed keys ------------------------------------------------------------------------
 
-    def purge_when_visible(self, database: Database, tombstone: Op) -> None:
+    def purge_when_visible(self, database: Database, tombstone: LogEntry) -> None:
         """Remove the tombstone of a key when its removal is visible. Until then a read of the key
         finds what it has to wait for.
         """

@@ -13,7 +13,7 @@ from typing import Protocol
 from msgspec import Struct
 from twisted.internet.defer import Deferred
 
-from nuntwist.base.log_entry import Epoch, Op
+from nuntwist.base.log_entry import Epoch, LogEntry
 from nuntwist.errors import Error
 from nuntwist.protocol.calls.call import Call, Operation
 from nuntwist.protocol.calls.results import SetView
@@ -46,13 +46,13 @@ class WriteForwarder(Protocol):
 
     pending: int
 
-    def takes(self, client: Session, call: Call) -> bool:
+    def takes(self, session: Session, call: Call) -> bool:
         """Whether a command must be forwarded; then call :meth:`take_over`."""
 
-    def take_over(self, client: Session) -> None:
+    def take_over(self, session: Session) -> None:
         """The next command in the backlog of a session must be forwarded."""
 
-    def pull(self, client: Session) -> None:
+    def pull(self, session: Session) -> None:
         """Forward commands from the backlog of a forwarding session, as many as may be forwarded
         now."""
 
@@ -76,7 +76,7 @@ class ReplicatedLog(Protocol):
 
     forwarder: WriteForwarder
 
-    def append(self, epoch: Epoch, ops: Sequence[Op], committed: int) -> int:
+    def append(self, epoch: Epoch, entries: Sequence[LogEntry], committed: int) -> int:
         """Append a batch on all members; as :meth:`IOplog.append`. It does not call back.
 
         :return: the commit index.

@@ -142,25 +142,25 @@ class Scheduler:
 
     # -- accounts ------------------------------------------------------------------------------
 
-    def meter(self, client: Session) -> None:
+    def meter(self, session: Session) -> None:
         """Begin to account for the time of a session that has come over the network."""
-        client.address = address_of(client.peer)
-        self.assign_account(client)
+        session.address = address_of(session.peer)
+        self.assign_account(session)
 
-    def assign_account(self, client: Session) -> None:
+    def assign_account(self, session: Session) -> None:
         """Give a session the account of its principal, after that has changed."""
-        principal, database = client.principal, client.database
-        if not client.address or client.closed:
+        principal, database = session.principal, session.database
+        if not session.address or session.closed:
             return
         if principal.admin or (database is not None and not principal.rules):
-            client.account = None
+            session.account = None
         elif database is None:
-            client.account = self.accounts.of(client.address)
+            session.account = self.accounts.of(session.address)
         else:
-            client.account = self.accounts.of(client.address, (database.number, principal.user))
+            session.account = self.accounts.of(session.address, (database.number, principal.user))
         # Whoever has logged in pays for that, and not the other callers at its address.
         if self._payer is not None and self._payer.user is NOT_LOGGED_IN and database is not None:
-            self._payer = client.account
+            self._payer = session.account
 
     def is_heavy(self, account: Account | None) -> bool:
         """Whether an account has recently used much time."""
@@ -264,19 +264,19 @@ class Scheduler:
             queue.add(account, task, self.seconds())
         self.open_turn()
 
-    def enqueue(self, client: Session) -> None:
+    def enqueue(self, session: Session) -> None:
         """Let a session's backlog be run at the end of this turn, or in a later one."""
-        if not client.queued:
-            client.queued = True
-            self.submit(client.account, partial(self._resume_session, client))
+        if not session.queued:
+            session.queued = True
+            self.submit(session.account, partial(self._resume_session, session))
 
-    def in_turn(self, client: Session, wait: Deferred[T]) -> Deferred[T]:
+    def in_turn(self, session: Session, wait: Deferred[T]) -> Deferred[T]:
         """Let what follows a wait run as a task of a session. Otherwise all calls that have waited
         for the same event would run in one step, and nobody would pay for them."""
 
         def queue(result: T) -> Deferred[T]:
             turn: Deferred[T] = Deferred()
-            self.submit(client.account, partial(turn.callback, result))
+            self.submit(session.account, partial(turn.callback, result))
             return turn
 
         return wait.addCallback(queue)
@@ -289,16 +289,16 @@ class Scheduler:
         """
         return self._slices.coiterate(steps)
 
-    def _resume_session(self, client: Session) -> None:
-        client.queued = False
-        if client.account is None:
+    def _resume_session(self, session: Session) -> None:
+        session.queued = False
+        if session.account is None:
             self.trusted_at = self.seconds()
         try:
-            self._resume(client)
+            self._resume(session)
         except Exception:
             # Only this connection is closed. Otherwise its client would wait for an answer forever.
             _log.failure("unexpected error in a command")
-            client.connection.abort("internal error")
+            session.connection.abort("internal error")
 
     def _run_charged(
         self, account: Account, now: float, task: Callable[..., object], *arguments: Any

@@ -124,13 +124,13 @@ class Stalls:
 
     # -- held answers ------------------------------------------------------------------------
 
-    def answer(self, clients: Iterable[Session]) -> None:
+    def answer(self, sessions: Iterable[Session]) -> None:
         """Send the held answers of some sessions during a stall, or errors in their place."""
-        for client in clients:
-            if not client.held:
+        for session in sessions:
+            if not session.held:
                 continue
-            if self._journal.not_primary is not None or not _has_writes(client):
-                self._answer(client, NO_LONGER_PRIMARY)
+            if self._journal.not_primary is not None or not _has_writes(session):
+                self._answer(session, NO_LONGER_PRIMARY)
             elif self._timer is None:
                 # A primary may only have a slow disk, and an unknown outcome is hard for a client
                 # to handle. So writes get the rest of the timeout of a write concern.
@@ -149,18 +149,18 @@ class Stalls:
         :param error: for the writes.
         :param readers_too: whether the held answers of all other sessions fail as well.
         """
-        for client in self._delivery.holding():
-            if readers_too or _has_writes(client):
-                self._answer(client, error)
+        for session in self._delivery.holding():
+            if readers_too or _has_writes(session):
+                self._answer(session, error)
 
-    def _answer(self, client: Session, error: Error) -> None:
+    def _answer(self, session: Session, error: Error) -> None:
         # A watch that fails must leave no subscription behind.
-        ends_watches = _is_watch_pending(client)
+        ends_watches = _is_watch_pending(session)
         delivery, visible = self._delivery, self._journal.visible
         parts: list[bytes] = []
         errors: list[Error] = []
         events: list[Event] = []
-        for needed, data, count, marked in delivery.take_held(client):
+        for needed, data, count, marked in delivery.take_held(session):
             if count and needed <= visible and not errors:
                 parts.append(data)
                 continue
@@ -175,37 +175,37 @@ class Stalls:
                     sent += one.calls
             errors += own[sent:]
         if errors:
-            parts.append(client.encoding.again(errors))
+            parts.append(session.encoding.again(errors))
         if ends_watches:
             # The client resumes from the last position that it was sent.
             events = [event for event in events if event.needed <= visible]
-        client.needed = max((event.needed for event in events), default=0)
-        if client.needed > visible:
-            delivery.hold(client, events)
+        session.needed = max((event.needed for event in events), default=0)
+        if session.needed > visible:
+            delivery.hold(session, events)
         else:
             parts += events
         # Later answers queue behind held events, but do not depend on their operations.
-        client.needed = visible
+        session.needed = visible
         if parts:
-            delivery.send(client, b"".join(parts))
-        if ends_watches and not client.closed:
-            self._cut_off(client)
-        delivery.wake(client)
+            delivery.send(session, b"".join(parts))
+        if ends_watches and not session.closed:
+            self._cut_off(session)
+        delivery.wake(session)
 
 
-def _reads(client: Session) -> list[ReadAnswers]:
-    return [one for *_, marked in client.held for one in marked if isinstance(one, ReadAnswers)]
+def _reads(session: Session) -> list[ReadAnswers]:
+    return [one for *_, marked in session.held for one in marked if isinstance(one, ReadAnswers)]
 
 
-def _has_writes(client: Session) -> bool:
+def _has_writes(session: Session) -> bool:
     """Whether a session has held answers that are not known to be those of reads."""
-    reads = sum(one.calls for one in _reads(client))
-    return sum(count for _, _, count, _ in client.held) > reads
+    reads = sum(one.calls for one in _reads(session))
+    return sum(count for _, _, count, _ in session.held) > reads
 
 
-def _is_watch_pending(client: Session) -> bool:
+def _is_watch_pending(session: Session) -> bool:
     """Whether a session of the JSON dialect may have subscribed, and not have been answered."""
-    if client.audience is None or not client.watch_count:
+    if session.audience is None or not session.watch_count:
         return False
-    is_running = client.waiting and client.forwards is None
-    return is_running or any(one.is_watch for one in _reads(client))
+    is_running = session.waiting and session.forwards is None
+    return is_running or any(one.is_watch for one in _reads(session))

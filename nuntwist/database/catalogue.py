@@ -29,7 +29,7 @@ from nuntwist.base.log_entry import (
     SET,
     STAMP,
     VALUE,
-    Op,
+    LogEntry,
 )
 from nuntwist.database.database import TOKEN_KEY, Database, local_entry
 
@@ -59,30 +59,30 @@ class Catalogue:
         self.admin.store(local_entry(self.admin, TOKEN_KEY, b"", 0))
         self._list(ADMIN_NAME, 0, 0)
 
-    def apply(self, op: Op) -> None:
+    def apply(self, entry: LogEntry) -> None:
         """Apply an operation while no client uses the databases, as in a recovery."""
-        kind = op[KIND]
+        kind = entry[KIND]
         if kind == CREATE_DATABASE:
-            self.create(op).order.discard()
+            self.create(entry).order.discard()
         elif kind == DROP_DATABASE:
-            self.drop(op)
+            self.drop(entry)
         elif kind == NAME_DATABASE:
-            self.name_staged(op)
+            self.name_staged(entry)
         elif kind in (SET, REMOVE):
-            database = self.by_id.get(op[DATABASE])
+            database = self.by_id.get(entry[DATABASE])
             if database is not None:
-                database.store(op)
-                if op[VALUE] is None:
-                    database.purge(op)
+                database.store(entry)
+                if entry[VALUE] is None:
+                    database.purge(entry)
 
-    def create(self, op: Op) -> Database:
+    def create(self, entry: LogEntry) -> Database:
         """Create a database, with its token, by a CREATE_DATABASE operation."""
-        strategy, _, token = (op[VALUE] or b"none ").partition(b" ")
-        database = self.restore(op[DATABASE], op[KEY], strategy)
-        index, stamp = op[INDEX], op[STAMP]
+        strategy, _, token = (entry[VALUE] or b"none ").partition(b" ")
+        database = self.restore(entry[DATABASE], entry[KEY], strategy)
+        index, stamp = entry[INDEX], entry[STAMP]
         database.store((token, 0, index, stamp, SET, database.number, TOKEN_KEY))
-        if not op[KEY].startswith(STAGED):
-            self._list(op[KEY], index, stamp)
+        if not entry[KEY].startswith(STAGED):
+            self._list(entry[KEY], index, stamp)
         return database
 
     def restore(self, number: int, name: bytes, strategy: bytes) -> Database:
@@ -94,9 +94,9 @@ class Catalogue:
             self.by_name[name] = database
         return database
 
-    def drop(self, op: Op) -> Database | None:
+    def drop(self, entry: LogEntry) -> Database | None:
         """Remove and return the database of a DROP_DATABASE operation."""
-        return self._remove(op[DATABASE], op[KEY])
+        return self._remove(entry[DATABASE], entry[KEY])
 
     def _remove(self, number: int, name: bytes) -> Database | None:
         database = self.by_id.pop(number, None)
@@ -106,19 +106,19 @@ class Catalogue:
             self.admin.forget(name)
         return database
 
-    def name_staged(self, op: Op) -> Database | None:
+    def name_staged(self, entry: LogEntry) -> Database | None:
         """Give a staged database its name, by a NAME_DATABASE operation.
 
         :return: the database that had the name, which is dropped.
         """
-        name = op[KEY]
-        before = self._remove(int(op[VALUE]), name) if op[VALUE] else None
-        database = self.by_id.get(op[DATABASE])
+        name = entry[KEY]
+        before = self._remove(int(entry[VALUE]), name) if entry[VALUE] else None
+        database = self.by_id.get(entry[DATABASE])
         if database is not None:
             database.name = name
-            database.last_index = max(database.last_index, op[INDEX])
+            database.last_index = max(database.last_index, entry[INDEX])
             self.by_name[name] = database
-            self._list(name, database.number, op[STAMP])
+            self._list(name, database.number, entry[STAMP])
         return before
 
     def staged(self) -> list[Database]:

@@ -14,7 +14,7 @@ from typing import Final
 
 from twisted.logger import Logger
 
-from nuntwist.base.log_entry import STAMP, Op, StampClock
+from nuntwist.base.log_entry import STAMP, LogEntry, StampClock
 from nuntwist.base.metrics import Counters
 
 AHEAD: Final = 10_000 << 16
@@ -35,10 +35,10 @@ class ForeignStamps:
         self._counters = counters
         self._is_ahead = False
 
-    def observe(self, stamp: int, ops: Iterable[Op] = ()) -> None:
+    def observe(self, stamp: int, entries: Iterable[LogEntry] = ()) -> None:
         """Check the highest stamp of some operations of the primary.
 
-        :param ops: these operations, used only if the stamp is too far ahead.
+        :param entries: these operations, used only if the stamp is too far ahead.
         """
         latest = self._stamps.wall() + AHEAD
         self._stamps.observe(stamp)
@@ -47,7 +47,7 @@ class ForeignStamps:
                 self._is_ahead = False
                 self._log.info("the clocks of the primary and of this node agree again")
             return
-        self._counters.stamps_ahead += sum(op[STAMP] > latest for op in ops)
+        self._counters.stamps_ahead += sum(entry[STAMP] > latest for entry in entries)
         if not self._is_ahead:
             self._is_ahead = True
             self._log.warn(

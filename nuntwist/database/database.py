@@ -19,7 +19,7 @@ from typing import Any, Protocol, TypeAlias
 from zlib import crc32
 
 from nuntwist.base.limits import Usage
-from nuntwist.base.log_entry import INDEX, KEY, SET, STAMP, VALUE, Op, permanent_dicts
+from nuntwist.base.log_entry import INDEX, KEY, SET, STAMP, VALUE, LogEntry, permanent_dicts
 from nuntwist.database.key_order import KeyOrder
 from nuntwist.database.lifetimes import Lifetimes
 from nuntwist.database.link_state import DIAL_PREFIX, LINK_PREFIX, LinkState
@@ -70,7 +70,7 @@ Session: TypeAlias = Any
 class OpenView(Protocol):
     """Reads a database in slices, as it was at one moment."""
 
-    def before_replace(self, shard_number: int, old: Op | None) -> None:
+    def before_replace(self, shard_number: int, old: LogEntry | None) -> None:
         """An entry is about to be replaced."""
 
     def before_clear(self, shard_number: int) -> None:
@@ -125,7 +125,7 @@ class Database:
     number: int
     name: bytes
     strategy: bytes
-    shards: list[dict[bytes, Op]] = field(default_factory=lambda: permanent_dicts(SHARDS))
+    shards: list[dict[bytes, LogEntry]] = field(default_factory=lambda: permanent_dicts(SHARDS))
     watchers: dict[bytes, dict[Any, dict[Session, None]]] = field(default_factory=dict)
     pattern_lengths: dict[int, int] = field(default_factory=dict)
     selected: dict[Session, None] = field(default_factory=dict)
@@ -153,7 +153,7 @@ class Database:
     def __post_init__(self) -> None:
         self.order = KeyOrder(self.shards, SERVER_PREFIXES)
 
-    def find(self, key: bytes) -> Op | None:
+    def find(self, key: bytes) -> LogEntry | None:
         """The entry or tombstone of a key; None if there is none."""
         return self.shards[hash(key) & MASK].get(key)
 
@@ -175,41 +175,41 @@ class Database:
         entry = self.find(key)
         return None if entry is None else entry[VALUE]
 
-    def store(self, op: Op) -> Op | None:
+    def store(self, entry: LogEntry) -> LogEntry | None:
         """Apply an operation on a key.
 
         :return: the entry or tombstone that it replaces.
         """
-        key = op[KEY]
+        key = entry[KEY]
         shard_number = hash(key) & MASK
         shard = self.shards[shard_number]
         old = shard.get(key)
         for scan in self.scans:
             scan.before_replace(shard_number, old)
-        shard[key] = op
-        self.order.note(key, old, op)
+        shard[key] = entry
+        self.order.note(key, old, entry)
         if self.usage is not None and not key.startswith(SERVER_PREFIXES):
-            self.usage.note(old, op)
-        if op[INDEX] > self.last_index:
-            self.last_index = op[INDEX]
+            self.usage.note(old, entry)
+        if entry[INDEX] > self.last_index:
+            self.last_index = entry[INDEX]
         if key.startswith(b"$"):
-            self._index_special(key, old, op[VALUE])
+            self._index_special(key, old, entry[VALUE])
         return old
 
-    def load(self, entries: Sequence[Op]) -> None:
+    def load(self, entries: Sequence[LogEntry]) -> None:
         """Add entries of a snapshot or a full sync to a database that no client uses yet."""
         shards = self.shards
         self.order.discard()
-        for op in entries:
-            key = op[KEY]
+        for entry in entries:
+            key = entry[KEY]
             if key[:1] == b"$":
-                self.store(op)
+                self.store(entry)
             else:
-                shards[hash(key) & MASK][key] = op
+                shards[hash(key) & MASK][key] = entry
         if self.usage is not None:
-            self.usage.add(op for op in entries if op[KEY][:1] != b"$")
+            self.usage.add(entry for entry in entries if entry[KEY][:1] != b"$")
 
-    def purge(self, tombstone: Op) -> None:
+    def purge(self, tombstone: LogEntry) -> None:
         """Remove a tombstone, unless the key was set again."""
         shard = self.shards[hash(tombstone[KEY]) & MASK]
         if shard.get(tombstone[KEY]) is tombstone:
@@ -227,12 +227,12 @@ class Database:
         self.order.note(key, old, None)
         self.removed_from.add(partition_of(key, self.partitions))
 
-    def entries(self, shard_number: int) -> list[Op]:
+    def entries(self, shard_number: int) -> list[LogEntry]:
         """The logged entries of one shard, which a snapshot contains."""
         return [
-            op
-            for op in self.shards[shard_number].values()
-            if op[VALUE] is not None and op[INDEX] > 0
+            entry
+            for entry in self.shards[shard_number].values()
+            if entry[VALUE] is not None and entry[INDEX] > 0
         ]
 
     def key_count(self) -> int:
@@ -283,7 +283,7 @@ class Database:
         entry = self.find(key)
         return 0 if entry is None else entry[INDEX]
 
-    def _index_special(self, key: bytes, old: Op | None, value: bytes | None) -> None:
+    def _index_special(self, key: bytes, old: LogEntry | None, value: bytes | None) -> None:
         if key.startswith(LINK_PREFIX):
             links = self.links or LinkState()
             links.update(key, None if old is None else old[VALUE], value)
@@ -336,6 +336,6 @@ def partition_of(key: bytes, partitions: int) -> int:
     return crc32(key) % partitions
 
 
-def local_entry(database: Database, key: bytes, value: bytes, version: int) -> Op:
+def local_entry(database: Database, key: bytes, value: bytes, version: int) -> LogEntry:
     """An entry that exists on this node only: it is neither logged nor replicated."""
     return (value, version, 0, 0, SET, database.number, key)

@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from msgspec import MsgspecError, Raw, defstruct, json
 
-from nuntwist.base.log_entry import EXPIRED, INDEX, KEY, STAMP, VALUE, VERSION, Op
+from nuntwist.base.log_entry import EXPIRED, INDEX, KEY, STAMP, VALUE, VERSION, LogEntry
 from nuntwist.database.database import CONNECTIONS_KEY, is_secret
 from nuntwist.errors import CommandError
 
@@ -70,7 +70,7 @@ def parsed(text: bytes) -> Any:
     return text.decode("utf-8", "replace")
 
 
-def plain_member(text: bytes, name: str) -> str | int | None:
+def plain_field(text: bytes, name: str) -> str | int | None:
     """Return a member of a stored object if it is a string or a whole number; else None. The other
     members are skipped, which is many times faster than decoding them."""
     if text[:1] == b"{" and text[-1:] == b"}":
@@ -111,24 +111,24 @@ def to_json(text: bytes) -> bytes:
     return text.replace(b"\r", b" ") if _RETURN in text else text
 
 
-def members_of(entry: Op) -> bytes:
+def fields_of(entry: LogEntry) -> bytes:
     """The members ``value`` and ``version`` for an entry."""
     value = HIDDEN if is_secret(entry[KEY]) else entry[VALUE] or b""
     return b'"value":%b,"version":"%b"' % (to_json(value), version_of(entry))
 
 
-def encode_entry(op: Op) -> bytes:
+def encode_entry(entry: LogEntry) -> bytes:
     """Return a key with its value and version, or its removal, as a JSON object."""
-    value = op[VALUE]
+    value = entry[VALUE]
     if value is None:
-        reason = b"expired" if op[VERSION] == EXPIRED else b"removed"
-        return b'{"key":%b,"removed":true,"reason":"%b"}' % (encode_key(op[KEY]), reason)
-    return _encode(op) if len(value) + len(op[KEY]) <= _SHARED else _encode.__wrapped__(op)
+        reason = b"expired" if entry[VERSION] == EXPIRED else b"removed"
+        return b'{"key":%b,"removed":true,"reason":"%b"}' % (encode_key(entry[KEY]), reason)
+    return _encode(entry) if len(value) + len(entry[KEY]) <= _SHARED else _encode.__wrapped__(entry)
 
 
 @lru_cache(maxsize=1_024)
-def _encode(op: Op) -> bytes:
-    return b'{"key":%b,%b}' % (encode_key(op[KEY]), members_of(op))
+def _encode(entry: LogEntry) -> bytes:
+    return b'{"key":%b,%b}' % (encode_key(entry[KEY]), fields_of(entry))
 
 
 def encode_key(key: bytes) -> bytes:
@@ -231,12 +231,12 @@ def pattern_of(text: str) -> bytes:
     return b"*" if text == "*" else key_of(text.removesuffix("*")) + b"*" * text.endswith("*")
 
 
-def version_of(op: Op) -> bytes:
+def version_of(entry: LogEntry) -> bytes:
     """The version of an entry: an opaque text that no other entry ever has.
 
     An index can be used again after a failover, but not with the same stamp.
     """
-    if op[KEY] == CONNECTIONS_KEY:
+    if entry[KEY] == CONNECTIONS_KEY:
         # It is in no log, and each node counts its versions.
-        return b"0-%b" % (op[VALUE] or b"")
-    return b"%d-%x" % (op[INDEX], op[STAMP] or op[VERSION])
+        return b"0-%b" % (entry[VALUE] or b"")
+    return b"%d-%x" % (entry[INDEX], entry[STAMP] or entry[VERSION])

@@ -18,7 +18,7 @@ from typing import Final, Protocol
 
 from sortedcontainers import SortedList
 
-from nuntwist.base.log_entry import KEY, VALUE, Op, freeze_heap
+from nuntwist.base.log_entry import KEY, VALUE, LogEntry, freeze_heap
 from nuntwist.database.ranges import NEXT, Ranges
 
 BATCH: Final = 500
@@ -42,7 +42,7 @@ class _Items(SortedList[bytes]):
 class Follower(Protocol):
     """Something that is told of the writes below a prefix."""
 
-    def note(self, key: bytes, old: Op | None, new: Op | None) -> None:
+    def note(self, key: bytes, old: LogEntry | None, new: LogEntry | None) -> None:
         """A key has changed; ``old`` or ``new`` is None if it had or has no value."""
 
 
@@ -114,7 +114,7 @@ class KeyOrder(Order):
 
     def __init__(
         self,
-        shards: Sequence[dict[bytes, Op]],
+        shards: Sequence[dict[bytes, LogEntry]],
         left_out: tuple[bytes, ...],
         takes: Callable[[bytes], object] | None = None,
     ) -> None:
@@ -131,7 +131,7 @@ class KeyOrder(Order):
         self.listings = 0
         self.is_complete = True
 
-    def note(self, key: bytes, old: Op | None, new: Op | None) -> None:
+    def note(self, key: bytes, old: LogEntry | None, new: LogEntry | None) -> None:
         """An entry was replaced. Without followers, the call may be left out for an overwrite."""
         if key.startswith(self._left_out) or (self._takes is not None and not self._takes(key)):
             return
@@ -192,9 +192,9 @@ class KeyOrder(Order):
             entries, takes = list(self._shards[self._covered].values()), self._takes
             self._covered += 1
             for start in range(0, len(entries), 2 * BATCH):
-                for op in entries[start : start + 2 * BATCH]:
-                    key = op[KEY]
-                    is_shown = op[VALUE] is not None and not key.startswith(self._left_out)
+                for entry in entries[start : start + 2 * BATCH]:
+                    key = entry[KEY]
+                    is_shown = entry[VALUE] is not None and not key.startswith(self._left_out)
                     if is_shown and (takes is None or takes(key)):
                         buckets[bisect(bounds, key)].append(key)
                 yield None

@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
-from nuntwist.base.log_entry import KEY, VERSION, Op
+from nuntwist.base.log_entry import KEY, VERSION, LogEntry
 
 _STORED: Final = re.compile(rb"([0-9]{1,19}) ([0-9]{1,19}) (.*)")
 
@@ -52,7 +52,7 @@ class Lifetimes:
         self.by_key: dict[bytes, Lifetime] = {}
         self.by_owner: dict[bytes, dict[bytes, None]] = {}
 
-    def of(self, entry: Op | None) -> Lifetime | None:
+    def of(self, entry: LogEntry | None) -> Lifetime | None:
         """The lifetime of an entry; None if it is permanent."""
         found = None if entry is None else self.by_key.get(entry[KEY])
         return found if found and entry and found.version == entry[VERSION] else None

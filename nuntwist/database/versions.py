@@ -7,7 +7,7 @@ result is not above C, the write conflicts, and the strategy of the database dec
 
 from __future__ import annotations
 
-from nuntwist.base.log_entry import IN_RESOLUTION, VALUE, VERSION, Op
+from nuntwist.base.log_entry import IN_RESOLUTION, VALUE, VERSION, LogEntry
 from nuntwist.database.database import TOMBSTONE_VERSION
 from nuntwist.errors import CommandError
 
@@ -19,7 +19,7 @@ HIGHEST_ASKED = 1 << 52
 on from there never reach the highest that backups and readers of JSON take."""
 
 
-def version_of(entry: Op | None) -> int:
+def version_of(entry: LogEntry | None) -> int:
     """The version of a key: -1 if it does not exist, -2 if it is in conflict resolution."""
     if entry is None or entry[VALUE] is None:
         return TOMBSTONE_VERSION

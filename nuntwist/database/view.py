@@ -18,7 +18,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 from zlib import crc32
 
-from nuntwist.base.log_entry import ADMIN_ID, INDEX, VALUE, Op
+from nuntwist.base.log_entry import ADMIN_ID, INDEX, VALUE, LogEntry
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import SHARDS, Database
 
@@ -41,10 +41,10 @@ class View:
     def __init__(self, database: Database, index: int) -> None:
         self._database = database
         self._index = index
-        self._kept: list[list[Op] | None] = [[] for _ in range(SHARDS)]
+        self._kept: list[list[LogEntry] | None] = [[] for _ in range(SHARDS)]
         database.scans.append(self)
 
-    def before_replace(self, shard_number: int, old: Op | None) -> None:
+    def before_replace(self, shard_number: int, old: LogEntry | None) -> None:
         """An entry is about to be replaced."""
         if old is not None and 0 < old[INDEX] <= self._index and old[VALUE] is not None:
             kept = self._kept[shard_number]
@@ -57,17 +57,17 @@ class View:
         if kept is not None:
             kept += self._still_there(shard_number)
 
-    def read(self, shard_number: int) -> list[Op]:
+    def read(self, shard_number: int) -> list[LogEntry]:
         """The entries of one shard, which can be read once."""
         kept, self._kept[shard_number] = self._kept[shard_number], None
         return self._still_there(shard_number) + (kept or [])
 
-    def _still_there(self, shard_number: int) -> list[Op]:
+    def _still_there(self, shard_number: int) -> list[LogEntry]:
         last = self._index
         return [
-            op
-            for op in self._database.shards[shard_number].values()
-            if 0 < op[INDEX] <= last and op[VALUE] is not None
+            entry
+            for entry in self._database.shards[shard_number].values()
+            if 0 < entry[INDEX] <= last and entry[VALUE] is not None
         ]
 
     def move(self, database: Database) -> None:
@@ -81,14 +81,14 @@ class View:
             self._database.scans.remove(self)
 
 
-def _entries_sum(ops: Sequence[Op]) -> int:
+def _entries_sum(entries: Sequence[LogEntry]) -> int:
     # The checksum of key and value is multiplied, so that values which are exchanged between two
     # entries change the sum.
     return sum(
         [
             (2 * crc32(value or b"", crc32(key, len(key))) + 1)
             * ((index * _BY_INDEX ^ stamp) + version * _BY_VERSION + database * _BY_DATABASE)
-            for value, version, index, stamp, _, database, key in ops
+            for value, version, index, stamp, _, database, key in entries
         ]
     )
 
@@ -108,7 +108,7 @@ def checksum_steps(catalogue: Catalogue, index: int) -> Iterator[int]:
                 entries = view.read(shard)
                 if number == ADMIN_ID:
                     # No operation on a key has the index of one that created a database.
-                    entries = [op for op in entries if op[INDEX] not in databases]
+                    entries = [entry for entry in entries if entry[INDEX] not in databases]
                 for start in range(0, len(entries), SLICE):
                     total = total + _entries_sum(entries[start : start + SLICE]) & _MASK
                     yield total

@@ -224,9 +224,9 @@ class Links:
                     self.state.change(database, REMOVE, offer)
             yield None
         for shard in database.shards:
-            for op in tuple(shard.values()):
-                if op[VALUE] is not None and op[KEY].startswith(LINK_PREFIX):
-                    self.state.change(database, REMOVE, op[KEY])
+            for entry in tuple(shard.values()):
+                if entry[VALUE] is not None and entry[KEY].startswith(LINK_PREFIX):
+                    self.state.change(database, REMOVE, entry[KEY])
                 # Check this before the pause, in which the database may be linked again.
                 if database.links is None:
                     return
@@ -278,25 +278,25 @@ class Links:
 
     # -- sites that dial in ----------------------------------------------------------------------
 
-    def receive(self, client: Session, database: Database, text: str) -> None:
+    def receive(self, session: Session, database: Database, text: str) -> None:
         """Take a frame of a site that has dialled in. Its first frame begins an exchange.
 
         :raise CommandError: if that is refused.
         """
-        exchange = self._exchanges.get(client)
-        if not _may_link(client):
+        exchange = self._exchanges.get(session)
+        if not _may_link(session):
             raise CommandError(NO_RIGHT.encode(), ErrorKind.FORBIDDEN)
         if exchange is not None:
             exchange.received(text)
             return
         try:
-            self._accept(client, database, text)
+            self._accept(session, database, text)
         except LinkEnded as error:
             self.counters.link_failures += 1
             kind = ErrorKind.CONFLICT if error.is_refusal else ErrorKind.UNAVAILABLE
             raise CommandError(str(error).encode(), kind) from None
 
-    def _accept(self, client: Session, database: Database, text: str) -> None:
+    def _accept(self, session: Session, database: Database, text: str) -> None:
         site, mine = self.site_or_hello(database)
         word, payload = parse_frame(text)
         if word in ("start", "begin", "piece", "end", "ack", "refused"):
@@ -307,7 +307,7 @@ class Links:
         family = agreed_family(mine, theirs)
         site = site or self.parts.sites.join(database, family, mine.site)
         self.review()
-        user, callers = client.principal.name or "", self._linked[database].callers
+        user, callers = session.principal.name or "", self._linked[database].callers
         check_room(callers, theirs.site)
         status = callers.setdefault(theirs.site, self._status(database, theirs.site, user))
         status.user = user
@@ -315,26 +315,26 @@ class Links:
             older.end(LinkEnded(REPLACED, is_refusal=True))
 
         def send(text: str) -> None:
-            if not _may_link(client):
+            if not _may_link(session):
                 raise LinkEnded(NO_RIGHT, is_refusal=True)
-            self.batches.tell(client, LinkFrame(text))
+            self.batches.tell(session, LinkFrame(text))
 
         def ended(reason: LinkEnded) -> None:
-            del self._exchanges[client]
+            del self._exchanges[session]
             if not self._has_stopped:
                 status.failed(str(reason))
             # A refusal was sent, and the other site closes the connection when it has read it.
-            if not (reason.is_refusal or client.closed):
-                self.parts.scheduler.call_later(0.0, client.connection.abort, "link ended")
+            if not (reason.is_refusal or session.closed):
+                self.parts.scheduler.call_later(0.0, session.connection.abort, "link ended")
 
-        exchange = self._exchanges[client] = Exchange(self.parts, site, status, send, user)
+        exchange = self._exchanges[session] = Exchange(self.parts, site, status, send, user)
         exchange.ended.addCallback(ended)
         exchange.received(text)
         exchange.start()
 
-    def session_left(self, client: Session, database: Database) -> None:
+    def session_left(self, session: Session, database: Database) -> None:
         """A session has left its database, or has disconnected."""
-        if (exchange := self._exchanges.get(client)) is not None:
+        if (exchange := self._exchanges.get(session)) is not None:
             exchange.end(LinkEnded("the other site has disconnected"))
 
     # -- reports ---------------------------------------------------------------------------------
@@ -366,10 +366,10 @@ class Links:
         return [self.report(one) for one in self.catalogue.by_name.values() if one.links]
 
 
-def _may_link(client: Session) -> bool:
+def _may_link(session: Session) -> bool:
     """Whether a session was given the right to link. It is not among the rights that come with the
     token of a database, because a link goes around rules, validators and quotas."""
-    policy, principal = client.policy, client.principal
+    policy, principal = session.policy, session.principal
     if principal.rules or principal.user is None or (policy.text is None and not policy.admin):
         return False
     return policy.ranges(Action.SYNC, b"*") == (SHARED, True)

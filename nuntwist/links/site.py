@@ -29,7 +29,7 @@ from nuntwist.base.log_entry import (
     SET,
     STAMP,
     VALUE,
-    Op,
+    LogEntry,
     stamp_milliseconds,
 )
 from nuntwist.base.log_entry import Position as LogPosition
@@ -162,7 +162,7 @@ class Site:
             self._passes = Passes(present)
         return self._passes
 
-    def store(self, key: bytes, value: bytes | None) -> Op:
+    def store(self, key: bytes, value: bytes | None) -> LogEntry:
         """Set a hidden key, or remove it."""
         return self._state.change(self.database, REMOVE if value is None else SET, key, value)
 
@@ -222,7 +222,9 @@ class Site:
         they stay ahead after a fast clock was corrected, and would win every conflict."""
         return stamp_milliseconds(stamp - self._journal.stamps.wall()) > _MOST_AHEAD
 
-    def after_write(self, op: Op, held: Record | None, by: int | None, is_answer: bool) -> None:
+    def after_write(
+        self, entry: LogEntry, held: Record | None, by: int | None, is_answer: bool
+    ) -> None:
         """Give a local write its id.
 
         :param by: what it has added, if it is an increment.
@@ -230,30 +232,30 @@ class Site:
         """
         entries: Entries = ()
         if held is not None:
-            lifetime = self.database.lifetimes.of(op)
+            lifetime = self.database.lifetimes.of(entry)
             # To other sites, a key that has become ephemeral is removed.
-            value = None if lifetime and lifetime.owner else op[VALUE]
+            value = None if lifetime and lifetime.owner else entry[VALUE]
             if value is None and rules.shown(held.entries) is None:
                 return
             kind = Kind.REMOVAL if value is None else Kind.VALUE
             expires = lifetime.expires if lifetime and value is not None else 0
-            value = counts.without_counts(self.database, op[KEY], value)
-            stamp = self._journal.stamps.wall() if self._is_ahead(op[STAMP]) else op[STAMP]
-            write = Entry(self.origin, op[INDEX], stamp, value, expires, kind)
+            value = counts.without_counts(self.database, entry[KEY], value)
+            stamp = self._journal.stamps.wall() if self._is_ahead(entry[STAMP]) else entry[STAMP]
+            write = Entry(self.origin, entry[INDEX], stamp, value, expires, kind)
             if by is None or value is None:
                 entries = rules.after_write(held.entries, write)
                 # A site that never held the key must still pass this removal on, ahead of values.
-                if not entries and self.passes.is_looked_up(op[KEY]):
+                if not entries and self.passes.is_looked_up(entry[KEY]):
                     entries = [write]
             else:
                 entries = rules.after_increment(held.entries, write, by)
             note = held.note if held.note in self.links.notes else 0
-            is_plain = value is not None and entries == [write] and stamp == op[STAMP]
-            self._store_record(op[KEY], entries, note, is_plain)
-        if op[KEY] in self.database.conflicts and not is_answer:
+            is_plain = value is not None and entries == [write] and stamp == entry[STAMP]
+            self._store_record(entry[KEY], entries, note, is_plain)
+        if entry[KEY] in self.database.conflicts and not is_answer:
             # Only an increment leaves losers.
-            offer(self._state, self.database, op[KEY], rules.ranked(entries)[1:])
-        self._last_write = op[INDEX]
+            offer(self._state, self.database, entry[KEY], rules.ranked(entries)[1:])
+        self._last_write = entry[INDEX]
         if self.on_change:
             self._changed()
 
@@ -295,7 +297,9 @@ class Site:
         if held.entries and (stored is None or held != _decode_record(stored[1:])):
             self._store_record(key, held.entries, held.note)
 
-    def _store_record(self, key: bytes, entries: Entries, note: int, is_plain: bool = False) -> Op:
+    def _store_record(
+        self, key: bytes, entries: Entries, note: int, is_plain: bool = False
+    ) -> LogEntry:
         """Store the record of a key whose value is stored already. That tells the rounds of it.
 
         :param is_plain: whether the only entry follows from the key itself.
@@ -503,7 +507,7 @@ class Site:
         self._changed()
 
 
-def _next_version(old: Op | None) -> int:
+def _next_version(old: LogEntry | None) -> int:
     """Return the next version of a key. A key that waits for an arbiter goes on waiting."""
     version = version_of(old)
     return version + (version != IN_RESOLUTION)

@@ -52,31 +52,31 @@ class RateLimiter:
         if not rate:
             return pipeline.receive
 
-        def receive(client: Session, chunk: tuple[Inputs, bool]) -> None:
+        def receive(session: Session, chunk: tuple[Inputs, bool]) -> None:
             # Compute when the commands received so far will be within the rate.
             self._until = max(self._until, self._policy.seconds() - 1.0) + len(chunk[0]) / rate
             if not self.is_waiting and self._seconds_left() > SHORTEST_WAIT:
                 self.is_waiting = True
-                client.connection.pause_reading()
-                self._policy.report("slowed", client.peer)
-                self._wait(pipeline, client)
-            pipeline.receive(client, chunk)
+                session.connection.pause_reading()
+                self._policy.report("slowed", session.peer)
+                self._wait(pipeline, session)
+            pipeline.receive(session, chunk)
 
         return receive
 
     def _seconds_left(self) -> float:
         return self._until - self._policy.seconds()
 
-    def _wait(self, pipeline: Pipeline, client: Session) -> None:
+    def _wait(self, pipeline: Pipeline, session: Session) -> None:
         left = self._seconds_left()
-        if left > SHORTEST_WAIT and not client.closed:
+        if left > SHORTEST_WAIT and not session.closed:
             # Wait in short steps, so that a disconnected client is released soon.
-            self._policy.call_later(min(left, 1.0), self._wait, pipeline, client)
+            self._policy.call_later(min(left, 1.0), self._wait, pipeline, session)
             return
         self.is_waiting = False
-        if not client.closed:
+        if not session.closed:
             # The pipeline resumes reading unless it has another reason to pause.
-            pipeline.scheduler.enqueue(client)
+            pipeline.scheduler.enqueue(session)
 
 
 @implementer(IPushProducer)
@@ -87,7 +87,7 @@ class ClientConnection:
     """
 
     transport: Any
-    client: Session | None = None
+    session: Session | None = None
     _policy: ConnectionPolicy
     _limiter: RateLimiter
     _receive: Callable[[Session, Chunk], object]
@@ -99,33 +99,33 @@ class ClientConnection:
     """The bytes of that command, and of earlier ones that wait for their turn."""
 
     def _open_session(self, pipeline: Pipeline, encoding: Encoding, peer: str) -> Session:
-        client = self.client = Session(self, encoding, peer)
-        client.write = self.transport.write
+        session = self.session = Session(self, encoding, peer)
+        session.write = self.transport.write
         if isinstance(self.transport, FastTransport):
-            self.transport.attach_sender(client)
+            self.transport.attach_sender(session)
         self._limiter = RateLimiter(self._policy)
         self._receive = self._limiter.receiver(pipeline)
         self._set_paused = pipeline.connections.set_paused
-        pipeline.scheduler.meter(client)
-        pipeline.connections.connect(client)
+        pipeline.scheduler.meter(session)
+        pipeline.connections.connect(session)
         self.transport.registerProducer(self, True)
-        return client
+        return session
 
     def _speak_json(self, wrap: Callable[[bytes], bytes]) -> None:
         """Let the new session speak the JSON dialect.
 
         :param wrap: puts a message into a frame or line of the transport.
         """
-        assert self.client is not None
-        self.client.encoding = self._json = JsonEncoding(wrap)
-        self.client.audience = Audience(self._json.notify)
+        assert self.session is not None
+        self.session.encoding = self._json = JsonEncoding(wrap)
+        self.session.audience = Audience(self._json.notify)
 
     def _messages(self, texts: list[bytes]) -> Chunk:
         """Return messages of that dialect as the pipeline takes them, and forget old ids."""
-        client, encoding = self.client, self._json
-        if client and encoding and len(encoding.answered) > encoding.trim_at:
-            held = sum([count for _, _, count, _ in client.held])
-            encoding.trim(client.answers + held + len(client.parked))
+        session, encoding = self.session, self._json
+        if session and encoding and len(encoding.answered) > encoding.trim_at:
+            held = sum([count for _, _, count, _ in session.held])
+            encoding.trim(session.answers + held + len(session.parked))
         return texts, False
 
     # -- the producer of the transport's output ------------------------------------------------
@@ -135,17 +135,17 @@ class ClientConnection:
 
         :mod:`nuntwist.sessions.output` limits what may wait, and closes connections above that.
         """
-        if self.client is not None and not self.client.paused:
-            if self.client.account is not None:
+        if self.session is not None and not self.session.paused:
+            if self.session.account is not None:
                 # The session counts only what is sent after this pause.
                 self._policy.output_memory.set_size(self, unsent_bytes(self.transport))
-            self._set_paused(self.client, True)
-            self.client.connection.pause_reading()
+            self._set_paused(self.session, True)
+            self.session.connection.pause_reading()
 
     def resumeProducing(self) -> None:
-        if self.client is not None:
+        if self.session is not None:
             self._policy.output_memory.set_size(self, 0)
-            self._set_paused(self.client, False)
+            self._set_paused(self.session, False)
 
     def stopProducing(self) -> None:
         """The connection is lost; ``connectionLost`` handles that."""
@@ -153,21 +153,21 @@ class ClientConnection:
     # -- timeouts ------------------------------------------------------------------------------
 
     def _track_input(self, size: int, is_new: bool) -> None:
-        if is_new and self.client is not None and (self.client.backlog or self.client.waiting):
+        if is_new and self.session is not None and (self.session.backlog or self.session.waiting):
             self._waiting_size += self._partial_size
         self._partial_size = size
         self._has_partial = self._policy.track_input(self, size, is_new, self._waiting_size)
 
     def _is_busy(self) -> bool:
         """Whether the client may be waiting for the node, so that its own time does not count."""
-        client = self.client
-        return client is not None and (
-            client.waiting
-            or client.paused
-            or client.forwards is not None
-            or client.unsent > 0
-            or bool(client.backlog)
-            or client.queued
+        session = self.session
+        return session is not None and (
+            session.waiting
+            or session.paused
+            or session.forwards is not None
+            or session.unsent > 0
+            or bool(session.backlog)
+            or session.queued
             or self._limiter.is_waiting
         )
 
@@ -177,9 +177,9 @@ class ClientConnection:
         self.transport.write(data)
 
     def pause_reading(self) -> None:
-        client = self.client
-        if client is not None and client.account is not None and client.backlog:
-            size = LINE_BYTES * sum([len(lines) for lines, _, _ in client.backlog])
+        session = self.session
+        if session is not None and session.account is not None and session.backlog:
+            size = LINE_BYTES * sum([len(lines) for lines, _, _ in session.backlog])
             self._waiting_size = max(self._waiting_size, size)
             self._policy.input_memory.set_size(self, self._partial_size + self._waiting_size)
         self.transport.pauseProducing()

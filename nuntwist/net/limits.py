@@ -210,14 +210,14 @@ class BufferMemory:
 
 def _peer_of(connection: Any) -> str:
     """Prefer the session's address; the transport's may be a proxy's."""
-    client = getattr(connection, "client", None)
-    return peer_name(connection.transport) if client is None else client.peer
+    session = getattr(connection, "client", None)
+    return peer_name(connection.transport) if session is None else session.peer
 
 
 def _holder(connection: Any) -> Holder:
     """An HTTP request has no session before its body is complete."""
-    client = getattr(connection, "client", None)
-    return holder_of(client) if client else Holder(VISITOR, address_of(_peer_of(connection)))
+    session = getattr(connection, "client", None)
+    return holder_of(session) if session else Holder(VISITOR, address_of(_peer_of(connection)))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

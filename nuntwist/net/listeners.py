@@ -137,9 +137,9 @@ class ProxyHeaderProtocol(Protocol):
         if found is None:
             return
         self._policy.handshakes.cancel(self)
-        client, size = found
+        session, size = found
         made = None
-        if client is None or transport.set_client(client):
+        if session is None or transport.set_client(session):
             made = self._factory.buildProtocol(transport.getPeer())
         if made is None:
             transport.abortConnection()

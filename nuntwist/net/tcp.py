@@ -67,7 +67,7 @@ class TcpProtocol(ClientConnection, Protocol):
     """One TCP connection."""
 
     factory: Any
-    client: Session
+    session: Session
 
     def __init__(self, factory: TcpFactory) -> None:
         self.factory = factory
@@ -110,10 +110,10 @@ class TcpProtocol(ClientConnection, Protocol):
             if not data:
                 return
         chunk = self._framer.feed(data)
-        if chunk is not None and self.client is not None:
+        if chunk is not None and self.session is not None:
             if self._json is not None:
                 chunk = self._messages(chunk[0])
-            self._receive(self.client, chunk)
+            self._receive(self.session, chunk)
         framer = self._framer
         if (framer.begun or self._has_partial) and not self._is_ending:
             # A line that is too long takes no memory, but the timeout still applies to it.
@@ -135,7 +135,7 @@ class TcpProtocol(ClientConnection, Protocol):
         elif data.startswith(HTTP_REQUESTS):
             self._close(NOT_HTTP)
         elif data.startswith(TLS_RECORD):
-            self._policy.report("failed_handshakes", f"{self.client.peer} (TCP)", TLS_SPOKEN)
+            self._policy.report("failed_handshakes", f"{self.session.peer} (TCP)", TLS_SPOKEN)
             self._close(NO_TLS)
         else:
             self._is_client, self._first_bytes = True, b""
@@ -152,7 +152,7 @@ class TcpProtocol(ClientConnection, Protocol):
         :return: False where nodes are not accepted any more; then it is treated as a client.
         """
         if self.factory.certified and not has_certificate(self.transport):
-            self._policy.report("nodes_refused", f"{self.client.peer} (TCP)", CERTIFICATE_MISSING)
+            self._policy.report("nodes_refused", f"{self.session.peer} (TCP)", CERTIFICATE_MISSING)
             self.write(NO_CERTIFICATE)
             self.end()
             return True
@@ -181,7 +181,7 @@ class TcpProtocol(ClientConnection, Protocol):
         if self._is_ending:
             self.transport.loseConnection()
         elif self in self.factory.clients:
-            self._pipeline.connections.finish(self.client)
+            self._pipeline.connections.finish(self.session)
 
     def writeConnectionLost(self) -> None:
         """The node sends no more."""
@@ -194,7 +194,7 @@ class TcpProtocol(ClientConnection, Protocol):
     def _disconnect(self) -> None:
         if self in self.factory.clients:
             del self.factory.clients[self]
-            self._pipeline.connections.disconnect(self.client)
+            self._pipeline.connections.disconnect(self.session)
 
     def timed_out(self) -> str | None:
         if self not in self.factory.clients:
@@ -207,21 +207,21 @@ class TcpProtocol(ClientConnection, Protocol):
             self._policy.commands.start(self)
             return None
         self._close(COMMAND_TOO_SLOW % self._policy.commands.limit)
-        return self.client.peer
+        return self.session.peer
 
     def _refuse_excess(self) -> None:
         self._policy.connections.refuse(getattr(self.transport.getPeer(), "host", None))
         self._close(TOO_MANY_CONNECTIONS)
 
     def _close(self, why: bytes) -> None:
-        self.client.close_reason = why
+        self.session.close_reason = why
         self.end()
 
     def end(self) -> None:
         """Send what is buffered and the reason, then close."""
         if self._is_ending:
             return
-        reason = self.client.close_reason
+        reason = self.session.close_reason
         if reason is not None:
             self.write(ERROR % reason if self._json is None else self._json.farewell(reason))
         self._is_ending, self._is_client = True, False
@@ -266,4 +266,4 @@ class TcpFactory(Factory):
         """Let all connections finish the commands that have come, then close them."""
         for protocol in tuple(self.clients):
             protocol.pause_reading()
-            self.pipeline.connections.finish(protocol.client)
+            self.pipeline.connections.finish(protocol.session)

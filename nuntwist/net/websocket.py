@@ -203,7 +203,7 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
             self._refuse(*HEAD_TOO_LARGE)
             return b""
         self._dataReceived(data[:size])
-        return b"" if self.client is None else data[size:]
+        return b"" if self.session is None else data[size:]
 
     def _refuse(self, status: bytes, text: bytes) -> None:
         """Answer an invalid handshake, and close. Further input is ignored."""
@@ -230,22 +230,22 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
         policy = self._policy
         host = getattr(self.transport.getPeer(), "host", None)
         forwarded = headers_in(self.http_request_data, b"x-forwarded-for")
-        client = policy.client_behind(host, forwarded)
+        session = policy.client_behind(host, forwarded)
         has_tls = ISSLTransport.providedBy(self.transport)
         self._is_json = JSON_PROTOCOL in request.protocols or is_json_path(request.path)
         origins = self.factory.origins
         admit = origins.admit_page if self._is_json else origins.admit
         asked = request.headers.get("host")
-        peer = client or peer_name(self.transport)
+        peer = session or peer_name(self.transport)
         if not origins.admit_host(asked, has_tls):
             policy.report("pages_refused", f"{peer}, for the host {asked!s:.100}", FOREIGN_HOST)
             raise ConnectionDeny(400, FOREIGN_HOST)
         if not admit(self._origin, asked, has_tls):
             policy.report("pages_refused", f"{peer}, of the origin {self._origin!s:.100}")
             raise ConnectionDeny(400, "pages of this origin may not connect")
-        if not policy.connections.add_client(client):
+        if not policy.connections.add_client(session):
             raise ConnectionDeny(429, "too many connections")
-        self._forwarded = client
+        self._forwarded = session
         return JSON_PROTOCOL if JSON_PROTOCOL in request.protocols else None
 
     def onOpen(self) -> None:
@@ -263,25 +263,25 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
     def dataReceived(self, data: bytes) -> None:
         """Take small text frames in one go; return the rest to Autobahn."""
         self._is_alive = True
-        if self.client is None:
+        if self.session is None:
             self._queue_handshake(data)
             return
         if self._pending:
             data = self._pending + data
             self._pending = b""
-        client = self.client
+        session = self.session
         if self._is_feeding:
             self._pending = data
             self.transport.pauseProducing()
-        elif client.account is None:
+        elif session.account is None:
             self._take(data)
-        elif not self.factory.pipeline.scheduler.run_now(client.account, self._take, data):
+        elif not self.factory.pipeline.scheduler.run_now(session.account, self._take, data):
             self._keep(data)
         if self._pending or self.inside_message or self._has_partial:
             self._track_message()
 
     def _track_message(self) -> None:
-        if self.client is None or self.client.closed:
+        if self.session is None or self.session.closed:
             return
         size = len(self._pending)
         if self.inside_message:
@@ -320,7 +320,7 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
                 data = data[used:]
             pipeline.scheduler.open_turn()
             if pipeline.scheduler.turn_is_over() or (
-                self.client is not None and self._limiter.is_waiting
+                self.session is not None and self._limiter.is_waiting
             ):
                 break
         if data or self._parts:
@@ -333,13 +333,13 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
         self._feed_later()
 
     def _feed_later(self) -> None:
-        assert self.client is not None
-        if self.client.closed:
+        assert self.session is not None
+        if self.session.closed:
             # The answer to our close frame is still to be read.
-            self.factory.pipeline.scheduler.submit(self.client.account, self._feed_more)
+            self.factory.pipeline.scheduler.submit(self.session.account, self._feed_more)
         else:
             # The pipeline calls resume_reading when it is this session's turn.
-            self.factory.pipeline.scheduler.enqueue(self.client)
+            self.factory.pipeline.scheduler.enqueue(self.session)
 
     def _feed_more(self) -> None:
         if self._is_lost or not self._is_feeding:
@@ -348,13 +348,13 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
         data, self._pending = self._pending, b""
         self._take(data)
         self._track_message()
-        if self._is_feeding or self.client is None:
+        if self._is_feeding or self.session is None:
             return
-        client = self.client
-        if client.closed:
+        session = self.session
+        if session.closed:
             self.transport.resumeProducing()
-        elif self._is_busy() or client.stalled or client.ending:
-            self.factory.pipeline.scheduler.enqueue(client)
+        elif self._is_busy() or session.stalled or session.ending:
+            self.factory.pipeline.scheduler.enqueue(session)
         else:
             super().resume_reading()
 
@@ -378,7 +378,7 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
         return size
 
     def _run(self, texts: list[bytes]) -> None:
-        assert self.client is not None
+        assert self.session is not None
         whole = b"\n".join(texts)
         if not whole.isascii() and not is_text(whole):
             if valid := list(takewhile(is_text, texts)):
@@ -386,21 +386,21 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
             self._fail_connection(INVALID_PAYLOAD, "text is not valid UTF-8")
             return
         if self._json is not None:
-            self._receive(self.client, self._messages(texts))
+            self._receive(self.session, self._messages(texts))
             return
         simple = _SEMICOLON not in whole and whole[:1] != b" " and b"\n " not in whole
         if not simple or whole.count(b"\n") >= len(texts) or b"" in texts:
             self._run_split(texts)
         else:
-            self._receive(self.client, (texts, is_plain(whole)))
+            self._receive(self.session, (texts, is_plain(whole)))
 
     def _run_split(self, texts: list[bytes]) -> None:
-        assert self.client is not None
+        assert self.session is not None
         lines = [line for text in texts for line in split_commands(text)]
         if lines:
             # Check the commands after their line ends were removed. Before that, a line end could
             # hide a secure key by separating its "$" from the space.
-            self._receive(self.client, (lines, is_plain(b"\n".join(lines))))
+            self._receive(self.session, (lines, is_plain(b"\n".join(lines))))
 
     def onMessage(self, payload: bytes, isBinary: bool) -> None:
         """Handle a message that Autobahn has parsed."""
@@ -414,25 +414,25 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
     # -- timeouts ------------------------------------------------------------------------------
 
     def timed_out(self) -> str | None:
-        if self.client is None and self._pending:
+        if self.session is None and self._pending:
             # The node is late, not the client.
             self._policy.handshakes.start(self)
             return None
-        if self.client is None:
+        if self.session is None:
             self.abort("handshake")
             return peer_name(self.transport)
-        if self.client.ending:
+        if self.session.ending:
             return None
         if self._is_feeding or self._is_busy():
             self._policy.commands.start(self)
             return None
-        peer = self.client.peer
+        peer = self.session.peer
         self.sendCloseFrame(POLICY_VIOLATION, MESSAGE_TOO_SLOW % self._policy.commands.limit)
         return peer
 
     def ping(self) -> None:
         """Send a ping, unless nothing has come since the last one; then close the connection."""
-        if self.client is None or self._is_feeding or self._is_busy() or self.client.streaming:
+        if self.session is None or self._is_feeding or self._is_busy() or self.session.streaming:
             # The connection is paused or in the middle of an answer, so silence means nothing.
             self._is_alive = True
         elif self._is_alive:
@@ -441,7 +441,7 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
             if self._json is not None:
                 self._policy.pongs.start(self)
         elif not has_unread_input(self.transport):
-            self._policy.report("idle_closed", self.client.peer)
+            self._policy.report("idle_closed", self.session.peer)
             self.sendCloseFrame(GOING_AWAY, SILENT)
             return
         self._policy.pings.start(self)
@@ -456,12 +456,12 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
     def onCloseFrame(self, code: int, reasonRaw: bytes) -> bool | None:
         """Handle the client's close frame. Commands that came before it are still run and
         answered."""
-        if self.client is None or self.client.closed:
+        if self.session is None or self.session.closed:
             closed: bool | None = super().onCloseFrame(code, reasonRaw)
             return closed
         self._peer_close = (code, reasonRaw)
-        self.client.has_left = code in (NORMAL, GOING_AWAY)
-        self.factory.pipeline.connections.finish(self.client)
+        self.session.has_left = code in (NORMAL, GOING_AWAY)
+        self.factory.pipeline.connections.finish(self.session)
         return False
 
     def sendCloseFrame(
@@ -496,8 +496,8 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
     def _end_session(self) -> None:
         self.factory.clients.pop(self, None)
         self._policy.forget(self)
-        if self.client is not None and not self.client.closed:
-            self.factory.pipeline.connections.disconnect(self.client)
+        if self.session is not None and not self.session.closed:
+            self.factory.pipeline.connections.disconnect(self.session)
             self.transport.unregisterProducer()
             self._parts.clear()
             if self._is_feeding:
@@ -519,8 +519,8 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
             super().onCloseFrame(*self._peer_close)
             return
         farewell = b"the node is stopping"
-        if self.client is not None and self.client.close_reason is not None:
-            farewell = self.client.close_reason
+        if self.session is not None and self.session.close_reason is not None:
+            farewell = self.session.close_reason
             if self._json is not None:
                 self.write(self._json.farewell(farewell))
         # With 1001 clients reconnect, which is useless after they were signed out.
@@ -582,6 +582,6 @@ class WebSocketFactory(WebSocketServerFactory):
     def finish_all(self) -> None:
         """Answer what is in flight on every connection, then close it with a close frame."""
         for protocol in tuple(self.clients):
-            if protocol.client is not None:
+            if protocol.session is not None:
                 protocol.pause_reading()
-                self.pipeline.connections.finish(protocol.client)
+                self.pipeline.connections.finish(protocol.session)

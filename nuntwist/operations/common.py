@@ -20,14 +20,14 @@ LONGEST_SHOWN: Final = 200
 """Bytes of a key or a name that the lists of sessions and refusals show."""
 
 
-def selected(client: Session) -> Database:
+def selected(session: Session) -> Database:
     """Return the selected database of a session.
 
     :raise CommandError: if there is none.
     """
-    if client.database is None:
+    if session.database is None:
         raise CommandError(NO_DATABASE)
-    return client.database
+    return session.database
 
 
 def named(catalogue: Catalogue, name: bytes) -> Database:
@@ -66,20 +66,20 @@ def shown(text: bytes, longest: int = LONGEST_SHOWN) -> str:
     return shorten(text, longest).decode("utf-8", "replace")
 
 
-def standing_of(client: Session) -> Standing:
+def standing_of(session: Session) -> Standing:
     """Return how a session has logged in."""
-    if client.admin:
+    if session.admin:
         return "admin"
-    if client.database is None:
+    if session.database is None:
         return "nobody"
-    if client.principal.rules:
+    if session.principal.rules:
         return "visitor"
-    return "token" if client.principal.user is None else "user"
+    return "token" if session.principal.user is None else "user"
 
 
-def depends_on_all(client: Session, database: Database) -> None:
+def depends_on_all(session: Session, database: Database) -> None:
     """Let the output of a session wait until all operations on a database are visible."""
-    client.needed = max(client.needed, database.last_index)
+    session.needed = max(session.needed, database.last_index)
 
 
 def refuse_if_dropped(catalogue: Catalogue, database: Database) -> None:
@@ -103,7 +103,7 @@ class Hashing:
     commit: Callable[[], None]
 
     def then(
-        self, client: Session, database: Database, token: bytes, decide: Callable[[bytes], _Result]
+        self, session: Session, database: Database, token: bytes, decide: Callable[[bytes], _Result]
     ) -> Deferred[_Result]:
         """Hash a token in a thread, then decide the call, if its database still exists.
 
@@ -113,7 +113,7 @@ class Hashing:
         """
 
         def hashed(stored: bytes) -> _Result:
-            if client.closed:
+            if session.closed:
                 raise CommandError(b"the connection is closed")
             self.commit()
             refuse_if_dropped(self.catalogue, database)

@@ -26,11 +26,11 @@ class Connection:
     concerns: WriteConcerns
 
     @operation(Needs.NOTHING, reads=False)
-    def ping(self, client: Session) -> None:
+    def ping(self, session: Session) -> None:
         """Do nothing, so that the answer shows that the connection works."""
 
     @operation(Needs.NOTHING, reads=False)
-    def help(self, client: Session, word: bytes) -> list[str]:
+    def help(self, session: Session, word: bytes) -> list[str]:
         """Explain one command, or all, with one line each."""
         commands = self.registry.commands
         if word and word not in commands:
@@ -38,27 +38,27 @@ class Connection:
         return list(dict.fromkeys(map(help_line, [commands[word]] if word else commands.values())))
 
     @operation(Needs.ADMIN, reads=False)
-    def list_commands(self, client: Session) -> list[bytes]:
+    def list_commands(self, session: Session) -> list[bytes]:
         """Return the words of all commands."""
         return list(self.registry.commands)
 
     @operation(Needs.NOTHING, waits=True, reads=False)
-    def write_concern(self, client: Session, text: bytes) -> Concern | None:
+    def write_concern(self, session: Session, text: bytes) -> Concern | None:
         """Set the write concern of this session; without an argument, return it."""
         if not text:
-            return self.concerns.of(client)
+            return self.concerns.of(session)
         concern = None if text == b"default" else parse_concern(text)
         if concern is not None and not (concern.majority or self.concerns.allows_primary):
             raise CommandError(b"this set keeps its log in an engine, so each write waits for that")
-        client.set_concerns(concern, client.linearizable)
+        session.set_concerns(concern, session.linearizable)
         return None
 
     @operation(Needs.NOTHING, waits=True, reads=False)
-    def read_concern(self, client: Session, word: bytes) -> None:
+    def read_concern(self, session: Session, word: bytes) -> None:
         """Set the read concern of this session."""
         if word not in (b"local", b"linearizable"):
             raise CommandError(b"a read concern is local or linearizable: " + shorten(word))
-        client.set_concerns(client.concern, word == b"linearizable")
+        session.set_concerns(session.concern, word == b"linearizable")
 
 
 def parse_concern(text: bytes) -> Concern:

@@ -21,7 +21,7 @@ from nuntwist.access.tokens.login_throttle import REFUSAL_SECONDS, Login, LoginT
 from nuntwist.access.tokens.secrets import ScryptSecrets
 from nuntwist.base.limits import TELL_SECONDS, Limits
 from nuntwist.base.metrics import Counters, NodeInfo
-from nuntwist.commit.journal import Currency, Journal
+from nuntwist.commit.journal import Journal, Staleness
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import SIGNED, SIGNING_KEYS, Database
@@ -30,7 +30,7 @@ from nuntwist.operations.common import named, refuse_if_dropped, selected
 from nuntwist.operations.presence import Presence
 from nuntwist.operations.visitors import NO_MORE_VISITORS, Visitors
 from nuntwist.pipeline.batches import Batches
-from nuntwist.pipeline.idempotency import Retries
+from nuntwist.pipeline.idempotency import IdempotencyTable
 from nuntwist.pipeline.revocation import Access
 from nuntwist.protocol.calls.call import Needs, operation
 from nuntwist.protocol.calls.requests import Credentials
@@ -61,7 +61,7 @@ class Logins:
     throttle: LoginThrottle
     presence: Presence
     visitors: Visitors
-    retries: Retries
+    retries: IdempotencyTable
     journal: Journal
     scheduler: Scheduler
     batches: Batches
@@ -70,43 +70,43 @@ class Logins:
     _logged_at: float = -math.inf
 
     @operation(Needs.NOTHING, waits=True, reads=False)
-    def auth(self, client: Session, user: bytes, password: bytes) -> Deferred[Authenticated]:
+    def auth(self, session: Session, user: bytes, password: bytes) -> Deferred[Authenticated]:
         """Make this session an admin's. After a wrong password it keeps the rights it has."""
-        return self._throttled(client, self._auth, (b"auth", user, password))
+        return self._throttled(session, self._auth, (b"auth", user, password))
 
     @operation(Needs.NOTHING, waits=True)
-    def use_db(self, client: Session, name: bytes, second: bytes, third: bytes) -> Deferred[None]:
+    def use_db(self, session: Session, name: bytes, second: bytes, third: bytes) -> Deferred[None]:
         """Select a database with its token or as one of its users; an admin can also use the admin
         password."""
-        is_there = client.admin and name in self.catalogue.by_name
-        if self.journal.currency is Currency.STARTING and not is_there:
-            if client.encoding is FRAMES and not client.admin:
+        is_there = session.admin and name in self.catalogue.by_name
+        if self.journal.staleness is Staleness.STARTING and not is_there:
+            if session.encoding is FRAMES and not session.admin:
                 # Published clients for browsers repeat a login only on a new connection.
-                client.ending, client.close_reason = True, NOT_CAUGHT_UP.message
-                self.scheduler.enqueue(client)
+                session.ending, session.close_reason = True, NOT_CAUGHT_UP.message
+                self.scheduler.enqueue(session)
             raise CommandError(NOT_CAUGHT_UP)
         if second == SIGNED and third.partition(b" ")[0] and name != self.catalogue.admin.name:
             # A signature cannot be guessed, so this login is throttled only if it is wrong.
-            return self._use(client, name, second, third)
-        return self._throttled(client, self._use, (b"use-db", name, second, third))
+            return self._use(session, name, second, third)
+        return self._throttled(session, self._use, (b"use-db", name, second, third))
 
     @operation(Needs.NOTHING, waits=True)
-    def login(self, client: Session, given: Credentials) -> Deferred[LoggedIn]:
+    def login(self, session: Session, given: Credentials) -> Deferred[LoggedIn]:
         """Select a database with its token, as a user, with a signed token, as a visitor or as the
         admin; name the session."""
         user, token = given.user, given.token
-        if client.admin and not self._is_password(token):
+        if session.admin and not self._is_password(token):
             # An admin stays one, so the user would get the rights of the admin.
             raise CommandError(ADMINS_CONNECTION, ErrorKind.FORBIDDEN)
         if not user and token.startswith(b"ey") and token.count(b".") == 2:
             user = SIGNED
 
         def logged_in(new_token: str | None) -> LoggedIn:
-            database, principal = selected(client), client.principal
-            self.presence.name(client, given.session)
-            rights = b"rules" if principal.rules else client.policy.text
+            database, principal = selected(session), session.principal
+            self.presence.name(session, given.session)
+            rights = b"rules" if principal.rules else session.policy.text
             return LoggedIn(
-                resumed=self.retries.find(database, client.kept_name) is not None,
+                resumed=self.retries.find(database, session.kept_name) is not None,
                 time=int(self.access.wall() * 1000.0),
                 message_limit=self.limits.line,
                 user=principal.name,
@@ -116,27 +116,27 @@ class Logins:
             )
 
         if not user and (not token or user_ids.anonymous_secret(token)):
-            if self.journal.currency is Currency.STARTING:
+            if self.journal.staleness is Staleness.STARTING:
                 raise CommandError(NOT_CAUGHT_UP)
             database = named(self.catalogue, given.database)
             admit = self.visitors.admit_anonymous
-            return succeed(logged_in(admit(client, database, token, given.may_be_new)))
-        if user == SIGNED and (signing_in := self._sign_in(client, given.database, token)):
+            return succeed(logged_in(admit(session, database, token, given.may_be_new)))
+        if user == SIGNED and (signing_in := self._sign_in(session, given.database, token)):
             return signing_in.addCallback(logged_in)
         if user and hmac.compare_digest(user, self.info.user):
             sent = (b"use-db", given.database, user, token)
-            return self._throttled(client, self._use_as_admin, sent).addCallback(logged_in)
+            return self._throttled(session, self._use_as_admin, sent).addCallback(logged_in)
         names = (user, token) if user else (token, b"")
-        return self.use_db(client, given.database, *names).addCallback(logged_in)
+        return self.use_db(session, given.database, *names).addCallback(logged_in)
 
-    def _throttled(self, client: Session, login: Callable[..., Any], sent: Login) -> Deferred[Any]:
+    def _throttled(self, session: Session, login: Callable[..., Any], sent: Login) -> Deferred[Any]:
         """Try a login at once, or later if too many logins from its address have failed."""
 
         def remember(result: Any) -> Any:
             if result is None or (isinstance(result, Authenticated) and result.was_right):
-                self.throttle.passed(client.peer, sent)
+                self.throttle.passed(session.peer, sent)
             else:
-                self.throttle.forget(client.peer, sent)
+                self.throttle.forget(session.peer, sent)
             return result
 
         def attempt(_: None) -> Deferred[Any]:
@@ -144,9 +144,9 @@ class Logins:
                 raise CommandError(TOO_MANY_FAILURES, ErrorKind.RATE_LIMITED)
             if wait:
                 self.batches.commit()
-            return maybeDeferred(login, client, *sent[1:]).addBoth(remember)
+            return maybeDeferred(login, session, *sent[1:]).addBoth(remember)
 
-        wait = self.throttle.wait(client.peer, sent)
+        wait = self.throttle.wait(session.peer, sent)
         if wait == 0.0:
             return attempt(None)
         self.counters.delayed_logins += 1
@@ -155,34 +155,34 @@ class Logins:
         return turn.addCallback(attempt)
 
     def _use_as_admin(
-        self, client: Session, name: bytes, user: bytes, password: bytes
+        self, session: Session, name: bytes, user: bytes, password: bytes
     ) -> Deferred[None]:
         """Log in with the name of the admin, which a user of the database may have too."""
-        is_starting = self.journal.currency is Currency.STARTING
+        is_starting = self.journal.staleness is Staleness.STARTING
         if not self._is_password(password):
             # The right password is answered at once, so this is a guess. It is counted now, because
             # the check of a token takes time and may be refused.
-            self._count_failure(client)
+            self._count_failure(session)
             if is_starting:
                 raise CommandError(NOT_CAUGHT_UP)
             if named(self.catalogue, name).user_token(user) is None:
                 raise CommandError(INVALID_TOKEN)
-            return self._use(client, name, user, password)
+            return self._use(session, name, user, password)
         if is_starting and name not in self.catalogue.by_name:
             raise CommandError(NOT_CAUGHT_UP)
         database = named(self.catalogue, name)
-        self.access.make_admin(client)
-        self.access.select(client, database, Principal())
+        self.access.make_admin(session)
+        self.access.select(session, database, Principal())
         return succeed(None)
 
-    def _auth(self, client: Session, user: bytes, password: bytes) -> Authenticated:
+    def _auth(self, session: Session, user: bytes, password: bytes) -> Authenticated:
         right_user = hmac.compare_digest(user, self.info.user)
         right_password = self._is_password(password)
         if right_user and right_password:
-            self.access.make_admin(client)
+            self.access.make_admin(session)
         else:
-            self._count_failure(client)
-        return Authenticated(right_user and right_password, client.admin)
+            self._count_failure(session)
+        return Authenticated(right_user and right_password, session.admin)
 
     def _is_password(self, given: bytes) -> bool:
         """Whether a text is the admin password. Some clients send spaces around it; these are
@@ -191,41 +191,41 @@ class Logins:
         exactly = hmac.compare_digest(given, password)
         return hmac.compare_digest(given.strip(b" "), password) or exactly
 
-    def _use(self, client: Session, name: bytes, second: bytes, third: bytes) -> Deferred[None]:
+    def _use(self, session: Session, name: bytes, second: bytes, third: bytes) -> Deferred[None]:
         database = named(self.catalogue, name)
         # $admin has no users. Its token is the password, which may contain spaces.
         is_admins = database is self.catalogue.admin
         password = second + b" " + third if third else second
-        if (is_admins or client.admin) and self._is_password(password):
-            self.access.select(client, database, Principal())
+        if (is_admins or session.admin) and self._is_password(password):
+            self.access.select(session, database, Principal())
             return succeed(None)
         if is_admins:
-            raise self._wrong_token(client)
+            raise self._wrong_token(session)
         third = third.partition(b" ")[0]
         if second == SIGNED and third:
-            return self._use_signed(client, database, third)
+            return self._use_signed(session, database, third)
         user, token = (second, third) if third else (None, second)
         stored = database.user_token(user)
         # The time it takes must not reveal whether the user exists.
         checked = self.secrets.verify(
             token,
             self.secrets.hash_of_no_token if stored is None else stored,
-            address_of(client.peer),
-            self.throttle.failures(client.peer),
+            address_of(session.peer),
+            self.throttle.failures(session.peer),
         )
 
         def select(right: bool) -> None:
             refuse_if_dropped(self.catalogue, database)
             if not right or stored is None or database.user_token(user) != stored:
-                raise self._wrong_token(client)
-            self.access.select(client, database, Principal(user))
+                raise self._wrong_token(session)
+            self.access.select(session, database, Principal(user))
 
         return checked.addCallbacks(select, self._unchecked)
 
-    def _use_signed(self, client: Session, database: Database, token: bytes) -> Deferred[None]:
+    def _use_signed(self, session: Session, database: Database, token: bytes) -> Deferred[None]:
         kept = database.value(SIGNING_KEYS)
         if kept is None:
-            return self._refuse_forged(client, token)
+            return self._refuse_forged(session, token)
 
         def select(keys: Keys | None) -> Deferred[None] | None:
             refuse_if_dropped(self.catalogue, database)
@@ -238,28 +238,28 @@ class Logins:
             except CommandError as error:
                 raise CommandError(error.message, ErrorKind.UNAUTHORIZED) from None
             if claims is None:
-                return self._refuse_forged(client, token)
+                return self._refuse_forged(session, token)
             if rules is not None and claims.permissions is None:
                 user = user_ids.user_id(SIGNED_USER, claims.subject.decode())
                 # A role that no condition names would only lift the rates.
                 roles = [role for role in claims.roles if role.encode() in rules.roles]
-                self.visitors.admit_signed_in(client, database, rules, user, roles, claims.expires)
+                self.visitors.admit_signed_in(session, database, rules, user, roles, claims.expires)
                 return None
             if claims.permissions is None and database.has_had_visitors:
                 raise CommandError(NO_MORE_VISITORS)
             principal = Principal(claims.subject, False, claims.permissions, claims.expires)
-            self.access.select(client, database, principal)
+            self.access.select(session, database, principal)
             return None
 
         return self.signing_keys.keys(kept, database.name).addCallback(select)
 
-    def _sign_in(self, client: Session, name: bytes, text: bytes) -> Deferred[None] | None:
+    def _sign_in(self, session: Session, name: bytes, text: bytes) -> Deferred[None] | None:
         """Log in with the token of a provider; return None if it names no provider of the rules.
 
         Only ``login`` comes here, so ``use-db`` takes no such token.
         """
         database = self.catalogue.by_name.get(name)
-        if database is None or self.journal.currency is Currency.STARTING:
+        if database is None or self.journal.staleness is Staleness.STARTING:
             return None
         rules = rules_of(database)
         if rules is None or (token := openid.token_of(text, rules.providers)) is None:
@@ -275,37 +275,37 @@ class Logins:
             except CommandError as error:
                 raise CommandError(error.message, ErrorKind.UNAUTHORIZED) from None
             if found is None:
-                return self._refuse_forged(client, text)
+                return self._refuse_forged(session, text)
             user = user_ids.user_id(token.provider.name.encode() + b":", found.subject)
             roles = [role for role in found.roles if role.encode() in rules.roles]
-            self.visitors.admit_signed_in(client, database, rules, user, roles, found.expires)
+            self.visitors.admit_signed_in(session, database, rules, user, roles, found.expires)
             return None
 
         keys = self.provider_keys.keys_for(token)
-        return (keys if keys.called else self.scheduler.in_turn(client, keys)).addCallback(select)
+        return (keys if keys.called else self.scheduler.in_turn(session, keys)).addCallback(select)
 
-    def _refuse_forged(self, client: Session, token: bytes) -> Deferred[None]:
+    def _refuse_forged(self, session: Session, token: bytes) -> Deferred[None]:
         """Refuse a signed token whose signature is wrong, as late as any other wrong token."""
 
         def refuse(*_: object) -> NoReturn:
-            raise self._wrong_token(client)
+            raise self._wrong_token(session)
 
-        return self._throttled(client, refuse, (SIGNED, token))
+        return self._throttled(session, refuse, (SIGNED, token))
 
-    def _wrong_token(self, client: Session) -> CommandError:
-        self._count_failure(client)
+    def _wrong_token(self, session: Session) -> CommandError:
+        self._count_failure(session)
         return CommandError(INVALID_TOKEN)
 
-    def _count_failure(self, client: Session) -> None:
+    def _count_failure(self, session: Session) -> None:
         self.counters.failed_logins += 1
-        _log.info("wrong credentials from {peer}", peer=client.peer)
-        if self.throttle.failed(client.peer):
+        _log.info("wrong credentials from {peer}", peer=session.peer)
+        if self.throttle.failed(session.peer):
             _log.warn(
                 "{count} logins in a row failed from the address of {peer}: further ones are"
                 " delayed, longer with each failure; if these are your own clients, give them the"
                 " right token",
                 count=self.limits.failed_logins,
-                peer=client.peer,
+                peer=session.peer,
             )
 
     def _unchecked(self, reason: Failure) -> Failure:

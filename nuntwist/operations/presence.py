@@ -85,7 +85,7 @@ class Presence:
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
 
-    def name(self, client: Session, secret: bytes) -> None:
+    def name(self, session: Session, secret: bytes) -> None:
         """Name a session, and close an earlier connection with the same name.
 
         :param secret: the name in its login; empty for none.
@@ -93,26 +93,26 @@ class Presence:
         # The secret name lets others go on with the session, so only its hash is kept. The hash is
         # the public name: every node and the client derive the same, and nobody else can claim it.
         name = sha256(secret).hexdigest()[:32].encode() if secret else b""
-        if self._connected.get(client.owner) is client:
-            del self._connected[client.owner]
-        client.name, client.owner = name, name + b"@" + self._address
+        if self._connected.get(session.owner) is session:
+            del self._connected[session.owner]
+        session.name, session.owner = name, name + b"@" + self._address
         if name:
-            before, self._connected[client.owner] = self._connected.get(client.owner), client
+            before, self._connected[session.owner] = self._connected.get(session.owner), session
             if before is not None:
                 # The new connection repeats the writes that still wait here.
                 before.backlog.clear()
                 self._pipeline.connections.finish(before, b"the session has another connection")
 
-    def _left(self, client: Session) -> None:
+    def _left(self, session: Session) -> None:
         """A session has disconnected."""
-        if self._connected.get(client.owner) is not client:
+        if self._connected.get(session.owner) is not session:
             return
-        del self._connected[client.owner]
+        del self._connected[session.owner]
         for database in tuple(self._catalogue.by_id.values()):
-            if client.owner in database.lifetimes.by_owner:
-                self._seen[client.owner] = self._pipeline.scheduler.seconds()
-                if client.has_left:
-                    self._end(database, client.owner)
+            if session.owner in database.lifetimes.by_owner:
+                self._seen[session.owner] = self._pipeline.scheduler.seconds()
+                if session.has_left:
+                    self._end(database, session.owner)
 
     def _sweep(self) -> None:
         def again(outcome: object) -> object:
@@ -174,14 +174,14 @@ class Presence:
         """Let the primary remove the keys of an owner."""
         local = LocalSession(self._pipeline, "this node")
         # Skip ``select``, so that this session is not counted in ``$connections``.
-        local.client.principal, local.client.database = Principal(admin=True), database
+        local.session.principal, local.session.database = Principal(admin=True), database
         local.send(Call("end_owner", (owner, self._pipeline.journal.index), "end-session"))
-        self._pipeline.connections.finish(local.client)
+        self._pipeline.connections.finish(local.session)
 
     @operation(Needs.ADMIN | Needs.DATABASE, writes=True)
-    def end_owner(self, client: Session, owner: bytes, index: int) -> None:
+    def end_owner(self, session: Session, owner: bytes, index: int) -> None:
         """Remove the ephemeral keys of a session that has ended. Only nodes call this.
 
         :param index: the last one that the node of the session had applied then.
         """
-        self._expiry.end_owner(selected(client), owner, index)
+        self._expiry.end_owner(selected(session), owner, index)

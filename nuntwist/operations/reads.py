@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred
 from nuntwist.access.policy import Action
 from nuntwist.access.rules.visitor_policy import VisitorPolicy
 from nuntwist.base.limits import Limits
-from nuntwist.base.log_entry import INDEX, KEY, VALUE, Op
+from nuntwist.base.log_entry import INDEX, KEY, VALUE, LogEntry
 from nuntwist.commit.journal import Journal
 from nuntwist.database.database import ALL_USERS, PERMISSION_PREFIX, RULES_KEY, is_secret
 from nuntwist.database.json_values import HIDDEN
@@ -52,35 +52,35 @@ class Reads:
     wall: Callable[[], float]
 
     @operation(Needs.DATABASE, Action.READ)
-    def get(self, client: Session, key: bytes) -> Op | None:
+    def get(self, session: Session, key: bytes) -> LogEntry | None:
         """Read a key; None if it has no value, or if its TTL is over."""
-        database = selected(client)
+        database = selected(session)
         entry = database.find(key)
         if entry is None:
             return None
         # The answer waits until the entry, or its removal, is visible.
-        client.needed = max(client.needed, entry[INDEX])
+        session.needed = max(session.needed, entry[INDEX])
         if entry[VALUE] is None or database.is_overdue(key, self.wall()):
             return None
         return (HIDDEN, *entry[1:]) if is_secret(key) else entry
 
     @operation(Needs.ADMIN | Needs.DATABASE)
-    def lifetime(self, client: Session, key: bytes) -> KeyLifetime:
+    def lifetime(self, session: Session, key: bytes) -> KeyLifetime:
         """Tell when a key ends by itself."""
-        database = selected(client)
-        depends_on_all(client, database)
+        database = selected(session)
+        depends_on_all(session, database)
         found = database.lifetimes.of(database.find(key))
         expires = found.expires / 1000.0 if found and found.expires else None
         return KeyLifetime(expires, bool(found and found.owner))
 
     @operation(Needs.DATABASE, waits=True)
     def keys(
-        self, client: Session, pattern: bytes
+        self, session: Session, pattern: bytes
     ) -> list[bytes] | Listing | Deferred[list[bytes] | Listing]:
         """List the names of keys, sorted; many of them in slices."""
-        database, policy, now = selected(client), client.policy, self.wall()
-        if (unsorted := self.orders.when_sorted(database, client)) is not None:
-            return unsorted.addCallback(lambda _: self.keys(client, pattern))
+        database, policy, now = selected(session), session.policy, self.wall()
+        if (unsorted := self.orders.when_sorted(database, session)) is not None:
+            return unsorted.addCallback(lambda _: self.keys(session, pattern))
 
         def is_listed(key: bytes) -> bool:
             return policy.allows(Action.LIST, key) and not database.is_overdue(key, now)
@@ -90,26 +90,26 @@ class Reads:
         keys = listing.at_once(self.limits.keys_at_once)
         if keys is None:
             return listing
-        depends_on_all(client, database)
+        depends_on_all(session, database)
         return keys
 
     @operation(Needs.DATABASE, waits=True)
     def query(
-        self, client: Session, query: Query
+        self, session: Session, query: Query
     ) -> Entries | Counted | Deferred[Entries | Counted]:
         """Read or count the entries that match a query."""
-        database, now = selected(client), self.wall()
-        check_query(self.limits, client, query)
-        selection = self.orders.select(client, database, query)
+        database, now = selected(session), self.wall()
+        check_query(self.limits, session, query)
+        selection = self.orders.select(session, database, query)
         if isinstance(selection, Deferred):
-            return selection.addCallback(lambda _: self.query(client, query))
-        client.needed = self.journal.index
-        position = position_of(self.journal, audience_of(client), self.journal.index)
+            return selection.addCallback(lambda _: self.query(session, query))
+        session.needed = self.journal.index
+        position = position_of(self.journal, audience_of(session), self.journal.index)
         if query.count:
             return Counted(selection.count(), position)
         limit = min(query.limit, MOST_IN_WINDOW if query.shallow else MOST_LISTED)
         names, size, taken = selection.names(limit + 1), 0, 0
-        entries: list[Op] = []
+        entries: list[LogEntry] = []
         levels: list[tuple[bytes, int]] = []
         while taken < min(limit, len(names)) and size <= LONGEST_ANSWER:
             name, taken = names[taken], taken + 1
@@ -124,10 +124,10 @@ class Reads:
         return Entries(entries, levels, last, position)
 
 
-def audience_of(client: Session) -> Audience:
+def audience_of(session: Session) -> Audience:
     """Return the audience of a session of the JSON dialect."""
-    assert client.audience is not None
-    return client.audience
+    assert session.audience is not None
+    return session.audience
 
 
 def check_length(limits: Limits, pattern: bytes) -> None:
@@ -139,45 +139,45 @@ def check_length(limits: Limits, pattern: bytes) -> None:
         raise CommandError(b"key too long: the limit is %d bytes" % limits.key, ErrorKind.TOO_LARGE)
 
 
-def check_pattern(limits: Limits, client: Session, pattern: bytes) -> None:
+def check_pattern(limits: Limits, session: Session, pattern: bytes) -> None:
     """Refuse a pattern that is too long, or that can show a session no key.
 
     :raise CommandError: if it is such a one.
     """
     check_length(limits, pattern)
-    client.policy.check(Action.LIST, pattern)
+    session.policy.check(Action.LIST, pattern)
 
 
-def check_query(limits: Limits, client: Session, query: Query) -> None:
+def check_query(limits: Limits, session: Session, query: Query) -> None:
     """Check the pattern of a query, and refuse a bound that is longer than a key may be.
 
     :raise CommandError: if the query is refused.
     """
-    check_pattern(limits, client, query.pattern)
+    check_pattern(limits, session, query.pattern)
     if query.member is not None:
         # The dialect has checked the other bounds. A cursor is a sort key, followed by a key.
         longest = len(query.after) - _LONGEST_SORT_KEY
     else:
         # An import may have brought a longer key, and a client must be able to page past it.
-        after = b"" if selected(client).value(query.after) is not None else query.after
+        after = b"" if selected(session).value(query.after) is not None else query.after
         longest = max(len(query.low), len(query.high.removesuffix(NEXT)), len(after))
     if longest > limits.key:
         text = b"a bound of a query may be as long as a key: the limit is %d bytes" % limits.key
         raise CommandError(text, ErrorKind.TOO_LARGE)
 
 
-def has_had_rights(client: Session, patterns: list[bytes], since: int) -> bool:
+def has_had_rights(session: Session, patterns: list[bytes], since: int) -> bool:
     """Whether a session is known to have had the right to some patterns ever since a log index.
 
     Otherwise it must not resume from there: it would learn the names of keys that were removed
     while it could not see them.
     """
-    principal, policy = client.principal, client.policy
+    principal, policy = session.principal, session.policy
     if principal.admin or principal.rights is not None:
         # The rights in a signed token have no history, but a position is valid only with them.
         return True
     source = RULES_KEY if principal.rules else PERMISSION_PREFIX + (principal.user or ALL_USERS)
-    entry = selected(client).find(source)
+    entry = selected(session).find(source)
     if entry is not None and entry[INDEX] > since:
         return False
     return not isinstance(policy, VisitorPolicy) or policy.has_allowed(patterns, since)

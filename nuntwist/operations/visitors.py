@@ -42,7 +42,7 @@ class Visitors:
     random: Callable[[int], bytes]
 
     def admit_anonymous(
-        self, client: Session, database: Database, token: bytes, may_be_new: bool
+        self, session: Session, database: Database, token: bytes, may_be_new: bool
     ) -> str | None:
         """Let a visitor in who has no token, or an anonymous one.
 
@@ -55,24 +55,24 @@ class Visitors:
         if rules is None:
             raise CommandError(NEEDS_TOKEN)
         if rules.anonymous is None or not (token or may_be_new):
-            self.access.select(client, database, Principal(rules=rules.digest))
+            self.access.select(session, database, Principal(rules=rules.digest))
             return None
         secret = user_ids.anonymous_secret(token) or self.random(16).hex().encode()
         # The salted hash of the database's token is on all nodes, and no client is shown it.
         right = user_ids.anonymous_token(secret, database.user_token(None) or b"")
         if not hmac.compare_digest(token, right):
-            address = database.number, address_of(client.peer)
+            address = database.number, address_of(session.peer)
             if lack := self.allowances.spend({("anonymous", address): (rules.anonymous, 1)}):
                 why = f"an address may have {rules.anonymous.text} new anonymous users"
                 kind = ErrorKind.RATE_LIMITED
                 raise CommandError(rule_error(None, "login", why, kind, retry_after_ms=lack[1]))
         user = user_ids.anonymous_user(secret)
-        self.access.select(client, database, Principal(user, rules=rules.digest))
+        self.access.select(session, database, Principal(user, rules=rules.digest))
         return right.decode()
 
     def admit_signed_in(
         self,
-        client: Session,
+        session: Session,
         database: Database,
         rules: Rules,
         user: bytes | None,
@@ -85,10 +85,10 @@ class Visitors:
         :param expires: when the token ends, in seconds since 1970.
         :raise CommandError: if there is no user, or the session is a classic one.
         """
-        if client.audience is None:
+        if session.audience is None:
             raise CommandError(NO_USE_DB)
         if user is None:
             raise CommandError(NO_SUBJECT)
         names = tuple(sorted({role.encode() for role in roles}))
         principal = Principal(user, expires=expires, rules=rules.digest, roles=names)
-        self.access.select(client, database, principal)
+        self.access.select(session, database, principal)

@@ -14,7 +14,7 @@ from twisted.python.failure import Failure
 
 from nuntwist.access.policy import Action
 from nuntwist.base.limits import Limits
-from nuntwist.commit.journal import Currency, Journal
+from nuntwist.commit.journal import Journal, Staleness
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.queries.query import Query
 from nuntwist.errors import (
@@ -62,17 +62,17 @@ class Watches:
     limits: Limits
 
     @operation(Needs.DATABASE, Action.READ)
-    def watch(self, client: Session, key: bytes) -> None:
+    def watch(self, session: Session, key: bytes) -> None:
         """Send a classic session each change of a key, or of a prefix with ``*``, from now on."""
         _refuse_other_pattern(b"watch", key)
         # An import may have brought a longer key, which stays in use.
-        if selected(client).value(key) is None:
+        if selected(session).value(key) is None:
             check_length(self.limits, key)
-        self._subscribe(client, [key])
+        self._subscribe(session, [key])
 
     @operation(Needs.DATABASE, waits=True)
     def watch_json(
-        self, client: Session, wanted: list[bytes] | Query, since: str
+        self, session: Session, wanted: list[bytes] | Query, since: str
     ) -> Deferred[Watching]:
         """Send a session of the JSON dialect what it lacks, then each change.
 
@@ -80,7 +80,7 @@ class Watches:
         :param since: the position up to which it knows the patterns; empty for none.
         """
         if not self.history.is_ahead(since):
-            return self._watch(client, wanted, since)
+            return self._watch(session, wanted, since)
 
         # The client knows more than this node, so it must not get the older state here. Either
         # this node is behind, or the log has lost the position. A linearizable read tells which.
@@ -89,54 +89,54 @@ class Watches:
             raise CommandError(NOT_CAUGHT_UP)
 
         # The call that applies the last entry must end first, which waiting for a turn ensures.
-        confirmed = self.scheduler.in_turn(client, self.batches.concerns.when_linearizable())
-        return confirmed.addCallbacks(lambda _: self._watch(client, wanted, since), refuse)
+        confirmed = self.scheduler.in_turn(session, self.batches.concerns.when_linearizable())
+        return confirmed.addCallbacks(lambda _: self._watch(session, wanted, since), refuse)
 
     def _watch(
-        self, client: Session, wanted: list[bytes] | Query, position: str
+        self, session: Session, wanted: list[bytes] | Query, position: str
     ) -> Deferred[Watching]:
-        if self.journal.currency is not Currency.CURRENT:
+        if self.journal.staleness is not Staleness.CURRENT:
             raise CommandError(NOT_CAUGHT_UP)
         if self.journal.is_stalled:
             raise CommandError(UNCOMMITTED)
         if isinstance(wanted, Query):
-            check_query(self.limits, client, wanted)
+            check_query(self.limits, session, wanted)
         else:
             for pattern in wanted:
-                check_pattern(self.limits, client, pattern)
+                check_pattern(self.limits, session, pattern)
         self.batches.commit()
         # A new watch must not bring changes from before its beginning.
-        self.changes.update(client)
+        self.changes.update(session)
         if isinstance(wanted, Query):
-            return self._watch_query(client, wanted)
-        return self._watch_patterns(client, wanted, position)
+            return self._watch_query(session, wanted)
+        return self._watch_patterns(session, wanted, position)
 
-    def _watch_query(self, client: Session, query: Query) -> Deferred[Watching]:
-        database = selected(client)
-        selection = self.orders.select(client, database, query)
+    def _watch_query(self, session: Session, query: Query) -> Deferred[Watching]:
+        database = selected(session)
+        selection = self.orders.select(session, database, query)
         if isinstance(selection, Deferred):
-            return selection.addCallback(lambda _: self._watch(client, query, ""))
-        self.subscriptions.open_window(client, database, selection)
-        self.subscriptions.guard(client, query.name, query.pattern)
-        self._check_memory(client)
-        sent = self.changes.catch_up.send(client, None, None, True, query.name)
-        return sent.addCallback(self._answer, client, True, query.name)
+            return selection.addCallback(lambda _: self._watch(session, query, ""))
+        self.subscriptions.open_window(session, database, selection)
+        self.subscriptions.guard(session, query.name, query.pattern)
+        self._check_memory(session)
+        sent = self.changes.catch_up.send(session, None, None, True, query.name)
+        return sent.addCallback(self._answer, session, True, query.name)
 
     def _watch_patterns(
-        self, client: Session, wanted: list[bytes], position: str
+        self, session: Session, wanted: list[bytes], position: str
     ) -> Deferred[Watching]:
-        database, audience, journal = selected(client), audience_of(client), self.journal
+        database, audience, journal = selected(session), audience_of(session), self.journal
         patterns, until = Patterns(wanted, audience), journal.index
         since = self.history.find(audience, position)
-        if since is not None and not has_had_rights(client, wanted, since):
+        if since is not None and not has_had_rights(session, wanted, since):
             since = None
         are_few = since is not None or not patterns.prefixes
         if not are_few:
-            if (unsorted := self.orders.when_sorted(database, client)) is not None:
-                return unsorted.addCallback(lambda _: self._watch(client, wanted, position))
+            if (unsorted := self.orders.when_sorted(database, session)) is not None:
+                return unsorted.addCallback(lambda _: self._watch(session, wanted, position))
             # A count would make the order keep positions, and that slows down each new key.
             are_few = len(database.order.scan(patterns.ranges(), STEP_KEYS)) < STEP_KEYS
-        self._subscribe(client, wanted)
+        self._subscribe(session, wanted)
         is_reset = True
 
         def lacking() -> Keys:
@@ -152,63 +152,63 @@ class Watches:
             written = journal.when(lambda: journal.durable >= until)
             # A full sync closes the session.
             written.addErrback(lambda reason: reason.trap(StorageUnavailable))
-        sent = self.changes.catch_up.send(client, lacking(), written, are_few)
-        return sent.addCallback(lambda is_complete: self._answer(is_complete, client, is_reset))
+        sent = self.changes.catch_up.send(session, lacking(), written, are_few)
+        return sent.addCallback(lambda is_complete: self._answer(is_complete, session, is_reset))
 
     def _answer(
-        self, is_complete: bool, client: Session, is_reset: bool, window: bytes = b""
+        self, is_complete: bool, session: Session, is_reset: bool, window: bytes = b""
     ) -> Watching:
         if not is_complete:
             raise CommandError(INTERRUPTED)
-        index = client.needed = self.journal.index
-        return Watching(position_of(self.journal, audience_of(client), index), is_reset, window)
+        index = session.needed = self.journal.index
+        return Watching(position_of(self.journal, audience_of(session), index), is_reset, window)
 
-    def _subscribe(self, client: Session, patterns: list[bytes]) -> None:
+    def _subscribe(self, session: Session, patterns: list[bytes]) -> None:
         """Subscribe to all patterns, or to none.
 
         :raise CommandError: if there are too many watches.
         """
-        database = selected(client)
-        new = [one for one in patterns if one not in client.watching.get(database, ())]
+        database = selected(session)
+        new = [one for one in patterns if one not in session.watching.get(database, ())]
         try:
             for pattern in new:
-                self.subscriptions.subscribe(client, database, pattern)
-                self.subscriptions.guard(client, pattern, pattern)
+                self.subscriptions.subscribe(session, database, pattern)
+                self.subscriptions.guard(session, pattern, pattern)
         except CommandError:
-            self.unwatch(client, *new)
+            self.unwatch(session, *new)
             raise
-        self._check_memory(client)
+        self._check_memory(session)
 
-    def _check_memory(self, client: Session) -> None:
+    def _check_memory(self, session: Session) -> None:
         """Make room for the new subscriptions of a session.
 
         :raise CommandError: if the session itself was closed for that.
         """
         self.subscriptions.make_room()
-        if client.revoked:
+        if session.revoked:
             text = b"too many watches of all connections together: they may take %d bytes"
             raise CommandError(text % self.limits.watch_total, ErrorKind.TOO_LARGE)
 
     @operation(Needs.DATABASE, reads=False)
-    def unwatch(self, client: Session, *patterns: bytes) -> None:
+    def unwatch(self, session: Session, *patterns: bytes) -> None:
         """End subscriptions."""
         for pattern in patterns:
-            if client.audience is None:
+            if session.audience is None:
                 _refuse_other_pattern(b"unwatch", pattern)
-            elif self.changes.catch_up.has_collected(client) and self.subscriptions.is_guarded(
-                client, pattern
+            elif self.changes.catch_up.has_collected(session) and self.subscriptions.is_guarded(
+                session, pattern
             ):
                 # The keys that were collected for it would be sent without a guard.
-                self.changes.notifications.end_watches(client)
-            self.subscriptions.unsubscribe(client, selected(client), pattern)
+                self.changes.notifications.end_watches(session)
+            self.subscriptions.unsubscribe(session, selected(session), pattern)
 
     @operation(Needs.DATABASE, waits=True, reads=False)
-    def unwatch_all(self, client: Session) -> Deferred[Any] | None:
+    def unwatch_all(self, session: Session) -> Deferred[Any] | None:
         """End all subscriptions of a session to the selected database; many of them in steps."""
-        database = selected(client)
-        if len(client.watching.get(database, ())) > AT_ONCE:
-            return self.scheduler.work(self.subscriptions.unsubscribe_in_steps(client, database))
-        self.subscriptions.unsubscribe_all(client, database)
+        database = selected(session)
+        if len(session.watching.get(database, ())) > AT_ONCE:
+            return self.scheduler.work(self.subscriptions.unsubscribe_in_steps(session, database))
+        self.subscriptions.unsubscribe_all(session, database)
         return None
 
 

@@ -17,7 +17,7 @@ from typing import Final
 
 from nuntwist.access.policy import Action
 from nuntwist.base.limits import Limits
-from nuntwist.base.log_entry import INDEX, KEY, VALUE, Op
+from nuntwist.base.log_entry import INDEX, KEY, VALUE, LogEntry
 from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.database import CONFLICT_PREFIX, RESOLVED, Database
@@ -81,65 +81,65 @@ class Arbitration:
         """Whether a database has an arbiter, on any node."""
         return bool(database.arbiters) or self._journal.log.has_arbiter(database.number)
 
-    def begin(self, client: Session, database: Database) -> list[Op]:
+    def begin(self, session: Session, database: Database) -> list[LogEntry]:
         """Make a session an arbiter, if it is none yet; return the first conflicts to send it."""
-        if client not in database.arbiters:
-            database.arbiters[client], self._windows[client] = None, _Window()
+        if session not in database.arbiters:
+            database.arbiters[session], self._windows[session] = None, _Window()
             self._journal.log.arbiters_changed()
-        self._offer(client, again=True)
-        return self._take(client)
+        self._offer(session, again=True)
+        return self._take(session)
 
-    def review(self, client: Session, database: Database) -> None:
+    def review(self, session: Session, database: Database) -> None:
         """A session has another principal: check whether it may still be an arbiter."""
-        if not client.policy.allows_any(Action.ARBITRATE):
-            self.drop(client, database)
-        elif client in database.arbiters:
+        if not session.policy.allows_any(Action.ARBITRATE):
+            self.drop(session, database)
+        elif session in database.arbiters:
             self.rights_changed(database)
 
-    def drop(self, client: Session, database: Database) -> None:
+    def drop(self, session: Session, database: Database) -> None:
         """A session is no arbiter of a database any more, if it was one."""
-        if client in database.arbiters:
-            del database.arbiters[client], self._windows[client]
-            self._ready.pop(client, None)
+        if session in database.arbiters:
+            del database.arbiters[session], self._windows[session]
+            self._ready.pop(session, None)
             self._journal.log.arbiters_changed()
 
     def send_again(self) -> None:
         """Send all open conflicts again: answers of arbiters may be lost, or the state was
         replaced."""
-        for client in self._windows:
-            self._offer(client, again=True)
-            self._send_later(client)
+        for session in self._windows:
+            self._offer(session, again=True)
+            self._send_later(session)
 
     def rights_changed(self, database: Database) -> None:
         """Send arbiters the conflicts that new permissions let them decide."""
-        for client in database.arbiters:
-            self._offer(client, again=False)
-            self._send_later(client)
+        for session in database.arbiters:
+            self._offer(session, again=False)
+            self._send_later(session)
 
-    def _offer(self, client: Session, again: bool) -> None:
+    def _offer(self, session: Session, again: bool) -> None:
         """Queue all open conflicts; without ``again`` only those that were not sent."""
-        window, database = self._windows[client], client.database
+        window, database = self._windows[session], session.database
         if again:
             window.sent.clear()
             window.size = 0
         conflicts = () if database is None else database.conflicts.values()
         window.waiting = deque(conflict for pending in conflicts for conflict in pending)
 
-    def _conflict_changed(self, database: Database, op: Op) -> None:
-        conflict, now_open = op[KEY], _is_open(op)
-        for client in database.arbiters:
-            window = self._windows[client]
+    def _conflict_changed(self, database: Database, entry: LogEntry) -> None:
+        conflict, now_open = entry[KEY], _is_open(entry)
+        for session in database.arbiters:
+            window = self._windows[session]
             if now_open:
                 window.waiting.append(conflict)
-                self._send(client)
+                self._send(session)
             elif conflict in window.sent:
                 window.size -= window.sent.pop(conflict)
                 # After the answer to the command that decided it.
-                self._send_later(client)
+                self._send_later(session)
 
-    def _take(self, client: Session) -> list[Op]:
+    def _take(self, session: Session) -> list[LogEntry]:
         """Remove and return the next conflicts that fit into an arbiter's window."""
-        window, database, taken = self._windows[client], client.database, list[Op]()
+        window, database, taken = self._windows[session], session.database, list[LogEntry]()
         assert database is not None
         for _ in range(min(len(window.waiting), AT_ONCE)):
             conflict = window.waiting[0]
@@ -148,7 +148,7 @@ class Arbitration:
                 entry is not None
                 and _is_open(entry)
                 and conflict not in window.sent
-                and client.policy.allows(Action.ARBITRATE, _key_of(conflict))
+                and session.policy.allows(Action.ARBITRATE, _key_of(conflict))
             ):
                 size = len(entry[VALUE] or b"")
                 is_full = len(window.sent) >= self._most or window.size + size > self._bytes
@@ -159,24 +159,24 @@ class Arbitration:
                 taken.append(entry)
             window.waiting.popleft()
         if window.waiting:
-            self._send_later(client)
+            self._send_later(session)
         return taken
 
-    def _send(self, client: Session) -> None:
-        for entry in self._take(client):
-            self._batches.tell(client, ConflictOpened(entry[VALUE] or b""), entry[INDEX])
+    def _send(self, session: Session) -> None:
+        for entry in self._take(session):
+            self._batches.tell(session, ConflictOpened(entry[VALUE] or b""), entry[INDEX])
 
-    def _send_later(self, client: Session) -> None:
-        self._ready[client] = None
+    def _send_later(self, session: Session) -> None:
+        self._ready[session] = None
         if not self._is_sending:
             self._is_sending = True
             self._scheduler.work(self._send_ready())
 
     def _send_ready(self) -> Iterator[None]:
         while self._ready:
-            client = next(iter(self._ready))
-            del self._ready[client]
-            self._send(client)
+            session = next(iter(self._ready))
+            del self._ready[session]
+            self._send(session)
             yield None
         self._is_sending = False
 
@@ -186,7 +186,7 @@ def _key_of(conflict: bytes) -> bytes:
     return conflict[len(CONFLICT_PREFIX) :].rpartition(b"_")[0]
 
 
-def _is_open(entry: Op | None) -> bool:
+def _is_open(entry: LogEntry | None) -> bool:
     """Whether a conflict, given by its entry, is still to be decided."""
     value = None if entry is None else entry[VALUE]
     return value is not None and not value.startswith(RESOLVED)

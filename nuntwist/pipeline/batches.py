@@ -15,7 +15,7 @@ import dataclasses
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from nuntwist.base.log_entry import KEY, Op
+from nuntwist.base.log_entry import KEY, LogEntry
 from nuntwist.base.metrics import Counters
 from nuntwist.commit.concerns import WriteConcerns
 from nuntwist.commit.journal import Journal
@@ -69,56 +69,56 @@ class Batches:
 
     # -- adding output -----------------------------------------------------------------------
 
-    def answer(self, client: Session, call: Call, result: Any) -> None:
+    def answer(self, session: Session, call: Call, result: Any) -> None:
         """Add the result of a call, or its error, to a session's output."""
-        journal, must_wait = self._journal, bool(client.parked)
-        if client.watch_count and client.audience is not None and not must_wait:
+        journal, must_wait = self._journal, bool(session.parked)
+        if session.watch_count and session.audience is not None and not must_wait:
             # During a stall no changes are sent, so an answer must not wait for them.
             is_done = not (isinstance(result, Error) or journal.is_stalled)
             has_written = is_done and self._operations[call.operation].writes
-            must_wait = self._changes.before_answer(client, call.arguments, has_written)
-        data = client.encoding.answer(call, result)
+            must_wait = self._changes.before_answer(session, call.arguments, has_written)
+        data = session.encoding.answer(call, result)
         if isinstance(result, Error):
             self._counters.command_errors += 1
             for listener in self.error_listeners:
-                listener(client, call, result)
+                listener(session, call, result)
         if must_wait:
-            client.parked.append(data)
-            client.parked_needed, client.waiting = journal.index, True
+            session.parked.append(data)
+            session.parked_needed, session.waiting = journal.index, True
             return
         is_ahead = journal.majority and journal.visible < journal.index
         if is_ahead and not self._operations[call.operation].writes:
-            data = ReadAnswers.of(data, client.answers, 1, call.operation == "watch_json")
-        client.out.append(data)
-        client.answers += 1
-        client.room -= len(data)
-        if not client.dirty:
-            client.dirty = True
-            self._delivery.dirty.append(client)
+            data = ReadAnswers.of(data, session.answers, 1, call.operation == "watch_json")
+        session.out.append(data)
+        session.answers += 1
+        session.room -= len(data)
+        if not session.dirty:
+            session.dirty = True
+            self._delivery.dirty.append(session)
             self._scheduler.open_turn()
 
-    def tell(self, client: Session, notice: Notice, index: int = 0) -> None:
+    def tell(self, session: Session, notice: Notice, index: int = 0) -> None:
         """Add a notice to a session's output.
 
         :param index: of the operation that it tells of, if any.
         """
-        self._delivery.add_event((client,), client.encoding.notice(notice), index)
+        self._delivery.add_event((session,), session.encoding.notice(notice), index)
         self._scheduler.open_turn()
 
-    def cut_off(self, client: Session) -> None:
+    def cut_off(self, session: Session) -> None:
         """End all watches of a session of the JSON dialect, and tell it that this node gets no more
         changes."""
-        assert client.audience is not None
-        for database in tuple(client.watching):
-            self._subscriptions.unsubscribe_all(client, database)
+        assert session.audience is not None
+        for database in tuple(session.watching):
+            self._subscriptions.unsubscribe_all(session, database)
         # Another object interrupts a watch that is not answered yet.
-        client.audience = dataclasses.replace(client.audience)
-        self.tell(client, CutOff())
+        session.audience = dataclasses.replace(session.audience)
+        self.tell(session, CutOff())
 
-    def notify(self, database: Database, op: Op) -> None:
+    def notify(self, database: Database, entry: LogEntry) -> None:
         """Notify the watchers of a key of an operation, in the current batch."""
-        if database.pattern_lengths or op[KEY] in database.watchers:
-            self._subscriptions.notify(database, op)
+        if database.pattern_lengths or entry[KEY] in database.watchers:
+            self._subscriptions.notify(database, entry)
         self._scheduler.open_turn()
 
     # -- sending it --------------------------------------------------------------------------
@@ -138,7 +138,7 @@ class Batches:
         if journal.majority and journal.visible < journal.index:
             self.stalls.expect_commit()
             if journal.is_stalled:
-                self.stalls.answer([client for client in served if not client.dirty])
+                self.stalls.answer([session for session in served if not session.dirty])
 
     def progress(self) -> None:
         """More is durable or committed: send the output that waited for it."""
@@ -174,14 +174,14 @@ class Batches:
         self.fail_writers(readers_too=True)
         # Events of the old state are dropped, because the current values are sent.
         waiting = self._delivery.holding()
-        for client in waiting:
-            self._delivery.take_held(client)
+        for session in waiting:
+            self._delivery.take_held(session)
         tell = replace()
-        for client in waiting:
-            client.needed = 0
+        for session in waiting:
+            session.needed = 0
         told = tell()
         self.commit()
-        for client in waiting:
-            self._delivery.wake(client)
+        for session in waiting:
+            self._delivery.wake(session)
         self.progress()
         return told

@@ -33,51 +33,55 @@ class BlockingCalls:
     journal: Journal
     scheduler: Scheduler
 
-    def run(self, client: Session, call: Call, operation: Operation) -> None:
+    def run(self, session: Session, call: Call, operation: Operation) -> None:
         """Run a call, and answer it now or when its outcome is known. The current batch must be
         empty."""
         concerns = self.batches.concerns
         # The answer to a write waits until all that was decided before it is visible.
-        awaits_log = operation.writes and client.concern is None
+        awaits_log = operation.writes and session.concern is None
         # A call that is refused in any state must not cost the primary a confirmation.
-        has_concern = concerns.holds(client, operation) and not unmet_need(client, operation, call)
+        has_concern = concerns.holds(session, operation) and not unmet_need(
+            session, operation, call
+        )
         if has_concern and not operation.writes:
             # The wait ends while entries are being applied, so the read runs in a task of its own.
-            confirmed = self.scheduler.in_turn(client, concerns.when_linearizable())
-            outcome: Any = confirmed.addCallback(self._start_confirmed, client, call)
+            confirmed = self.scheduler.in_turn(session, concerns.when_linearizable())
+            outcome: Any = confirmed.addCallback(self._start_confirmed, session, call)
         else:
-            outcome = self._start(client, call)
+            outcome = self._start(session, call)
             if has_concern:
-                outcome = concerns.outcome(client, outcome)
+                outcome = concerns.outcome(session, outcome)
         if isinstance(outcome, Deferred):
-            client.waiting = True
-            outcome.addErrback(error_of).addCallback(self._answer_late, client, call, awaits_log)
+            session.waiting = True
+            outcome.addErrback(error_of).addCallback(self._answer_late, session, call, awaits_log)
         else:
-            self.batches.answer(client, call, outcome)
+            self.batches.answer(session, call, outcome)
             self.batches.commit()
 
-    def _start_confirmed(self, _: None, client: Session, call: Call) -> Any:
+    def _start_confirmed(self, _: None, session: Session, call: Call) -> Any:
         # A watch or a login of a session that has ended meanwhile would never be cleaned up.
-        if client.closed or client.revoked:
+        if session.closed or session.revoked:
             return NO_DATABASE
         self.batches.commit()
-        return self._start(client, call)
+        return self._start(session, call)
 
-    def _start(self, client: Session, call: Call) -> Any:
-        return self._send_listing(self.dispatcher.outcome(client, call), client)
+    def _start(self, session: Session, call: Call) -> Any:
+        return self._send_listing(self.dispatcher.outcome(session, call), session)
 
-    def _send_listing(self, outcome: Any, client: Session) -> Any:
+    def _send_listing(self, outcome: Any, session: Session) -> Any:
         if isinstance(outcome, Deferred):
-            return outcome.addCallback(self._send_listing, client)
-        return self.long_answers.write(client, outcome) if isinstance(outcome, Listing) else outcome
+            return outcome.addCallback(self._send_listing, session)
+        return (
+            self.long_answers.write(session, outcome) if isinstance(outcome, Listing) else outcome
+        )
 
-    def _answer_late(self, result: Any, client: Session, call: Call, awaits_log: bool) -> None:
-        client.waiting = False
-        if client.closed:
+    def _answer_late(self, result: Any, session: Session, call: Call, awaits_log: bool) -> None:
+        session.waiting = False
+        if session.closed:
             return
         if result is not SENT:
             if awaits_log:
-                client.needed = self.journal.index
-            self.batches.answer(client, call, result)
+                session.needed = self.journal.index
+            self.batches.answer(session, call, result)
             self.batches.commit()
-        self.scheduler.enqueue(client)
+        self.scheduler.enqueue(session)

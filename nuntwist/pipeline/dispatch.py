@@ -16,7 +16,7 @@ from twisted.python.failure import Failure
 
 from nuntwist.access.rules.parser import rules_of
 from nuntwist.base.metrics import Counters
-from nuntwist.commit.journal import Currency, Journal
+from nuntwist.commit.journal import Journal, Staleness
 from nuntwist.errors import (
     INTERNAL,
     NO_DATABASE,
@@ -28,7 +28,7 @@ from nuntwist.errors import (
     Error,
     ErrorKind,
 )
-from nuntwist.pipeline.idempotency import Retries
+from nuntwist.pipeline.idempotency import IdempotencyTable
 from nuntwist.pipeline.registry import Registry
 from nuntwist.protocol.calls.call import INVALID, Call, Needs, Operation
 from nuntwist.protocol.classic import parser as classic
@@ -53,7 +53,7 @@ class Dispatcher:
         self,
         registry: Registry,
         journal: Journal,
-        retries: Retries,
+        retries: IdempotencyTable,
         counters: Counters,
         longest: int,
     ) -> None:
@@ -64,91 +64,91 @@ class Dispatcher:
         text = b"command too long: the limit is %d bytes" % longest
         self._too_long = Error(ErrorKind.TOO_LARGE, text)
 
-    def parse(self, client: Session, item: Input) -> Call:
+    def parse(self, session: Session, item: Input) -> Call:
         """Parse a line or a message in the dialect of a session; a call is taken as it is."""
         if isinstance(item, Call):
             return item
         if item == TOO_LONG:
             return Call(INVALID, id=b"null", error=self._too_long)
-        if client.audience is None:
+        if session.audience is None:
             return classic.parse(item, self.registry.commands)
-        commands = {} if client.principal.rules else self.registry.commands
+        commands = {} if session.principal.rules else self.registry.commands
         return jsonrpc.parse(item, self.registry.methods, commands)
 
-    def outcome(self, client: Session, call: Call) -> Any:
+    def outcome(self, session: Session, call: Call) -> Any:
         """Authorise and run a call."""
         operation, journal = self.operations[call.operation], self._journal
-        outcome: Any = unmet_need(client, operation, call)
+        outcome: Any = unmet_need(session, operation, call)
         # The answer to a numbered call is logged, whatever its operation does.
         needs_log = not operation.only_reports or call.numbering is not None
         refusal = journal.refusal if needs_log else journal.not_primary
-        if journal.currency is Currency.STARTING and _needs_current_state(client, operation):
+        if journal.staleness is Staleness.STARTING and _needs_current_state(session, operation):
             outcome = NOT_CAUGHT_UP
         elif outcome is None and operation.writes and refusal is not None:
             outcome = journal.log.forwarder.refusal(operation, refusal)
         elif outcome is None:
-            run = self._run_for_visitor if client.principal.rules else _run
+            run = self._run_for_visitor if session.principal.rules else _run
             if call.numbering is None:
-                outcome = run(client, operation, call)
+                outcome = run(session, operation, call)
             else:
                 outcome = self._retries.once(
-                    client, call.numbering, lambda: run(client, operation, call)
+                    session, call.numbering, lambda: run(session, operation, call)
                 )
-            if operation.writes and client.needed < journal.index:
+            if operation.writes and session.needed < journal.index:
                 # A refusal, too, may depend on an operation that is not visible yet.
-                client.needed = journal.index
-        return outcome if self.audit is None else self.audit.outcome(client, call, outcome)
+                session.needed = journal.index
+        return outcome if self.audit is None else self.audit.outcome(session, call, outcome)
 
-    def _run_for_visitor(self, client: Session, operation: Operation, call: Call) -> Any:
+    def _run_for_visitor(self, session: Session, operation: Operation, call: Call) -> Any:
         """Run a call of a visitor, and count it if the rules refuse it."""
-        database = client.database
+        database = session.database
         assert database is not None
         if operation.needs is not Needs.NOTHING:
             rules = rules_of(database)
-            if rules is None or rules.digest != client.principal.rules:
+            if rules is None or rules.digest != session.principal.rules:
                 return RULES_CHANGED
             # The rules may have looked at any key.
-            client.needed = max(client.needed, database.last_index)
-        outcome = _run(client, operation, call)
+            session.needed = max(session.needed, database.last_index)
+        outcome = _run(session, operation, call)
         if isinstance(outcome, Error) and outcome.details is not None:
             self._counters.note_refusal(database.name, outcome.details, outcome.kind.value)
         return outcome
 
 
-def _run(client: Session, operation: Operation, call: Call) -> Any:
+def _run(session: Session, operation: Operation, call: Call) -> Any:
     if call.error is not None:
         return call.error
     try:
         if operation.right is not None:
-            client.policy.check(operation.right, call.arguments[0])
-        return operation.run(client, *call.arguments)
+            session.policy.check(operation.right, call.arguments[0])
+        return operation.run(session, *call.arguments)
     except CommandError as error:
         return error.error
 
 
-def _needs_current_state(client: Session, operation: Operation) -> bool:
+def _needs_current_state(session: Session, operation: Operation) -> bool:
     """Whether an operation uses the keys or the rights that this node holds. Logins check that
     themselves, and the primary decides the writes of an admin."""
-    if operation.needs & Needs.ADMIN or (client.admin and operation.writes):
+    if operation.needs & Needs.ADMIN or (session.admin and operation.writes):
         return False
     return operation.needs is not Needs.NOTHING
 
 
-def unmet_need(client: Session, operation: Operation, call: Call) -> Error | None:
+def unmet_need(session: Session, operation: Operation, call: Call) -> Error | None:
     """Return the error if a session has not logged in as a call needs it; else None."""
     # Each operation on flags takes a microsecond, so they are compared as numbers.
     needs = int(operation.needs)
-    if not client.principal.admin:
+    if not session.principal.admin:
         if call.as_admin or (needs & _ADMIN and not needs & _DATABASE):
             return NOT_ADMIN
         if needs & _ADMIN:
             # Operations that need both read or write the "$$" keys of the selected database.
             # A write that names such a key asks for a database first, as each other write does.
-            lacks_database = client.database is None and call.operation == "write_secure"
+            lacks_database = session.database is None and call.operation == "write_secure"
             return NO_DATABASE if lacks_database else SECURE_KEY
-        if needs & _ADMIN_OR_DATABASE and client.database is None:
+        if needs & _ADMIN_OR_DATABASE and session.database is None:
             return NO_DATABASE
-    return NO_DATABASE if needs & _DATABASE and client.database is None else None
+    return NO_DATABASE if needs & _DATABASE and session.database is None else None
 
 
 def error_of(reason: Failure) -> Error:

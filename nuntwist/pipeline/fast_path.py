@@ -27,13 +27,13 @@ from collections.abc import Mapping, Set
 from typing import Any, Protocol
 
 from nuntwist.base.limits import Limits
-from nuntwist.base.log_entry import ADMIN_ID, DATABASE, INDEX, KEY, SET, VALUE, VERSION, Op
+from nuntwist.base.log_entry import ADMIN_ID, DATABASE, INDEX, KEY, SET, VALUE, VERSION, LogEntry
 from nuntwist.base.metrics import Counters
-from nuntwist.commit.journal import Currency, Journal
+from nuntwist.commit.journal import Journal, Staleness
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.database import MASK, Database
 from nuntwist.database.json_values import EMPTY
-from nuntwist.pipeline.idempotency import Retries
+from nuntwist.pipeline.idempotency import IdempotencyTable
 from nuntwist.protocol.classic.encoding import FRAMES, LINES, frame_head
 from nuntwist.sessions.output import Delivery
 from nuntwist.sessions.session import ReadAnswers, Session
@@ -41,7 +41,7 @@ from nuntwist.sessions.subscriptions import Subscriptions
 from nuntwist.watches.send_changes import Changes
 
 _G, _SPACE, DOLLAR = b"g $"
-_STARTING = Currency.STARTING
+_STARTING = Staleness.STARTING
 _FRAMES = b"%bvalue %b\n" + FRAMES.ok
 
 
@@ -55,72 +55,72 @@ class Core(Protocol):
     delivery: Delivery
     subscriptions: Subscriptions
     changes: Changes
-    retries: Retries
+    retries: IdempotencyTable
     validated: Set[bytes]
 
 
-def fast_database(pipeline: Core, client: Session) -> Database | None:
+def fast_database(pipeline: Core, session: Session) -> Database | None:
     """Return the database of a session if it may take a fast path there; else None.
 
     It may not in ``$admin``, in a database with rules, validators or links, with a concern of its
     own, or before the node has caught up with its set.
     """
-    database, validated = client.database, pipeline.validated
-    if database is None or database.number == ADMIN_ID or client.has_concern:
+    database, validated = session.database, pipeline.validated
+    if database is None or database.number == ADMIN_ID or session.has_concern:
         return None
     if database.rules is not None or database.links is not None:
         return None
     if validated and (b"" in validated or database.name in validated):
         return None
-    return None if pipeline.journal.currency is _STARTING else database
+    return None if pipeline.journal.staleness is _STARTING else database
 
 
-def run(pipeline: Core, client: Session, lines: list[bytes], at: int, stop: int) -> int:
+def run(pipeline: Core, session: Session, lines: list[bytes], at: int, stop: int) -> int:
     """Run the commands ``lines[at:stop]`` as far as the fast path takes them.
 
     :return: the place of the first line that it did not take.
     """
-    database = fast_database(pipeline, client)
+    database = fast_database(pipeline, session)
     if database is None:
         return at
-    if (client.principal.user or database.permissions) and client.policy.text is not None:
+    if (session.principal.user or database.permissions) and session.policy.text is not None:
         return at
     # A client that waits for each answer sends single lines; the loop would cost more than these.
     single = len(lines) == 1 and lines[0][:4]
     if single == b"set ":
-        at = stop = _sets(pipeline, client, database, lines)
-    elif single == b"get " and client.direct and not client.dirty:
+        at = stop = _sets(pipeline, session, database, lines)
+    elif single == b"get " and session.direct and not session.dirty:
         key, journal = lines[0][4:], pipeline.journal
-        op = database.shards[hash(key) & MASK].get(key)
+        entry = database.shards[hash(key) & MASK].get(key)
         if (
-            op
-            and (value := op[VALUE])
+            entry
+            and (value := entry[VALUE])
             and journal.index == journal.visible
-            and client.encoding is LINES
+            and session.encoding is LINES
             and key not in database.lifetimes.by_key
         ):
-            client.write(b"value " + value + b"\nok \n")
+            session.write(b"value " + value + b"\nok \n")
             pipeline.counters.gets += 1
             return 1
     while at < stop and (line := lines[at]) and line[0] in b"gs":
         if line[0] == _G:
-            count = _gets(pipeline, client, database, lines[at:stop], stop == len(lines))
+            count = _gets(pipeline, session, database, lines[at:stop], stop == len(lines))
         else:
-            count = _sets(pipeline, client, database, lines[at:stop])
+            count = _sets(pipeline, session, database, lines[at:stop])
         at += count
-        if not count or client.room < 0:
+        if not count or session.room < 0:
             break
-    if client.out and not client.dirty:
-        client.dirty = True
-        pipeline.delivery.dirty.append(client)
+    if session.out and not session.dirty:
+        session.dirty = True
+        pipeline.delivery.dirty.append(session)
     return at
 
 
 def _gets(
-    pipeline: Core, client: Session, database: Database, lines: list[bytes], are_last: bool
+    pipeline: Core, session: Session, database: Database, lines: list[bytes], are_last: bool
 ) -> int:
     """Run the leading ``get`` commands; gives their number."""
-    shards, room, visible = database.shards, client.room, pipeline.journal.visible
+    shards, room, visible = database.shards, session.room, pipeline.journal.visible
     # If all operations are visible, the index of an entry need not be fetched from memory.
     is_ahead = pipeline.journal.index > visible
     values, ending = [], database.lifetimes.by_key
@@ -128,13 +128,13 @@ def _gets(
         key = line.removeprefix(b"get ")
         if key == line or (ending and key in ending):
             break
-        op = shards[hash(key) & MASK].get(key)
-        if op is not None:
-            value = op[VALUE]
+        entry = shards[hash(key) & MASK].get(key)
+        if entry is not None:
+            value = entry[VALUE]
             if value is None:
                 value = EMPTY
-            if is_ahead and op[INDEX] > client.needed:
-                client.needed = op[INDEX]
+            if is_ahead and entry[INDEX] > session.needed:
+                session.needed = entry[INDEX]
         elif key and _SPACE not in key:
             value = EMPTY
         else:
@@ -144,39 +144,39 @@ def _gets(
         if room < 0:
             break
     count = len(values)
-    if count and client.encoding is LINES:
+    if count and session.encoding is LINES:
         data = b"value " + b"\nok \nvalue ".join(values) + b"\nok \n"
-    elif count and client.encoding is FRAMES:
+    elif count and session.encoding is FRAMES:
         data = b"".join([_FRAMES % (frame_head(len(value) + 7), value) for value in values])
     else:
         return 0
     pipeline.counters.gets += count
-    is_all = are_last and count == len(lines) and not client.out
-    if is_all and client.direct and client.needed <= visible:
+    is_all = are_last and count == len(lines) and not session.out
+    if is_all and session.direct and session.needed <= visible:
         # Reads that depend on nothing new need no batch.
-        client.write(data)
+        session.write(data)
     else:
         if is_ahead and pipeline.journal.majority:
-            data = ReadAnswers.of(data, client.answers, count)
-        client.out.append(data)
-        client.answers += count
-        client.room = room
+            data = ReadAnswers.of(data, session.answers, count)
+        session.out.append(data)
+        session.answers += count
+        session.room = room
     return count
 
 
-def _sets(pipeline: Core, client: Session, database: Database, lines: list[bytes]) -> int:
+def _sets(pipeline: Core, session: Session, database: Database, lines: list[bytes]) -> int:
     """Run the leading ``set`` commands; gives their number."""
     journal, limits, usage = pipeline.journal, pipeline.limits, database.usage
     if journal.refusal is not None:
         return 0
-    shards, watchers, ops = database.shards, database.watchers, journal.ops
+    shards, watchers, entries = database.shards, database.watchers, journal.ops
     order = database.order
     is_simple = not (usage or database.scans or database.pattern_lengths or order.followers)
     ending, scheduler = database.lifetimes.by_key, pipeline.scheduler
-    encoding: Any = client.encoding
+    encoding: Any = session.encoding
     index = answered = journal.index
     # The writes of a batch share a stamp: one each would take a seventh of a small key's memory.
-    stamp = journal.stamps.last if ops else 0
+    stamp = journal.stamps.last if entries else 0
     for line in lines:
         try:
             word, key, value = line.split(b" ", 2)
@@ -192,63 +192,65 @@ def _sets(pipeline: Core, client: Session, database: Database, lines: list[bytes
         if version <= 0 and (version < 0 or not 0 < len(key) <= limits.key):
             break
         stamp = stamp or journal.stamps.next()
-        op = (value, version, index + 1, stamp, SET, database.number, key)
+        entry = (value, version, index + 1, stamp, SET, database.number, key)
         if is_simple and key not in watchers:
-            shard[key] = op
+            shard[key] = entry
             if not version:
-                order.note(key, old, op)
+                order.note(key, old, entry)
         else:
             if usage and usage.refusal((old, key, value)):
                 break
             is_watched = database.pattern_lengths or key in watchers or order.followers
             # Thousands may watch the key, so time and output count.
-            if is_watched and (client.room < 0 or scheduler.seconds() > scheduler.deadline):
+            if is_watched and (session.room < 0 or scheduler.seconds() > scheduler.deadline):
                 break
             if usage or database.scans:
-                database.store(op)
+                database.store(entry)
             else:
-                shard[key] = op
-                order.note(key, old, op)
+                shard[key] = entry
+                order.note(key, old, entry)
             if is_watched:
                 # This client may watch the key itself: the answers before the event come first.
-                client.out.append(encoding.ok * (index - answered))
+                session.out.append(encoding.ok * (index - answered))
                 answered = index
-                client.room -= len(value)
-                pipeline.subscriptions.notify(database, op)
-        ops.append(op)
-        index = op[INDEX]
+                session.room -= len(value)
+                pipeline.subscriptions.notify(database, entry)
+        entries.append(entry)
+        index = entry[INDEX]
     count = index - journal.index
     if count:
-        client.out.append(encoding.ok * (index - answered))
-        journal.index = database.last_index = client.needed = index
-        client.answers += count
+        session.out.append(encoding.ok * (index - answered))
+        journal.index = database.last_index = session.needed = index
+        session.answers += count
         pipeline.counters.sets += count
     return count
 
 
-def apply_sets(journal: Journal, by_id: Mapping[int, Database], ops: deque[Op], last: int) -> None:
+def apply_sets(
+    journal: Journal, by_id: Mapping[int, Database], entries: deque[LogEntry], last: int
+) -> None:
     """Apply and remove the first operations of a queue, as long as they set plain keys of one
     database that are not watched here.
 
-    :param ops: at least one; the first follows on the last one applied.
+    :param entries: at least one; the first follows on the last one applied.
     :param last: the last index to apply.
     """
-    database = by_id.get(ops[0][DATABASE])
+    database = by_id.get(entries[0][DATABASE])
     if database is None or database.scans or database.pattern_lengths or database.usage is not None:
         return
     shards, watchers, number = database.shards, database.watchers, database.number
     order, applied = database.order, 0
-    while ops and not order.followers:
-        _, _, index, _, kind, of_database, key = ops[0]
+    while entries and not order.followers:
+        _, _, index, _, kind, of_database, key = entries[0]
         if index > last or kind != SET or of_database != number:
             break
         if not key or key[0] == DOLLAR or key in watchers:
             break
         shard = shards[hash(key) & MASK]
         old = shard.get(key)
-        shard[key] = op = ops.popleft()
+        shard[key] = entry = entries.popleft()
         if old is None or old[VALUE] is None:
-            order.note(key, old, op)
+            order.note(key, old, entry)
         applied = index
     if applied:
         journal.index = database.last_index = applied

@@ -50,42 +50,46 @@ class _Set(Struct, gc=False):
 _decode = json.Decoder(_Set).decode
 
 
-def run(pipeline: Core, client: Session, lines: list[bytes], at: int, stop: int) -> int:
+def run(pipeline: Core, session: Session, lines: list[bytes], at: int, stop: int) -> int:
     """Run the messages ``lines[at:stop]`` as far as the fast path takes them.
 
     :return: the place of the first message that it did not take.
     """
-    database, journal, encoding = fast_database(pipeline, client), pipeline.journal, client.encoding
+    database, journal, encoding = (
+        fast_database(pipeline, session),
+        pipeline.journal,
+        session.encoding,
+    )
     if database is None or database.usage or database.scans or journal.refusal:
         return at
     # A look at the text costs less than to decode another method twice.
     if type(encoding) is not JsonEncoding or b'"set"' not in lines[at]:
         return at
-    numbers, versions = _sets(pipeline, client, database, lines[at:stop])
+    numbers, versions = _sets(pipeline, session, database, lines[at:stop])
     if not numbers:
         return at
-    database.last_index = client.needed = journal.index
+    database.last_index = session.needed = journal.index
     pipeline.counters.sets += len(numbers)
     must_wait = False
-    if client.watch_count:
-        written = [Write("json", "set", op[KEY]) for op in journal.ops[-len(numbers) - 2 :]]
-        must_wait = pipeline.changes.before_answer(client, written, not journal.is_stalled)
+    if session.watch_count:
+        written = [Write("json", "set", entry[KEY]) for entry in journal.ops[-len(numbers) - 2 :]]
+        must_wait = pipeline.changes.before_answer(session, written, not journal.is_stalled)
     encoding.answered += numbers
     answers = list(map(encoding.wrap, map(_ANSWER.__mod__, zip(numbers, versions, strict=True))))
     if must_wait:
-        client.parked += answers
-        client.parked_needed, client.waiting = journal.index, True
+        session.parked += answers
+        session.parked_needed, session.waiting = journal.index, True
     else:
-        pipeline.delivery.add_answers(client, answers)
+        pipeline.delivery.add_answers(session, answers)
     return at + len(numbers)
 
 
 def _sets(
-    pipeline: Core, client: Session, database: Database, lines: list[bytes]
+    pipeline: Core, session: Session, database: Database, lines: list[bytes]
 ) -> tuple[list[int], list[bytes]]:
     """Do the leading writes; return the id of each, and the version of each."""
     journal, stamps, ending = pipeline.journal, pipeline.journal.stamps, database.lifetimes.by_key
-    policy, shards, longest = client.policy, database.shards, pipeline.limits.key
+    policy, shards, longest = session.policy, database.shards, pipeline.limits.key
     numbers: list[int] = []
     versions: list[bytes] = []
     kept, has_added = None, False
@@ -114,7 +118,7 @@ def _sets(
         shown = b"%d-%x" % (index, stamp)
         if once:
             # The general path decides about a repeated write, and about the first of a session.
-            kept = kept or pipeline.retries.find(database, client.name)
+            kept = kept or pipeline.retries.find(database, session.name)
             if kept is None or params.again or once < kept.lowest or once in kept.answers:
                 break
             if not kept.follows(once, params.answered):
@@ -122,16 +126,16 @@ def _sets(
             kept.add(once, max(params.answered, once - UNANSWERED) + 1, _KEPT % shown)
             has_added = True
         journal.index, stamps.last = index, stamp
-        shard[key] = op = (value, version, index, stamp, SET, database.number, key)
+        shard[key] = entry = (value, version, index, stamp, SET, database.number, key)
         if not version or database.order.followers:
-            database.order.note(key, old, op)
-        journal.ops.append(op)
+            database.order.note(key, old, entry)
+        journal.ops.append(entry)
         numbers.append(message.id)
         versions.append(shown)
         if database.watchers or database.order.followers:
-            pipeline.subscriptions.notify(database, op)
+            pipeline.subscriptions.notify(database, entry)
             if pipeline.scheduler.turn_is_over():
                 break
     if kept is not None and has_added:
-        pipeline.retries.keep(database, client.name, kept)
+        pipeline.retries.keep(database, session.name, kept)
     return numbers, versions

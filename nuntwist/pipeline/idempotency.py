@@ -25,7 +25,16 @@ from msgspec import Raw, Struct, json, structs
 
 from nuntwist.access.policy import Action
 from nuntwist.access.tokens.secrets import Recent
-from nuntwist.base.log_entry import INDEX, KEY, REMOVE, SET, STAMP, VALUE, Op, stamp_milliseconds
+from nuntwist.base.log_entry import (
+    INDEX,
+    KEY,
+    REMOVE,
+    SET,
+    STAMP,
+    VALUE,
+    LogEntry,
+    stamp_milliseconds,
+)
 from nuntwist.database.database import SESSION_PREFIX, Database
 from nuntwist.errors import NO_DATABASE, Error, ErrorKind
 from nuntwist.pipeline.state_machine import StateMachine
@@ -126,7 +135,7 @@ def _shortened(result: WriteResult) -> WriteResult:
 _decode = json.Decoder(Kept).decode
 
 
-class Retries:
+class IdempotencyTable:
     """The tables of a node's databases; only the primary changes them.
 
     :param wall: wall time in seconds since 1970.
@@ -137,17 +146,17 @@ class Retries:
         self._unlogged = Recent[tuple[int, bytes], Kept](UNLOGGED)
 
     def once(
-        self, client: Session, numbering: Numbering, run: Callable[[], WriteResult]
+        self, session: Session, numbering: Numbering, run: Callable[[], WriteResult]
     ) -> WriteResult:
         """Run a numbered write of a client, or give its result again.
 
         :param run: does the write.
         """
-        database, once, answered = client.database, numbering.once, numbering.answered
-        if database is None or not client.name:
+        database, once, answered = session.database, numbering.once, numbering.answered
+        if database is None or not session.name:
             return NO_DATABASE if database is None else _UNNAMED
-        name, place = client.kept_name, (database.number, client.kept_name)
-        may_write = client.policy.allows_any(Action.WRITE, Action.INCREMENT, Action.REMOVE)
+        name, place = session.kept_name, (database.number, session.kept_name)
+        may_write = session.policy.allows_any(Action.WRITE, Action.INCREMENT, Action.REMOVE)
         kept = self.find(database, name) or Kept(1 if may_write else once, {})
         unlogged = self._unlogged.get(place)
         if unlogged is not None:
@@ -169,13 +178,13 @@ class Retries:
         if not (kept.answers or may_write) or (isinstance(result, Error) and result.retry):
             return result
         lowest, encoded = max(answered, once - UNANSWERED) + 1, encode_results([result])
-        if client.principal.rules and database.last_index == before:
+        if session.principal.rules and database.last_index == before:
             unlogged = self._unlogged[place] = unlogged or Kept(kept.lowest, {})
             unlogged.add(once, lowest, encoded)
             unlogged.trim(VISITOR_BYTES)
         else:
             kept.add(once, lowest, encoded)
-            if client.principal.rules:
+            if session.principal.rules:
                 kept.trim(VISITOR_BYTES)
             self.keep(database, name, kept)
             self._unlogged.pop(place, None)
@@ -221,7 +230,7 @@ class Retries:
                 self._change(database, REMOVE, oldest[KEY])
 
 
-def _oldest_of_visitor(database: Database, session: bytes, least: int) -> Op | None:
+def _oldest_of_visitor(database: Database, session: bytes, least: int) -> LogEntry | None:
     """Return the entry of the session that the visitor of another one has used longest ago; None if
     it has fewer than ``least``."""
     keys = database.visitor_sessions.get(session.rpartition(b"/")[0], ())

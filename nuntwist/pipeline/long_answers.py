@@ -37,68 +37,68 @@ class LongAnswers:
     _delivery: Delivery
     _journal: Journal
 
-    def write(self, client: Session, listing: Listing) -> Deferred[object]:
+    def write(self, session: Session, listing: Listing) -> Deferred[object]:
         """Answer ``keys`` with a listing.
 
         :return: fires with ``SENT`` when all is written or the client has disconnected, or with
             the Error to answer with.
         """
         answer: list[Error] = []
-        if client.direct:
-            self._begin(client, listing)
-        done = self._scheduler.work(self._steps(client, listing, answer))
+        if session.direct:
+            self._begin(session, listing)
+        done = self._scheduler.work(self._steps(session, listing, answer))
         return done.addCallback(lambda _: answer[0] if answer else SENT)
 
     def _steps(
-        self, client: Session, listing: Listing, answer: list[Error]
+        self, session: Session, listing: Listing, answer: list[Error]
     ) -> Iterator[Deferred[None] | None]:
         journal = self._journal
-        if not client.streaming:
-            while not client.closed and (client.held or client.ready or client.paused):
-                needed = max((one[0] for one in client.held), default=0)
+        if not session.streaming:
+            while not session.closed and (session.held or session.ready or session.paused):
+                needed = max((one[0] for one in session.held), default=0)
                 if needed <= journal.visible:
-                    yield self._delivery.drained(client)
+                    yield self._delivery.drained(session)
                 elif journal.is_stalled:
                     answer.append(UNCOMMITTED)
                     return
                 else:
                     # A full sync drops the held output, so the listing can go on.
                     yield journal.when_visible_or_stalled(needed).addErrback(lambda _: None)
-            if client.closed:
+            if session.closed:
                 return
             # A full sync may have replaced the contents, and with them the order of keys.
             yield from listing.database.order.build()
-            if client.database is not listing.database:
+            if session.database is not listing.database:
                 answer.append(NO_DATABASE)
                 return
-            self._begin(client, listing)
+            self._begin(session, listing)
         try:
             lost: list[Failure] = []
             yield journal.when_visible_or_stalled(listing.index).addErrback(lost.append)
             if lost or listing.index > journal.visible:
                 answer.append(UNCOMMITTED)
             else:
-                yield from self._write(client, listing)
+                yield from self._write(session, listing)
         finally:
             listing.close()
-            client.streaming = False
-            self._delivery.send_ready(client)
+            session.streaming = False
+            self._delivery.send_ready(session)
 
-    def _write(self, client: Session, listing: Listing) -> Iterator[Deferred[None] | None]:
-        head, encoding = None, client.encoding
+    def _write(self, session: Session, listing: Listing) -> Iterator[Deferred[None] | None]:
+        head, encoding = None, session.encoding
         assert isinstance(encoding, Encoding)
         for piece in chain(listing.pieces(), [b"\n" + encoding.ok]):
-            while client.paused and not client.closed:
-                yield self._delivery.drained(client)
-            if client.closed:
+            while session.paused and not session.closed:
+                yield self._delivery.drained(session)
+            if session.closed:
                 return
             if piece is not None:
                 if head is None:
                     head = encoding.message_head(listing.length + len(b"keys \n"))
-                    client.write(head + b"keys ")
-                client.write(piece)
+                    session.write(head + b"keys ")
+                session.write(piece)
             yield None
 
-    def _begin(self, client: Session, listing: Listing) -> None:
-        client.streaming, client.direct = True, False
+    def _begin(self, session: Session, listing: Listing) -> None:
+        session.streaming, session.direct = True, False
         listing.begin()

@@ -22,7 +22,7 @@ from nuntwist.pipeline import fast_path, fast_path_json
 from nuntwist.pipeline.batches import Batches
 from nuntwist.pipeline.blocking import BlockingCalls
 from nuntwist.pipeline.dispatch import Dispatcher
-from nuntwist.pipeline.idempotency import Retries
+from nuntwist.pipeline.idempotency import IdempotencyTable
 from nuntwist.pipeline.long_answers import LongAnswers
 from nuntwist.pipeline.registry import Registry
 from nuntwist.pipeline.state_machine import StateMachine
@@ -93,7 +93,7 @@ class Pipeline:
         self.state = StateMachine(
             catalogue, journal, scheduler, batches, changes, watches, self.connections
         )
-        self.retries = Retries(self.state, wall)
+        self.retries = IdempotencyTable(self.state, wall)
         self.dispatcher = Dispatcher(registry, journal, self.retries, counters, limits.line)
         long_answers = LongAnswers(scheduler, delivery, journal)
         self._blocking = BlockingCalls(self.dispatcher, batches, long_answers, journal, scheduler)
@@ -101,44 +101,44 @@ class Pipeline:
         journal.oplog.progressed = self._log_progressed
 
     def receive(
-        self, client: Session, chunk: tuple[Inputs, bool], is_admitted: bool = False
+        self, session: Session, chunk: tuple[Inputs, bool], is_admitted: bool = False
     ) -> None:
         """Run input of a session, or queue it behind what the session still waits for.
 
         :param chunk: the items, and whether they are plain classic lines (see ``framing.Chunk``).
         :param is_admitted: whether the scheduler has let the account of the session run now.
         """
-        if client.closed or client.ending:
+        if session.closed or session.ending:
             return
-        (lines, plain), scheduler, account = chunk, self.scheduler, client.account
+        (lines, plain), scheduler, account = chunk, self.scheduler, session.account
         if account is None:
             scheduler.trusted_at = scheduler.seconds()
         elif not (is_admitted or account is scheduler.running):
-            if not scheduler.run_now(account, self.receive, client, chunk, True):
-                client.backlog.append((lines, 0, plain))
-                self._postpone(client)
+            if not scheduler.run_now(account, self.receive, session, chunk, True):
+                session.backlog.append((lines, 0, plain))
+                self._postpone(session)
             return
         started = scheduler.seconds() if self._until_timed <= 1 else None
-        is_ready = not (client.waiting or client.paused or client.backlog)
+        is_ready = not (session.waiting or session.paused or session.backlog)
         # A single get or set is run even if the turn is over: to queue it would cost more.
         if not (
             is_ready
             and plain
             and len(lines) == 1
             and isinstance(lines, list)
-            and fast_path.run(self, client, lines, 0, 1)
+            and fast_path.run(self, session, lines, 0, 1)
         ):
             if not is_ready or scheduler.seconds() > scheduler.deadline:
-                client.backlog.append((lines, 0, plain))
-                self._postpone(client)
+                session.backlog.append((lines, 0, plain))
+                self._postpone(session)
                 return
             # The turn begins before the commands run, so that their time counts.
             scheduler.open_turn()
-            self._run(client, lines, 0, plain)
+            self._run(session, lines, 0, plain)
         if started is None:
             self._until_timed -= 1
         else:
-            self._time(client, started, len(lines))
+            self._time(session, started, len(lines))
         dirty = self.delivery.dirty
         if dirty:
             journal = self.journal
@@ -151,84 +151,84 @@ class Pipeline:
         """Measure the latency of the next input, however few reads there were since the last."""
         self._until_timed = 1
 
-    def _resume(self, client: Session) -> None:
+    def _resume(self, session: Session) -> None:
         """Continue with a session's backlog; when it is empty, read from the connection again, or
         end it."""
-        if client.forwards is not None:
-            self._postpone(client)
+        if session.forwards is not None:
+            self._postpone(session)
             return
-        while not (client.waiting or client.paused or client.closed):
-            if not client.backlog:
-                if client.ending:
-                    self.connections.end_if_answered(client)
-                elif not client.stalled:
-                    client.connection.resume_reading()
+        while not (session.waiting or session.paused or session.closed):
+            if not session.backlog:
+                if session.ending:
+                    self.connections.end_if_answered(session)
+                elif not session.stalled:
+                    session.connection.resume_reading()
                 return
-            is_other = client.account is not None and client.account is not self.scheduler.running
+            is_other = session.account is not None and session.account is not self.scheduler.running
             if is_other or self.scheduler.turn_is_over():
-                self.scheduler.enqueue(client)
+                self.scheduler.enqueue(session)
                 return
-            if not self._run(client, *client.backlog.popleft()):
+            if not self._run(session, *session.backlog.popleft()):
                 return
 
-    def _postpone(self, client: Session) -> None:
+    def _postpone(self, session: Session) -> None:
         """Leave the backlog of a session to the forwarder, or to a later turn."""
-        if client.forwards is not None:
-            self.journal.log.forwarder.pull(client)
+        if session.forwards is not None:
+            self.journal.log.forwarder.pull(session)
             return
-        client.connection.pause_reading()
-        if not (client.waiting or client.paused):
-            self.scheduler.enqueue(client)
+        session.connection.pause_reading()
+        if not (session.waiting or session.paused):
+            self.scheduler.enqueue(session)
 
-    def _run(self, client: Session, lines: Inputs, at: int, plain: bool) -> bool:
+    def _run(self, session: Session, lines: Inputs, at: int, plain: bool) -> bool:
         """Run lines until the turn is over, or the session waits or has used up its output for now.
 
         :return: whether all were run.
         """
-        client.room, account = self.limits.output_high_water, client.account
+        session.room, account = self.limits.output_high_water, session.account
         while True:
             stop = at + self.limits.slice_commands
             if stop > len(lines):
                 stop = len(lines)
             if isinstance(lines, list):
                 if plain:
-                    at = fast_path.run(self, client, lines, at, stop)
-                elif client.audience is not None:
-                    at = fast_path_json.run(self, client, lines, at, stop)
+                    at = fast_path.run(self, session, lines, at, stop)
+                elif session.audience is not None:
+                    at = fast_path_json.run(self, session, lines, at, stop)
             # The time is checked after each call, because a listing takes milliseconds.
-            if at < stop and client.room >= 0 and not client.waiting:
-                at += self._run_call(client, lines[at])
-            if at == len(lines) or client.closed:
+            if at < stop and session.room >= 0 and not session.waiting:
+                at += self._run_call(session, lines[at])
+            if at == len(lines) or session.closed:
                 return True
             # After a login, a visitor has to take its own place in the fair queue.
-            is_other = client.account is not account and client.account is not None
-            if client.waiting or client.room < 0 or is_other or self.scheduler.turn_is_over():
-                client.backlog.appendleft((lines, at, plain))
-                self._postpone(client)
+            is_other = session.account is not account and session.account is not None
+            if session.waiting or session.room < 0 or is_other or self.scheduler.turn_is_over():
+                session.backlog.appendleft((lines, at, plain))
+                self._postpone(session)
                 return False
 
-    def _run_call(self, client: Session, item: Input) -> bool:
+    def _run_call(self, session: Session, item: Input) -> bool:
         """Run one item on the general path; return False if it is left to the forwarder."""
-        call, forwarder = self.dispatcher.parse(client, item), self.journal.log.forwarder
+        call, forwarder = self.dispatcher.parse(session, item), self.journal.log.forwarder
         operation = self.dispatcher.operations[call.operation]
-        if operation.writes and forwarder.takes(client, call):
-            forwarder.take_over(client)
+        if operation.writes and forwarder.takes(session, call):
+            forwarder.take_over(session)
             return False
         self.counters.note_command(call.name)
         batches = self.batches
-        if operation.waits or (client.has_concern and batches.concerns.holds(client, operation)):
+        if operation.waits or (session.has_concern and batches.concerns.holds(session, operation)):
             batches.commit()
-            self._blocking.run(client, call, operation)
+            self._blocking.run(session, call, operation)
         else:
-            batches.answer(client, call, self.dispatcher.outcome(client, call))
+            batches.answer(session, call, self.dispatcher.outcome(session, call))
         return True
 
-    def _time(self, client: Session, started: float, count: int) -> None:
+    def _time(self, session: Session, started: float, count: int) -> None:
         """Measure how long some commands took to run, and until their answers may be sent."""
         self._until_timed = _SAMPLED
         self.counters.note_time((self.scheduler.seconds() - started) / count)
         # The time of a command that waits says nothing about the speed of this node.
-        if not client.waiting:
+        if not session.waiting:
             self.journal.when_visible(self.journal.index).addCallbacks(
                 lambda _: self.counters.latency.observe(self.scheduler.seconds() - started),
                 lambda _: None,

@@ -23,7 +23,7 @@ class Registry:
     """
 
     def __init__(self) -> None:
-        self.operations = {INVALID: Operation(lambda client: None, reads=False)}
+        self.operations = {INVALID: Operation(lambda session: None, reads=False)}
         self.commands: dict[bytes, Command] = dict(BY_WORD)
         self.methods: dict[str, Method] = dict(METHODS)
         self.write_kinds: set[str] = set()

@@ -34,7 +34,7 @@ from twisted.logger import Logger
 from nuntwist.access.policy import Action, Principal, policy_of
 from nuntwist.access.rules.parser import rules_of
 from nuntwist.base.limits import Limits
-from nuntwist.base.log_entry import KEY, VALUE, Op
+from nuntwist.base.log_entry import KEY, VALUE, LogEntry
 from nuntwist.base.metrics import Counters
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import (
@@ -87,112 +87,112 @@ class Access:
         for prefix in (PERMISSION_PREFIX, USER_PREFIX, SIGNED_OUT_PREFIX, *_OF_RULES):
             self._feed.of_keys.append((prefix, self._apply_change))
 
-    def select(self, client: Session, database: Database, principal: Principal) -> None:
+    def select(self, session: Session, database: Database, principal: Principal) -> None:
         """Select a database for a session whose credentials are right; an admin stays one.
 
         :raise CommandError: if the session has another user, and one of the two is a visitor. The
             session ends then.
         """
-        before = client.principal
-        if client.database is not None and (before.rules or principal.rules):
+        before = session.principal
+        if session.database is not None and (before.rules or principal.rules):
             is_same = before.user == principal.user and bool(before.rules) == bool(principal.rules)
-            if not is_same or client.database is not database:
-                client.has_left = True
-                self._connections.revoke(client)
+            if not is_same or session.database is not database:
+                session.has_left = True
+                self._connections.revoke(session)
                 raise CommandError(OTHER_USER)
         self._batches.commit()
         # The operation that created the database may not be visible yet.
-        client.needed = max(client.needed, database.number)
+        session.needed = max(session.needed, database.number)
         database.selected_at = self.wall()
-        if client.closed:
+        if session.closed:
             return
-        was_signed = database in client.tokens
-        self._connections.select(client, database, structs.replace(principal, admin=client.admin))
-        client.drop_token(database)
+        was_signed = database in session.tokens
+        self._connections.select(session, database, structs.replace(principal, admin=session.admin))
+        session.drop_token(database)
         if principal.expires is not None:
-            self._set_token(client, database, principal.expires)
-        if client.audience is not None:
-            self._review_page(client)
+            self._set_token(session, database, principal.expires)
+        if session.audience is not None:
+            self._review_page(session)
             # Keys may still wait to be sent for watches that have ended, as with an expired token.
             may_differ = principal.roles != before.roles or (principal.rules and not before.rules)
-            if may_differ and (ended := self._subscriptions.end_all(client)):
-                self._batches.tell(client, RightsChanged(ended))
+            if may_differ and (ended := self._subscriptions.end_all(session)):
+                self._batches.tell(session, RightsChanged(ended))
         elif principal.expires is not None or was_signed:
-            self._recheck_session(database, client)
-        self._arbitration.review(client, database)
+            self._recheck_session(database, session)
+        self._arbitration.review(session, database)
 
-    def make_admin(self, client: Session) -> None:
+    def make_admin(self, session: Session) -> None:
         """Give a session the rights of an admin, because it knows the credentials of the node."""
-        client.principal = structs.replace(client.principal, admin=True)
-        self._connections.assign_account(client)
-        for database, principal in client.watched_as.items():
-            client.watched_as[database] = structs.replace(principal, admin=True)
-        if client.database is not None:
-            self._arbitration.review(client, client.database)
-            self._review_page(client)
+        session.principal = structs.replace(session.principal, admin=True)
+        self._connections.assign_account(session)
+        for database, principal in session.watched_as.items():
+            session.watched_as[database] = structs.replace(principal, admin=True)
+        if session.database is not None:
+            self._arbitration.review(session, session.database)
+            self._review_page(session)
 
     # -- changed rights ----------------------------------------------------------------------
 
-    def _review_page(self, client: Session) -> None:
+    def _review_page(self, session: Session) -> None:
         """End all watches of a session of the JSON dialect if its database or its rights have
         changed. With more rights its picture would lack keys; with fewer it would keep old ones."""
-        before, database = client.audience, client.database
+        before, database = session.audience, session.database
         if before is None or database is None:
             return
-        policy = client.policy
+        policy = session.policy
         rights = b"*" if policy.text is None else policy.text
         scope = b"%d %d %b" % (database.number, policy.admin, rights)
         if scope == before.scope:
-            if database in client.watching:
-                client.watched_as[database] = client.principal
+            if database in session.watching:
+                session.watched_as[database] = session.principal
             return
-        for watched, patterns in tuple(client.watching.items()):
+        for watched, patterns in tuple(session.watching.items()):
             self._counters.watches_taken += len(patterns)
-            self._batches.tell(client, RightsChanged(sorted(patterns)))
-            self._subscriptions.unsubscribe_all(client, watched)
-        client.audience = Audience(before.notify, scope, policy)
+            self._batches.tell(session, RightsChanged(sorted(patterns)))
+            self._subscriptions.unsubscribe_all(session, watched)
+        session.audience = Audience(before.notify, scope, policy)
 
-    def _apply_change(self, database: Database, op: Op) -> None:
+    def _apply_change(self, database: Database, entry: LogEntry) -> None:
         """An operation was applied: end the sessions and subscriptions that it no longer allows."""
-        key = op[KEY]
+        key = entry[KEY]
         if key.startswith(PERMISSION_PREFIX):
             name = key[len(PERMISSION_PREFIX) :]
             self._end_watches(database, None if name == ALL_USERS else name)
             self._arbitration.rights_changed(database)
         elif key in _OF_RULES:
             self._rules_changed(database)
-        elif key.startswith(USER_PREFIX) and op[VALUE] is None:
+        elif key.startswith(USER_PREFIX) and entry[VALUE] is None:
             self._sign_out(database, key[len(USER_PREFIX) :])
-        elif key.startswith(SIGNED_OUT_PREFIX) and op[VALUE] is not None:
+        elif key.startswith(SIGNED_OUT_PREFIX) and entry[VALUE] is not None:
             self._sign_out(database, key[len(SIGNED_OUT_PREFIX) :] or None)
 
     def _rules_changed(self, database: Database) -> None:
         """Tell the visitors to log in again, because their roles may be others now. Until they do,
         the dispatcher refuses their calls."""
         rules = rules_of(database)
-        for client in all_watchers(database) | database.selected:
-            principal = client.watched_as.get(database, client.principal)
+        for session in all_watchers(database) | database.selected:
+            principal = session.watched_as.get(database, session.principal)
             # With rules, a signed token without a permission list is that of a visitor.
             is_signed = principal.expires is not None and principal.rights is None
             if principal.rules and (rules is None or rules.digest != principal.rules):
-                self._batches.tell(client, RightsChanged(self._subscriptions.end_all(client)))
+                self._batches.tell(session, RightsChanged(self._subscriptions.end_all(session)))
             elif (
                 database.has_had_visitors and is_signed and not (principal.rules or principal.admin)
             ):
-                self._connections.revoke(client)
+                self._connections.revoke(session)
 
     def recheck_all(self) -> None:
         """Check all sessions, after a full sync."""
         for database in self._catalogue.by_id.values():
             # The user of a signed token need not exist, and a visitor never does.
             signed = [c for c in database.selected if database in c.tokens or c.principal.rules]
-            for user in {client.principal.user for client in database.selected.keys() - signed}:
+            for user in {session.principal.user for session in database.selected.keys() - signed}:
                 if user is not None and database.user_token(user) is None:
                     self._sign_out(database, user)
             self._rules_changed(database)
-            for client in tuple(database.selected):
-                self._review_page(client)
-            for user in {client.watched_as[database].user for client in all_watchers(database)}:
+            for session in tuple(database.selected):
+                self._review_page(session)
+            for user in {session.watched_as[database].user for session in all_watchers(database)}:
                 self._end_watches(database, user)
         self._arbitration.send_again()
 
@@ -201,8 +201,8 @@ class Access:
 
         :param before: the database before it.
         """
-        users = {client.principal.user for client in database.selected}
-        users |= {client.watched_as[database].user for client in all_watchers(database)}
+        users = {session.principal.user for session in database.selected}
+        users |= {session.watched_as[database].user for session in all_watchers(database)}
         for user in (*users, SIGNED):
             key = SIGNED_OUT_PREFIX + (user or b"")
             value = database.value(key)
@@ -212,103 +212,105 @@ class Access:
     def _end_watches(self, database: Database, user: bytes | None) -> None:
         """End the subscriptions that a user (None: the database's own token) no longer allows."""
         listed = [one for one in database.selected if not one.principal.rules]
-        for client in [one for one in listed if one.principal.user == user]:
-            before, watches = client.audience, client.watch_count
-            self._review_page(client)
-            if client.audience is not before and not watches:
+        for session in [one for one in listed if one.principal.user == user]:
+            before, watches = session.audience, session.watch_count
+            self._review_page(session)
+            if session.audience is not before and not watches:
                 # A watch that was refused may be allowed now.
-                self._batches.tell(client, RightsChanged([]))
-        for client in tuple(database.arbiters):
-            if client.principal.user == user:
-                self._recheck_arbiter(database, client)
+                self._batches.tell(session, RightsChanged([]))
+        for session in tuple(database.arbiters):
+            if session.principal.user == user:
+                self._recheck_arbiter(database, session)
         policy = policy_of(Principal(user), database.permissions)
         refused = [key for key in database.watchers if not policy.allows(Action.READ, key)]
         for key in refused:
-            for client in [c for group in database.watchers[key].values() for c in group]:
+            for session in [c for group in database.watchers[key].values() for c in group]:
                 # The rights of an admin, and those in a signed token, are not the user's.
-                watcher = client.watched_as[database]
+                watcher = session.watched_as[database]
                 is_affected = watcher.user == user and not watcher.admin and watcher.rights is None
-                if is_affected and client.audience is None:
-                    self._end_watch(database, client, key)
+                if is_affected and session.audience is None:
+                    self._end_watch(database, session, key)
 
-    def _recheck_session(self, database: Database, client: Session) -> None:
+    def _recheck_session(self, database: Database, session: Session) -> None:
         """Check the subscriptions of a session to a database that it has selected again, as another
         user or with another permission list."""
-        if client in database.arbiters:
-            self._recheck_arbiter(database, client)
-        watched = client.watching.get(database, set())
+        if session in database.arbiters:
+            self._recheck_arbiter(database, session)
+        watched = session.watching.get(database, set())
         if watched:
-            client.watched_as[database] = client.principal
+            session.watched_as[database] = session.principal
         for key in tuple(watched):
-            if not client.policy.allows(Action.READ, key):
-                self._end_watch(database, client, key)
+            if not session.policy.allows(Action.READ, key):
+                self._end_watch(database, session, key)
 
-    def _end_watch(self, database: Database, client: Session, key: bytes) -> None:
-        self._subscriptions.unsubscribe(client, database, key)
+    def _end_watch(self, database: Database, session: Session, key: bytes) -> None:
+        self._subscriptions.unsubscribe(session, database, key)
         self._counters.watches_taken += 1
-        self._batches.tell(client, RightsChanged([key]))
+        self._batches.tell(session, RightsChanged([key]))
 
-    def _recheck_arbiter(self, database: Database, client: Session) -> None:
-        if not client.policy.allows_any(Action.ARBITRATE):
-            self._arbitration.drop(client, database)
+    def _recheck_arbiter(self, database: Database, session: Session) -> None:
+        if not session.policy.allows_any(Action.ARBITRATE):
+            self._arbitration.drop(session, database)
             self._log.warn(
                 "the permissions of the arbiter at {peer} were changed: it gets no more conflicts;"
                 " give it the permission a again, or connect another arbiter",
-                peer=client.peer,
+                peer=session.peer,
             )
 
     def _sign_out(self, database: Database, user: bytes | None) -> None:
         """Close the sessions of a user, or those with a signed token, except for admins."""
-        for client in tuple(database.selected):
-            if not client.admin and _is(client, database, client.principal.user, user):
+        for session in tuple(database.selected):
+            if not session.admin and _is(session, database, session.principal.user, user):
                 self._counters.signed_out += 1
-                self._connections.revoke(client)
-        for client in all_watchers(database):
+                self._connections.revoke(session)
+        for session in all_watchers(database):
             # The session has selected another database since, and keeps that.
-            if not client.admin and _is(client, database, client.watched_as[database].user, user):
-                for key in tuple(client.watching[database]):
-                    self._end_watch(database, client, key)
+            if not session.admin and _is(
+                session, database, session.watched_as[database].user, user
+            ):
+                for key in tuple(session.watching[database]):
+                    self._end_watch(database, session, key)
 
     # -- signed tokens -----------------------------------------------------------------------
 
-    def _set_token(self, client: Session, database: Database, expires: float) -> None:
+    def _set_token(self, session: Session, database: Database, expires: float) -> None:
         """Let the access of a session to a database end with its token."""
-        signed = client.tokens[database] = SignedToken(expires)
-        if client.encoding is not MARKED:
+        signed = session.tokens[database] = SignedToken(expires)
+        if session.encoding is not MARKED:
             left = expires - self.wall()
             signed.told_at = expires - min(self._limits.token_warning, left / 2.0)
-        self._wait(client, database, signed)
+        self._wait(session, database, signed)
 
-    def _wait(self, client: Session, database: Database, signed: SignedToken) -> None:
+    def _wait(self, session: Session, database: Database, signed: SignedToken) -> None:
         until = signed.expires if signed.told_at is None else signed.told_at
         seconds = min(max(0.0, until - self.wall()), CHECK_SECONDS)
-        signed.timer = self._call_later(seconds, self._check, client, database, signed)
+        signed.timer = self._call_later(seconds, self._check, session, database, signed)
 
-    def _check(self, client: Session, database: Database, signed: SignedToken) -> None:
+    def _check(self, session: Session, database: Database, signed: SignedToken) -> None:
         signed.timer = None
         now = self.wall()
         if self._catalogue.by_id.get(database.number) is not database:
             # The database was dropped, and this session had neither selected nor watched it.
-            client.drop_token(database)
+            session.drop_token(database)
             return
         if signed.expires <= now:
-            self._end(client, database)
+            self._end(session, database)
             return
         if signed.told_at is not None and signed.told_at <= now:
             signed.told_at = None
             left = math.ceil(signed.expires - now)
-            self._batches.tell(client, TokenExpiring(left))
-        self._wait(client, database, signed)
+            self._batches.tell(session, TokenExpiring(left))
+        self._wait(session, database, signed)
 
-    def _end(self, client: Session, database: Database) -> None:
+    def _end(self, session: Session, database: Database) -> None:
         self._counters.tokens_expired += 1
-        self._subscriptions.unsubscribe_all(client, database)
-        if client.encoding is not MARKED:
-            self._batches.tell(client, TokenExpired(database.name))
-        client.drop_token(database)
-        if client.database is database:
-            self._connections.deselect(client)
+        self._subscriptions.unsubscribe_all(session, database)
+        if session.encoding is not MARKED:
+            self._batches.tell(session, TokenExpired(database.name))
+        session.drop_token(database)
+        if session.database is database:
+            self._connections.deselect(session)
 
 
-def _is(client: Session, database: Database, has: bytes | None, user: bytes | None) -> bool:
-    return database in client.tokens if user == SIGNED else has == user
+def _is(session: Session, database: Database, has: bytes | None, user: bytes | None) -> bool:
+    return database in session.tokens if user == SIGNED else has == user

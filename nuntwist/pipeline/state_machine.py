@@ -30,7 +30,7 @@ from nuntwist.base.log_entry import (
     SET,
     VALUE,
     VERSION,
-    Op,
+    LogEntry,
 )
 from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
@@ -56,7 +56,7 @@ class Feed:
         operations up to it and none after it.
     """
 
-    of_keys: list[tuple[bytes, Callable[[Database, Op], None]]] = field(default_factory=list)
+    of_keys: list[tuple[bytes, Callable[[Database, LogEntry], None]]] = field(default_factory=list)
     of_drops: list[Callable[[int], None]] = field(default_factory=list)
     of_checks: list[Callable[[int], None]] = field(default_factory=list)
 
@@ -83,18 +83,20 @@ class StateMachine:
         key: bytes,
         value: bytes | None = None,
         version: int = 0,
-    ) -> Op:
+    ) -> LogEntry:
         """Add an operation on one key to the current batch, and apply it. It checks nothing: the
         writes of clients come through :mod:`nuntwist.operations.writes.writer`.
 
         :param kind: SET or REMOVE.
         :raise CommandError: if writes are refused.
         """
-        op = self._journal.add(kind, database.number, key, value, version)
-        self._store(database, op)
-        return op
+        entry = self._journal.add(kind, database.number, key, value, version)
+        self._store(database, entry)
+        return entry
 
-    def set_lifetime(self, database: Database, changed: Op, expires: int, owner: bytes) -> None:
+    def set_lifetime(
+        self, database: Database, changed: LogEntry, expires: int, owner: bytes
+    ) -> None:
         """Record when an entry ends that was just written; the arguments are those of Lifetime."""
         key = changed[KEY]
         if changed[VALUE] is not None and (expires or owner):
@@ -103,57 +105,57 @@ class StateMachine:
         elif key in database.lifetimes.by_key:
             self.change(database, REMOVE, LIFETIME_PREFIX + key)
 
-    def _store(self, database: Database, op: Op) -> None:
-        old, key = database.store(op), op[KEY]
-        if op[VALUE] is None:
-            self._journal.purge_when_visible(database, op)
+    def _store(self, database: Database, entry: LogEntry) -> None:
+        old, key = database.store(entry), entry[KEY]
+        if entry[VALUE] is None:
+            self._journal.purge_when_visible(database, entry)
         if key[:1] == b"$":
             for prefix, listener in self.feed.of_keys:
                 if key.startswith(prefix):
-                    listener(database, op)
+                    listener(database, entry)
         # A key that comes into conflict keeps its value until the conflict is decided.
-        if op[VERSION] != IN_RESOLUTION or version_of(old) == IN_RESOLUTION:
-            self._batches.notify(database, op)
+        if entry[VERSION] != IN_RESOLUTION or version_of(old) == IN_RESOLUTION:
+            self._batches.notify(database, entry)
 
     def decide(
         self, kind: int, database: int | None, name: bytes, value: bytes | None = None
-    ) -> Op:
+    ) -> LogEntry:
         """Decide an operation that changes no key, such as the creation of a database or a
         message: add it to the current batch, and apply it.
 
         :param database: its id; None for a new one.
         :raise CommandError: writes are refused.
         """
-        op = self._journal.add(kind, database, name, value)
-        self.apply(op)
+        entry = self._journal.add(kind, database, name, value)
+        self.apply(entry)
         self._scheduler.open_turn()
-        return op
+        return entry
 
-    def apply(self, op: Op) -> None:
+    def apply(self, entry: LogEntry) -> None:
         """Apply an operation, and notify the sessions concerned."""
-        kind, catalogue = op[KIND], self._catalogue
+        kind, catalogue = entry[KIND], self._catalogue
         if kind == CREATE_DATABASE:
-            catalogue.create(op)
-            self._notify_listed(op)
+            catalogue.create(entry)
+            self._notify_listed(entry)
         elif kind == DROP_DATABASE:
-            self._remove(catalogue.drop(op), replaced=False)
-            self._notify_listed(op)
+            self._remove(catalogue.drop(entry), replaced=False)
+            self._notify_listed(entry)
         elif kind == NAME_DATABASE:
-            gone = catalogue.name_staged(op)
-            restored = catalogue.by_id.get(op[DATABASE])
+            gone = catalogue.name_staged(entry)
+            restored = catalogue.by_id.get(entry[DATABASE])
             if restored is not None:
                 restored.sort_by_age()
             self._remove(gone, replaced=True)
-            self._notify_listed(op)
+            self._notify_listed(entry)
         elif kind == CHECK_STATE:
             for listener in self.feed.of_checks:
-                listener(op[INDEX])
+                listener(entry[INDEX])
         elif kind != BEGIN_EPOCH:
-            database = catalogue.by_id.get(op[DATABASE])
+            database = catalogue.by_id.get(entry[DATABASE])
             if database is not None and kind == PUBLISH:
-                self._changes.notifications.publish(database, op)
+                self._changes.notifications.publish(database, entry)
             elif database is not None:
-                self._store(database, op)
+                self._store(database, entry)
 
     def drop_staged(self, databases: Sequence[Database]) -> None:
         """Drop the databases of an unfinished restore. If writes are refused now, the next primary
@@ -174,15 +176,15 @@ class StateMachine:
         """
         self._batches.commit()
         for database in tuple(self._catalogue.by_id.values()):
-            for client in tuple(database.selected):
-                if client.audience is None:
+            for session in tuple(database.selected):
+                if session.audience is None:
                     continue
-                if client.held:
+                if session.held:
                     # Its output waits for a commit that may never come, and so would the message.
-                    client.revoked = True
-                    client.connection.abort("no primary")
-                elif client.watch_count or client.name:
-                    self._batches.cut_off(client)
+                    session.revoked = True
+                    session.connection.abort("no primary")
+                elif session.watch_count or session.name:
+                    self._batches.cut_off(session)
 
     def _remove(self, gone: Database | None, replaced: bool) -> None:
         """Release what belongs to a database that was dropped, or whose name another one has."""
@@ -192,14 +194,14 @@ class StateMachine:
             for listener in self.feed.of_drops:
                 listener(gone.number)
 
-    def _notify_listed(self, op: Op) -> None:
+    def _notify_listed(self, log_entry: LogEntry) -> None:
         """Notify the watchers of a database's key in ``$admin``."""
-        name, admin = op[KEY], self._catalogue.admin
+        name, admin = log_entry[KEY], self._catalogue.admin
         if name.startswith(STAGED):
             return
         entry = admin.find(name)
         if entry is None:
-            gone: Op = (None, -1, op[INDEX], 0, DROP_DATABASE, ADMIN_ID, name)
+            gone: LogEntry = (None, -1, log_entry[INDEX], 0, DROP_DATABASE, ADMIN_ID, name)
             self._batches.notify(admin, gone)
         elif entry[VALUE] is not None:
             self._batches.notify(admin, entry)

@@ -58,7 +58,7 @@ class Audit:
         self._catalogue = catalogue
         self._operations = operations
 
-    def outcome(self, client: Session, call: Call, outcome: _Outcome) -> _Outcome:
+    def outcome(self, session: Session, call: Call, outcome: _Outcome) -> _Outcome:
         """Log a call when its outcome is known; returns the outcome."""
         if not is_audited(call, self._operations[call.operation]):
             return outcome
@@ -66,14 +66,14 @@ class Audit:
         if command is None and call.operation not in _METHODS:
             return outcome
         word = call.operation if command is None else command.word
-        arguments = "" if command is None else " ".join(self._texts(client, command, call.words))
-        before = _identity(client)
+        arguments = "" if command is None else " ".join(self._texts(session, command, call.words))
+        before = _identity(session)
 
         def log(result: Any) -> Any:
-            who, database = _identity(client) if call.operation in _LOGINS else before
+            who, database = _identity(session) if call.operation in _LOGINS else before
             self._log.info(
                 "{peer} ({who}, {database}): {command} {arguments}: {outcome}",
-                peer=client.peer,
+                peer=session.peer,
                 who=who,
                 database=database,
                 command=word,
@@ -88,16 +88,16 @@ class Audit:
             log(outcome)
         return outcome
 
-    def forwarded(self, client: Session, call: Call) -> None:
+    def forwarded(self, session: Session, call: Call) -> None:
         """Log that a call is forwarded to the primary."""
-        self.outcome(client, call, "forwarded")
+        self.outcome(session, call, "forwarded")
 
-    def _texts(self, client: Session, command: Command, words: Sequence[Any]) -> list[str]:
+    def _texts(self, session: Session, command: Command, words: Sequence[Any]) -> list[str]:
         texts = shown(command, words)
         if command.kind == "set" and words[0].startswith(PERMISSION_PREFIX) and words[-1]:
             # The value is a permission list as in set-permissions, and no secret.
             texts[-1] = _text(words[-1], LONGEST_LIST)
-        if command.word == "use-db" and len(texts) == 3 and not client.admin:
+        if command.word == "use-db" and len(texts) == 3 and not session.admin:
             database, user = self._catalogue.by_name.get(words[0]), words[1]
             if database is not None and (user == SIGNED or database.user_token(user) is not None):
                 texts[1] = _text(user)
@@ -147,11 +147,11 @@ def _said(outcome: object) -> str:
     return "ok"
 
 
-def _identity(client: Session) -> tuple[str, str]:
+def _identity(session: Session) -> tuple[str, str]:
     """Who a session is, and its database."""
-    if client.database is None:
-        return "admin" if client.admin else "nobody", "-"
-    by = "signed" if client.database in client.tokens else "user"
-    user = client.principal.user
+    if session.database is None:
+        return "admin" if session.admin else "nobody", "-"
+    by = "signed" if session.database in session.tokens else "user"
+    user = session.principal.user
     who = "token" if user is None else f"{by} {_text(user)}"
-    return "admin" if client.admin else who, _text(client.database.name)
+    return "admin" if session.admin else who, _text(session.database.name)

@@ -25,12 +25,12 @@ class Holder(NamedTuple):
     user: Hashable = None
 
 
-def holder_of(client: Session) -> Holder:
+def holder_of(session: Session) -> Holder:
     """Return who holds the memory of a session."""
-    principal = client.principal
-    has_token = client.database is not None and not principal.rules
+    principal = session.principal
+    has_token = session.database is not None and not principal.rules
     rank = ADMIN if principal.admin else TOKEN if has_token else VISITOR
-    return Holder(rank, client.address, principal.user)
+    return Holder(rank, session.address, principal.user)
 
 
 def victims(

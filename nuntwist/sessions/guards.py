@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from nuntwist.access.rules.visitor_policy import VisitorPolicy
-from nuntwist.base.log_entry import Op
+from nuntwist.base.log_entry import LogEntry
 from nuntwist.errors import CommandError
 from nuntwist.sessions.session import Session
 
@@ -29,13 +29,13 @@ class Guard:
 
     def __init__(
         self,
-        client: Session,
+        session: Session,
         policy: VisitorPolicy,
         wanted: bytes,
         found: bool,
         doubt: Callable[[Guard], None],
     ) -> None:
-        self.client, self.wanted, self.found, self.watches = client, wanted, found, 0
+        self.session, self.wanted, self.found, self.watches = session, wanted, found, 0
         self._policy, self._doubt, self._order = policy, doubt, policy.database.order
         self._order.follow(wanted.removesuffix(b"*"), self)
 
@@ -50,7 +50,7 @@ class Guard:
         """Stop following the key."""
         self._order.unfollow(self.wanted.removesuffix(b"*"), self)
 
-    def note(self, key: bytes, old: Op | None, new: Op | None) -> None:
+    def note(self, key: bytes, old: LogEntry | None, new: LogEntry | None) -> None:
         """A key below the prefix was written. If it only begins like the key that is wanted, the
         guard is checked without need, which does no harm."""
         if (old is None) != (new is None):

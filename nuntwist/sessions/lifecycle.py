@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from nuntwist.access.policy import Principal
-from nuntwist.base.log_entry import Op
+from nuntwist.base.log_entry import LogEntry
 from nuntwist.base.metrics import Counters
 from nuntwist.database.database import CONNECTIONS_KEY, Database, local_entry
 from nuntwist.database.versions import version_of
@@ -65,7 +65,7 @@ class Connections:
         assign_account: Callable[[Session], None],
         commit: Callable[[], None],
         work: Callable[[Iterator[None]], object],
-        notify: Callable[[Database, Op], None],
+        notify: Callable[[Database, LogEntry], None],
         call_later: Callable[..., Any],
     ) -> None:
         self._counters = counters
@@ -77,37 +77,37 @@ class Connections:
         self._work = work
         self._notify = notify
         self._call_later = call_later
-        self._counts: dict[Database, Op] = {}
+        self._counts: dict[Database, LogEntry] = {}
         self.left_listeners: list[Callable[[Session, Database], None]] = []
         self.opened_listeners: list[Callable[[Session], None]] = []
         self.closed_listeners: list[Callable[[Session], None]] = []
         self.own: dict[Session, None] = {}
 
-    def connect(self, client: Session, is_own: bool = False) -> None:
+    def connect(self, session: Session, is_own: bool = False) -> None:
         """A client has connected, or the node has opened a session of its own."""
         if is_own:
-            self.own[client] = None
+            self.own[session] = None
         else:
             self._counters.connections += 1
             for listener in self.opened_listeners:
-                listener(client)
+                listener(session)
 
-    def set_paused(self, client: Session, paused: bool) -> None:
+    def set_paused(self, session: Session, paused: bool) -> None:
         """The transport's buffer is full, or empty again."""
-        client.paused, client.direct = paused, False
-        if paused and client.revoked:
-            client.connection.abort("signed out")
-        elif not paused and not client.closed:
-            self._delivery.note_drained(client)
-            self._enqueue(client)
+        session.paused, session.direct = paused, False
+        if paused and session.revoked:
+            session.connection.abort("signed out")
+        elif not paused and not session.closed:
+            self._delivery.note_drained(session)
+            self._enqueue(session)
 
-    def finish(self, client: Session, close_reason: bytes | None = None) -> None:
+    def finish(self, session: Session, close_reason: bytes | None = None) -> None:
         """End a session when all its commands are answered.
 
         :param close_reason: why, if the node ends it and does not stop.
         """
-        client.ending, client.close_reason = True, client.close_reason or close_reason
-        self.end_if_answered(client)
+        session.ending, session.close_reason = True, session.close_reason or close_reason
+        self.end_if_answered(session)
 
     def database_gone(self, database: Database, replaced: bool) -> None:
         """A database was dropped or replaced. Close each connection that watches a key of it,
@@ -121,120 +121,120 @@ class Connections:
         """
         watching = all_watchers(database)
         everyone = watching | database.selected
-        for client in everyone:
-            self._subscriptions.unsubscribe_all(client, database)
-            client.drop_token(database)
-        for client in database.selected:
-            client.forget_database()
-            self.assign_account(client)
+        for session in everyone:
+            self._subscriptions.unsubscribe_all(session, database)
+            session.drop_token(database)
+        for session in database.selected:
+            session.forget_database()
+            self.assign_account(session)
             for listener in self.left_listeners:
-                listener(client, database)
+                listener(session, database)
         database.selected.clear()
-        for client in self.own:
-            if client.database is database:
-                client.forget_database()
+        for session in self.own:
+            if session.database is database:
+                session.forget_database()
         close_reason = REPLACED if replaced else DROPPED
-        for client in everyone if replaced else watching:
-            client.ending, client.close_reason = True, client.close_reason or close_reason
+        for session in everyone if replaced else watching:
+            session.ending, session.close_reason = True, session.close_reason or close_reason
             # In a later turn, because the session whose command this is has to be answered first.
-            self._enqueue(client)
+            self._enqueue(session)
 
     def end_watches(self, database: Database) -> None:
         """The content of a database was exchanged. Close each connection that watches a pattern, as
         what has changed for it is not known; one of the JSON dialect goes on from its position."""
         ended: dict[Session, None] = {}
         for key, encodings in database.watchers.items():
-            for encoding, clients in encodings.items():
+            for encoding, sessions in encodings.items():
                 if isinstance(encoding, Audience) or key.endswith(b"*"):
-                    ended.update(clients)
-        for client in ended:
-            self._subscriptions.unsubscribe_all(client, database)
-            if client.audience is not None or client.paused:
+                    ended.update(sessions)
+        for session in ended:
+            self._subscriptions.unsubscribe_all(session, database)
+            if session.audience is not None or session.paused:
                 # Nothing may follow, such as the position of an unfinished watch.
-                client.revoked = True
-                client.connection.abort("full sync")
+                session.revoked = True
+                session.connection.abort("full sync")
                 continue
-            client.ending, client.close_reason = True, client.close_reason or FULL_SYNC
-            self._enqueue(client)
+            session.ending, session.close_reason = True, session.close_reason or FULL_SYNC
+            self._enqueue(session)
 
-    def revoke(self, client: Session) -> None:
+    def revoke(self, session: Session) -> None:
         """End a session that has lost the right to be connected. Its waiting commands are
         dropped."""
-        client.backlog.clear()
-        for database in tuple(client.watching):
-            self._subscriptions.unsubscribe_all(client, database)
-        client.revoked = True
-        if client.paused:
+        session.backlog.clear()
+        for database in tuple(session.watching):
+            self._subscriptions.unsubscribe_all(session, database)
+        session.revoked = True
+        if session.paused:
             # The client does not read, so the session could stay open forever.
-            client.connection.abort("signed out")
+            session.connection.abort("signed out")
             return
-        client.connection.pause_reading()
-        self.deselect(client)
-        client.ending, client.close_reason = True, client.close_reason or SIGNED_OUT
+        session.connection.pause_reading()
+        self.deselect(session)
+        session.ending, session.close_reason = True, session.close_reason or SIGNED_OUT
         # In a later turn, because the command that revokes the session may have more to change.
-        self._enqueue(client)
+        self._enqueue(session)
 
-    def end_if_answered(self, client: Session) -> None:
+    def end_if_answered(self, session: Session) -> None:
         """End a session if nothing of it waits; called again whenever something was answered."""
-        if not client.closed and not client.backlog and not client.waiting:
+        if not session.closed and not session.backlog and not session.waiting:
             self._commit()
-            if client.held or client.ready:
+            if session.held or session.ready:
                 # In a later turn, because the end of an HTTP answer runs the next request.
-                drained = self._delivery.drained(client)
-                drained.addCallback(lambda _: self._enqueue(client))
+                drained = self._delivery.drained(session)
+                drained.addCallback(lambda _: self._enqueue(session))
             else:
-                client.connection.end()
+                session.connection.end()
 
-    def disconnect(self, client: Session) -> None:
+    def disconnect(self, session: Session) -> None:
         """The connection has ended: remove its subscriptions and its selected database."""
-        if client.closed:
+        if session.closed:
             return
-        client.closed = True
-        if client in self.own:
-            del self.own[client]
+        session.closed = True
+        if session in self.own:
+            del self.own[session]
         else:
             self._counters.connections -= 1
-        client.backlog.clear()
-        many = client.watch_count > AT_ONCE
-        for database in tuple(client.watching):
+        session.backlog.clear()
+        many = session.watch_count > AT_ONCE
+        for database in tuple(session.watching):
             if many:
                 # Events for it are dropped meanwhile.
-                self._work(self._subscriptions.unsubscribe_in_steps(client, database))
+                self._work(self._subscriptions.unsubscribe_in_steps(session, database))
             else:
-                self._subscriptions.unsubscribe_all(client, database)
+                self._subscriptions.unsubscribe_all(session, database)
         self._commit()
-        self.deselect(client)
-        for database in tuple(client.tokens):
-            client.drop_token(database)
+        self.deselect(session)
+        for database in tuple(session.tokens):
+            session.drop_token(database)
         self._commit()
         for listener in self.closed_listeners:
-            listener(client)
+            listener(session)
         # Before ``forget``, which fires the Deferreds that wait for its end.
-        client.detach()
-        self._delivery.forget(client)
+        session.detach()
+        self._delivery.forget(session)
 
-    def select(self, client: Session, database: Database, principal: Principal) -> None:
+    def select(self, session: Session, database: Database, principal: Principal) -> None:
         """Select a database for the commands of a session."""
-        if client.database is not database:
-            self.deselect(client)
-            client.database = database
-            database.selected[client] = None
+        if session.database is not database:
+            self.deselect(session)
+            session.database = database
+            database.selected[session] = None
             self._count(database)
-        client.principal = principal
-        self.assign_account(client)
+        session.principal = principal
+        self.assign_account(session)
 
-    def deselect(self, client: Session) -> None:
+    def deselect(self, session: Session) -> None:
         """Leave the selected database, if there is one."""
-        database = client.database
-        client.forget_database()
-        if database is None or client not in database.selected:
+        database = session.database
+        session.forget_database()
+        if database is None or session not in database.selected:
             return
-        self.assign_account(client)
+        self.assign_account(session)
         for listener in self.left_listeners:
-            listener(client, database)
-        del database.selected[client]
-        if database not in client.watching:
-            client.drop_token(database)
+            listener(session, database)
+        del database.selected[session]
+        if database not in session.watching:
+            session.drop_token(database)
         self._count(database)
 
     def _count(self, database: Database) -> None:

@@ -55,59 +55,59 @@ class Delivery:
     @property
     def pending(self) -> int:
         """Bytes that wait for slow clients, in all."""
-        return sum(client.unsent for client in self._waiting_for)
+        return sum(session.unsent for session in self._waiting_for)
 
-    def add_event(self, clients: Collection[Session], data: bytes, index: int) -> None:
+    def add_event(self, sessions: Collection[Session], data: bytes, index: int) -> None:
         """Add a message that answers no command to the batch. The caller opens a turn.
 
         :param index: of the operation that has to be visible first.
         """
         event, dirty = Event(data), self.dirty
         event.needed = index
-        self._counters.deliveries += len(clients)
-        for client in clients:
-            client.out.append(event)
-            if index > client.needed:
-                client.needed = index
-            if not client.dirty:
-                client.dirty = True
-                dirty.append(client)
+        self._counters.deliveries += len(sessions)
+        for session in sessions:
+            session.out.append(event)
+            if index > session.needed:
+                session.needed = index
+            if not session.dirty:
+                session.dirty = True
+                dirty.append(session)
 
-    def add_answers(self, client: Session, answers: Sequence[bytes]) -> None:
+    def add_answers(self, session: Session, answers: Sequence[bytes]) -> None:
         """Add encoded answers to the batch. The caller opens a turn."""
-        client.out += answers
-        client.answers += len(answers)
-        if not client.dirty:
-            client.dirty = True
-            self.dirty.append(client)
+        session.out += answers
+        session.answers += len(answers)
+        if not session.dirty:
+            session.dirty = True
+            self.dirty.append(session)
 
-    def add_parked(self, client: Session) -> None:
+    def add_parked(self, session: Session) -> None:
         """Move the parked answers of a session to the batch. The caller opens a turn."""
-        answers = ParkedAnswers(b"".join(client.parked))
-        answers.place, answers.calls = client.answers, len(client.parked)
-        answers.needed = client.parked_needed
-        client.parked.clear()
-        self.add_answers(client, [answers])
-        client.answers = answers.place + answers.calls
+        answers = ParkedAnswers(b"".join(session.parked))
+        answers.place, answers.calls = session.answers, len(session.parked)
+        answers.needed = session.parked_needed
+        session.parked.clear()
+        self.add_answers(session, [answers])
+        session.answers = answers.place + answers.calls
 
-    def send_event(self, clients: list[Session], data: bytes) -> list[Session]:
+    def send_event(self, sessions: list[Session], data: bytes) -> list[Session]:
         """Send a message about visible operations at once, without a batch.
 
         :return: the sessions that did not get it, because other output is ahead of it.
         """
         others: list[Session] = []
         size = len(data)
-        self._counters.deliveries += len(clients)
-        for client in clients:
-            if client.dirty or not client.direct:
-                others.append(client)
+        self._counters.deliveries += len(sessions)
+        for session in sessions:
+            if session.dirty or not session.direct:
+                others.append(session)
                 continue
             try:
-                taken = client.send(data)
+                taken = session.send(data)
             except OSError:
                 taken = 0
             if taken < size:
-                client.write(data[taken:])
+                session.write(data[taken:])
         self._counters.deliveries -= len(others)
         return others
 
@@ -117,171 +117,173 @@ class Delivery:
         :param visible: the last index that clients may know of.
         :param last: the index of the last operation.
         """
-        clients, self.dirty = self.dirty, []
-        are_few = len(clients) <= self._limits.sends
-        for client in clients:
-            client.dirty = False
-            out = client.out
-            if client.needed > visible or not client.direct:
+        sessions, self.dirty = self.dirty, []
+        are_few = len(sessions) <= self._limits.sends
+        for session in sessions:
+            session.dirty = False
+            out = session.out
+            if session.needed > visible or not session.direct:
                 # The state may have been replaced by one with a lower index.
-                client.needed = min(client.needed, last)
-                if client.needed > visible or client.held:
-                    client.out = []
-                    self.hold(client, out)
+                session.needed = min(session.needed, last)
+                if session.needed > visible or session.held:
+                    session.out = []
+                    self.hold(session, out)
                     continue
             data = out[0] if len(out) == 1 else b"".join(out)
             out.clear()
-            at_once, client.answers = are_few or client.answers > 0, 0
-            if not (at_once and client.direct):
-                self.send(client, data, at_once)
+            at_once, session.answers = are_few or session.answers > 0, 0
+            if not (at_once and session.direct):
+                self.send(session, data, at_once)
                 continue
             # This is the loop of a fan-out, so it calls nothing but the socket.
             try:
-                taken = client.send(data)
+                taken = session.send(data)
             except OSError:
                 taken = 0
             if taken < len(data):
-                client.write(data[taken:])
+                session.write(data[taken:])
 
-    def send(self, client: Session, data: bytes, at_once: bool = True) -> None:
+    def send(self, session: Session, data: bytes, at_once: bool = True) -> None:
         """Send bytes to a client, after what it was sent before.
 
         :param at_once: False puts the session into the queue.
         """
-        if at_once and not (client.ready or client.streaming):
-            if not client.paused or self._fits(client, len(data)):
-                client.write(data)
-        elif self._fits(client, len(data)):
-            if not (client.ready or client.streaming):
-                self._queue.append(client)
-            client.ready.append(data)
-            client.direct = False
+        if at_once and not (session.ready or session.streaming):
+            if not session.paused or self._fits(session, len(data)):
+                session.write(data)
+        elif self._fits(session, len(data)):
+            if not (session.ready or session.streaming):
+                self._queue.append(session)
+            session.ready.append(data)
+            session.direct = False
 
     def pump(self) -> None:
         """Write to the sessions that waited for a new turn."""
         for _ in range(min(len(self._queue), self._limits.sends)):
-            client = self._queue.popleft()
-            is_blocked = client.streaming or client.held or client.paused
-            if is_blocked or len(client.ready) != 1 or client in self._drained:
-                self.send_ready(client)
+            session = self._queue.popleft()
+            is_blocked = session.streaming or session.held or session.paused
+            if is_blocked or len(session.ready) != 1 or session in self._drained:
+                self.send_ready(session)
                 continue
             # The loop of a large fan-out, as in send_batch.
-            data = client.ready.pop()
-            client.unsent -= len(data)
-            client.direct = True
+            data = session.ready.pop()
+            session.unsent -= len(data)
+            session.direct = True
             try:
-                taken = client.send(data)
+                taken = session.send(data)
             except OSError:
                 taken = 0
             if taken < len(data):
-                client.write(data[taken:])
+                session.write(data[taken:])
 
-    def send_ready(self, client: Session) -> None:
+    def send_ready(self, session: Session) -> None:
         """Send what has waited for its turn, or for the end of a long answer."""
-        if client.streaming or client.closed:
+        if session.streaming or session.closed:
             return
-        if client.ready:
-            data = b"".join(client.ready)
-            client.ready.clear()
-            if not client.paused:
-                client.unsent -= len(data)
-            client.write(data)
-        self.wake(client)
+        if session.ready:
+            data = b"".join(session.ready)
+            session.ready.clear()
+            if not session.paused:
+                session.unsent -= len(data)
+            session.write(data)
+        self.wake(session)
 
-    def hold(self, client: Session, out: Sequence[bytes]) -> None:
+    def hold(self, session: Session, out: Sequence[bytes]) -> None:
         """Keep output until ``client.needed`` is visible. If too much is held, the connection is
         not read."""
-        answers, client.answers = client.answers, 0
+        answers, session.answers = session.answers, 0
         data = out[0] if len(out) == 1 else b"".join(out)
-        if not self._fits(client, len(data)):
+        if not self._fits(session, len(data)):
             return
         marked = [part for part in out if isinstance(part, _MARKED)]
-        client.held.append((client.needed, data, answers, marked))
-        client.direct = False
-        self._held[client] = None
-        if client.unsent > self._limits.output_high_water and not client.stalled:
-            client.stalled = True
-            client.connection.pause_reading()
+        session.held.append((session.needed, data, answers, marked))
+        session.direct = False
+        self._held[session] = None
+        if session.unsent > self._limits.output_high_water and not session.stalled:
+            session.stalled = True
+            session.connection.pause_reading()
 
     def release(self, visible: int) -> None:
         """Send the held output whose operations are visible now."""
         waiting, self._held = self._held, {}
         are_few = len(waiting) <= self._limits.sends
-        for client in waiting:
-            held, parts = client.held, []
+        for session in waiting:
+            held, parts = session.held, []
             while held and held[0][0] <= visible:
                 parts.append(held.popleft()[1])
             if held:
-                self._held[client] = None
+                self._held[session] = None
             if parts:
                 data = parts[0] if len(parts) == 1 else b"".join(parts)
-                client.unsent -= len(data)
-                self.send(client, data, are_few)
-                self.wake(client)
+                session.unsent -= len(data)
+                self.send(session, data, are_few)
+                self.wake(session)
 
     def holding(self) -> list[Session]:
         """The sessions that have held output."""
         return list(self._held)
 
-    def take_held(self, client: Session) -> list[Held]:
+    def take_held(self, session: Session) -> list[Held]:
         """Remove the output of a session that waits for its operations; the caller wakes it."""
-        self._held.pop(client, None)
-        taken = list(client.held)
-        client.held.clear()
-        client.unsent -= sum(len(data) for _, data, _, _ in taken)
+        self._held.pop(session, None)
+        taken = list(session.held)
+        session.held.clear()
+        session.unsent -= sum(len(data) for _, data, _, _ in taken)
         return taken
 
-    def drained(self, client: Session) -> Deferred[None]:
+    def drained(self, session: Session) -> Deferred[None]:
         """Fires with None when all output of a session was sent, or the client has disconnected."""
-        return self._drained.setdefault(client, Deferred())
+        return self._drained.setdefault(session, Deferred())
 
-    def note_drained(self, client: Session) -> None:
+    def note_drained(self, session: Session) -> None:
         """The transport has sent its buffer."""
-        client.unsent = sum(len(data) for _, data, _, _ in client.held)
-        client.unsent += sum(map(len, client.ready))
-        self.wake(client)
+        session.unsent = sum(len(data) for _, data, _, _ in session.held)
+        session.unsent += sum(map(len, session.ready))
+        self.wake(session)
 
-    def forget(self, client: Session) -> None:
+    def forget(self, session: Session) -> None:
         """Drop the output of a session that has disconnected."""
-        client.held.clear()
-        client.answers = 0
-        client.ready.clear()
-        client.out.clear()
-        client.parked.clear()
-        self._held.pop(client, None)
-        self._waiting_for.pop(client, None)
-        waiting = self._drained.pop(client, None)
+        session.held.clear()
+        session.answers = 0
+        session.ready.clear()
+        session.out.clear()
+        session.parked.clear()
+        self._held.pop(session, None)
+        self._waiting_for.pop(session, None)
+        waiting = self._drained.pop(session, None)
         if waiting is not None:
             waiting.callback(None)
 
-    def wake(self, client: Session) -> None:
+    def wake(self, session: Session) -> None:
         """Continue with a session if nothing waits for it any more."""
-        client.direct = not (
-            client.held or client.ready or client.streaming or client.paused or client.closed
+        session.direct = not (
+            session.held or session.ready or session.streaming or session.paused or session.closed
         )
-        if client.stalled and not client.held and not client.closed:
-            client.stalled = False
-            self._resume(client)
+        if session.stalled and not session.held and not session.closed:
+            session.stalled = False
+            self._resume(session)
         # A long answer being written waits for the transport alone: what is held or ready
         # follows it.
-        if client in self._drained and (client.direct or (client.streaming and not client.paused)):
-            self._drained.pop(client).callback(None)
+        if session in self._drained and (
+            session.direct or (session.streaming and not session.paused)
+        ):
+            self._drained.pop(session).callback(None)
 
-    def _fits(self, client: Session, size: int) -> bool:
-        if client.closed:
+    def _fits(self, session: Session, size: int) -> bool:
+        if session.closed:
             return False
-        limit, before = self._limits.output_limit, client.unsent
-        client.unsent += size
-        if client.unsent <= limit:
-            self._waiting_for[client] = None
+        limit, before = self._limits.output_limit, session.unsent
+        session.unsent += size
+        if session.unsent <= limit:
+            self._waiting_for[session] = None
             self._grown += size
             if self._grown > self._limits.output_total >> 7:
                 self._limit_total()
-            return not client.closed and client.unsent <= limit
+            return not session.closed and session.unsent <= limit
         if before > limit:
             # It was closed already, and its transport has not reported that yet.
             return False
-        self._cut_off(client, limit)
+        self._cut_off(session, limit)
         return False
 
     def _limit_total(self) -> None:
@@ -297,20 +299,20 @@ class Delivery:
         limit, waits = self._limits.output_total, sum(sizes.values())
         if waits <= limit:
             return
-        for client in victims(sizes, waits, limit, holder_of):
-            del self._waiting_for[client]
-            self._cut_off(client, limit, " for all together (by NUN_MAX_CONNECTIONS)")
+        for session in victims(sizes, waits, limit, holder_of):
+            del self._waiting_for[session]
+            self._cut_off(session, limit, " for all together (by NUN_MAX_CONNECTIONS)")
             # Nothing more is kept for it until its transport reports the end.
-            client.unsent = max(client.unsent, closed_above + 1)
+            session.unsent = max(session.unsent, closed_above + 1)
 
-    def _cut_off(self, client: Session, limit: int, of_all: str = "") -> None:
+    def _cut_off(self, session: Session, limit: int, of_all: str = "") -> None:
         self._counters.watchers_closed += 1
         self._log.warn(
             "closed {peer}: {unsent} bytes wait for it, the limit is {limit}{of_all}; the client"
             " reads too slowly for the keys it watches",
-            peer=client.peer,
-            unsent=client.unsent,
+            peer=session.peer,
+            unsent=session.unsent,
             limit=limit,
             of_all=of_all,
         )
-        client.connection.abort("output limit")
+        session.connection.abort("output limit")

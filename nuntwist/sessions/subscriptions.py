@@ -26,12 +26,12 @@ from twisted.logger import Logger
 from nuntwist.access.policy import Action, Principal, policy_of
 from nuntwist.access.rules.visitor_policy import VisitorPolicy
 from nuntwist.base.limits import Limits
-from nuntwist.base.log_entry import INDEX, KEY, VALUE, VERSION, Op
+from nuntwist.base.log_entry import INDEX, KEY, VALUE, VERSION, LogEntry
 from nuntwist.base.metrics import Counters
 from nuntwist.database.database import Database, is_secret
 from nuntwist.database.json_values import HIDDEN
 from nuntwist.database.key_order import KeyOrder, Order
-from nuntwist.database.queries.field_order import MemberOrder
+from nuntwist.database.queries.field_order import FieldOrder
 from nuntwist.database.queries.query import Selection
 from nuntwist.database.queries.window import Window
 from nuntwist.errors import CommandError, ErrorKind
@@ -74,8 +74,8 @@ def watchers_of(database: Database, key: bytes) -> list[Watchers]:
 
 def all_watchers(database: Database) -> dict[Session, None]:
     """The sessions that watch any key of a database."""
-    groups = [clients for one in database.watchers.values() for clients in one.values()]
-    return {client: None for clients in groups for client in clients}
+    groups = [sessions for one in database.watchers.values() for sessions in one.values()]
+    return {session: None for sessions in groups for session in sessions}
 
 
 def _visitor(database: Database, principal: Principal) -> tuple[Database, bytes] | None:
@@ -109,144 +109,144 @@ class Subscriptions:
         self.doubted: dict[Guard, None] = {}
         self.total = self.count = self.watchers = 0
 
-    def notify(self, database: Database, op: Op) -> None:
+    def notify(self, database: Database, entry: LogEntry) -> None:
         """Notify the watchers of a key of an operation on it, in the current batch."""
-        key, value = op[KEY], op[VALUE]
+        key, value = entry[KEY], entry[VALUE]
         if key[:2] == b"$$" and value is not None and is_secret(key):
             value = HIDDEN
         found, lists = watchers_of(database, key), database.permissions
         told: set[Session] = set()
         for watchers in found:
             is_named = watchers is database.watchers.get(key)
-            for encoding, clients in watchers.items():
+            for encoding, sessions in watchers.items():
                 if type(encoding) is Audience:
                     if encoding.sees(key, is_named):
-                        self.tracker.record(clients, op)
+                        self.tracker.record(sessions, entry)
                     continue
                 # A session may watch a key by several patterns, some of whose keys it may not read.
                 if not is_named:
-                    clients = {
-                        client: None
-                        for client in clients
-                        if client not in told
-                        and policy_of(client.watched_as[database], lists).shows(key, False)
+                    sessions = {
+                        session: None
+                        for session in sessions
+                        if session not in told
+                        and policy_of(session.watched_as[database], lists).shows(key, False)
                     }
                 if len(found) > 1:
-                    told.update(clients)
+                    told.update(sessions)
                 if value is None:
                     event = encoding.removed(key)
                 else:
-                    event = encoding.changed(key, value, op[VERSION])
-                self._delivery.add_event(clients, event, op[INDEX])
+                    event = encoding.changed(key, value, entry[VERSION])
+                self._delivery.add_event(sessions, event, entry[INDEX])
 
-    def changed_for(self, client: Session) -> list[KeyTopic]:
+    def changed_for(self, session: Session) -> list[KeyTopic]:
         """Return the watched keys and patterns of a session with changes that it does not know."""
-        topics, known = self.tracker.key_topics, client.known
-        if len(topics) <= client.watch_count:
-            return [one for one in topics.values() if one.last > known and client in one.clients]
+        topics, known = self.tracker.key_topics, session.known
+        if len(topics) <= session.watch_count:
+            return [one for one in topics.values() if one.last > known and session in one.sessions]
         return [
             topic
-            for database, names in client.watching.items()
+            for database, names in session.watching.items()
             # The order of a set differs between processes, and that of the changes should not.
             for name in sorted(names)
-            if (topic := topics.get(id(database.watchers[name][client.audience])))
+            if (topic := topics.get(id(database.watchers[name][session.audience])))
             and topic.last > known
         ]
 
-    def subscribe(self, client: Session, database: Database, key: bytes) -> None:
+    def subscribe(self, session: Session, database: Database, key: bytes) -> None:
         """Watch a key; a second time changes nothing.
 
         :raise CommandError: the session watches as many keys as it may.
         """
-        if key in client.watching.get(database, ()):
+        if key in session.watching.get(database, ()):
             return
-        most = self._most_of_visitor_session if client.principal.rules else self._most
-        if client.watch_count >= most:
+        most = self._most_of_visitor_session if session.principal.rules else self._most
+        if session.watch_count >= most:
             raise CommandError(b"too many watches: the limit is %d" % most, ErrorKind.TOO_LARGE)
-        client.watching.setdefault(database, set()).add(key)
-        client.watched_as[database] = client.principal
+        session.watching.setdefault(database, set()).add(key)
+        session.watched_as[database] = session.principal
         if key not in database.watchers:
             database.watchers[key] = {}
             if key.endswith(b"*"):
                 lengths = database.pattern_lengths
                 lengths[len(key)] = lengths.get(len(key), 0) + 1
-        database.watchers[key].setdefault(client.audience or client.encoding, {})[client] = None
-        self.watchers += not client.watch_count
-        client.watch_count += 1
+        database.watchers[key].setdefault(session.audience or session.encoding, {})[session] = None
+        self.watchers += not session.watch_count
+        session.watch_count += 1
         self.count += 1
-        self.charge(client, EACH + len(key))
+        self.charge(session, EACH + len(key))
 
-    def guard(self, client: Session, name: bytes, pattern: bytes) -> None:
+    def guard(self, session: Session, name: bytes, pattern: bytes) -> None:
         """Follow the keys on which the right to a subscription depends, if it is a visitor's.
 
         :param name: of the subscription, which has just been allowed.
         """
-        policy = client.policy
-        if not isinstance(policy, VisitorPolicy) or (client, name) in self._guards:
+        policy = session.policy
+        if not isinstance(policy, VisitorPolicy) or (session, name) in self._guards:
             return
         looked_up = policy.looked_up = set()
         policy.check(Action.LIST, pattern)
         policy.looked_up = None
         for wanted in looked_up:
             found = policy.exists(wanted)
-            guard = self._shared_guards.get((client, wanted, found))
+            guard = self._shared_guards.get((session, wanted, found))
             if guard is None:
-                guard = Guard(client, policy, wanted, found, self.doubted.setdefault)
-                self._shared_guards[client, wanted, found] = guard
+                guard = Guard(session, policy, wanted, found, self.doubted.setdefault)
+                self._shared_guards[session, wanted, found] = guard
             guard.watches += 1
-            self._guards.setdefault((client, name), []).append(guard)
-            self.charge(client, GUARD)
+            self._guards.setdefault((session, name), []).append(guard)
+            self.charge(session, GUARD)
 
-    def is_guarded(self, client: Session, name: bytes) -> bool:
+    def is_guarded(self, session: Session, name: bytes) -> bool:
         """Whether the right to a subscription depends on keys."""
-        return (client, name) in self._guards
+        return (session, name) in self._guards
 
-    def end_all(self, client: Session) -> list[bytes]:
+    def end_all(self, session: Session) -> list[bytes]:
         """End all subscriptions of a session of the JSON dialect, and all that is still being sent
         for them, because its rights have changed.
 
         :return: their names.
         """
-        names = sorted(name for names in client.watching.values() for name in names)
+        names = sorted(name for names in session.watching.values() for name in names)
         self._counters.watches_taken += len(names)
-        for database in tuple(client.watching):
-            self.unsubscribe_all(client, database)
-        assert client.audience is not None
+        for database in tuple(session.watching):
+            self.unsubscribe_all(session, database)
+        assert session.audience is not None
         # What is being sent belongs to this very object.
-        client.audience = replace(client.audience)
+        session.audience = replace(session.audience)
         return names
 
-    def open_window(self, client: Session, database: Database, selection: Selection) -> None:
+    def open_window(self, session: Session, database: Database, selection: Selection) -> None:
         """Let a session of the JSON dialect watch a live query; a second time changes nothing.
 
         :raise CommandError: if it has as many as it may.
         """
-        name, audience = selection.query.name, client.audience
+        name, audience = selection.query.name, session.audience
         assert audience is not None
-        if name not in client.windows and len(client.windows) >= self._most_windows:
+        if name not in session.windows and len(session.windows) >= self._most_windows:
             text = b"too many live queries: the limit is %d" % self._most_windows
             raise CommandError(text, ErrorKind.TOO_LARGE)
-        visitor = _visitor(database, client.principal)
+        visitor = _visitor(database, session.principal)
         count = self._visitor_windows.get(visitor, 0) if visitor else 0
-        if name not in client.windows and count >= self._most_of_visitor:
+        if name not in session.windows and count >= self._most_of_visitor:
             text = b"too many live queries: the limit is %d for a user" % self._most_of_visitor
             raise CommandError(text, ErrorKind.TOO_LARGE)
-        self.subscribe(client, database, name)
+        self.subscribe(session, database, name)
         topic = self._windows.get((database, name, audience))
         if topic is None:
-            clients, group = database.watchers[name][audience], self._group_of(selection)
-            topic = WindowTopic(clients, Window(database, selection), group)
+            sessions, group = database.watchers[name][audience], self._group_of(selection)
+            topic = WindowTopic(sessions, Window(database, selection), group)
             self._windows[database, name, audience], group.topics[topic] = topic, None
             self.total += topic.window.growth()
-        if name not in client.windows:
-            client.windows[name] = topic
+        if name not in session.windows:
+            session.windows[name] = topic
             if visitor is not None:
                 self._visitor_windows[visitor] = count + 1
 
     def _group_of(self, selection: Selection) -> WindowGroup:
         order, query = selection.order, selection.query
-        assert isinstance(order, KeyOrder | MemberOrder)
-        prefix = query.group if isinstance(order, MemberOrder) else query.prefix
+        assert isinstance(order, KeyOrder | FieldOrder)
+        prefix = query.group if isinstance(order, FieldOrder) else query.prefix
         group = self._groups.get((order, prefix))
         if group is None:
             group = self._groups[order, prefix] = WindowGroup(self.tracker, order, prefix)
@@ -266,26 +266,26 @@ class Subscriptions:
         topic.refresh()
         self.total += topic.window.growth()
 
-    def unsubscribe(self, client: Session, database: Database, key: bytes) -> None:
+    def unsubscribe(self, session: Session, database: Database, key: bytes) -> None:
         """End a subscription, if there is one."""
-        keys = client.watching.get(database)
+        keys = session.watching.get(database)
         if keys is None or key not in keys:
             return
         keys.remove(key)
-        client.watch_count -= 1
+        session.watch_count -= 1
         self.count -= 1
-        self.watchers -= not client.watch_count
-        self.charge(client, -EACH - len(key))
-        if client.watched_as[database].rules:
-            self._release_visitor(client, database, key)
+        self.watchers -= not session.watch_count
+        self.charge(session, -EACH - len(key))
+        if session.watched_as[database].rules:
+            self._release_visitor(session, database, key)
         if not keys:
-            del client.watching[database]
-            del client.watched_as[database]
-            if client.database is not database:
-                client.drop_token(database)
-        watchers, group = database.watchers[key], client.audience or client.encoding
-        del watchers[group][client]
-        client.windows.pop(key, None)
+            del session.watching[database]
+            del session.watched_as[database]
+            if session.database is not database:
+                session.drop_token(database)
+        watchers, group = database.watchers[key], session.audience or session.encoding
+        del watchers[group][session]
+        session.windows.pop(key, None)
         if not watchers[group]:
             del watchers[group]
             if (topic := self._windows.pop((database, key, group), None)) is not None:
@@ -297,73 +297,75 @@ class Subscriptions:
                 if not database.pattern_lengths[len(key)]:
                     del database.pattern_lengths[len(key)]
 
-    def _release_visitor(self, client: Session, database: Database, name: bytes) -> None:
-        for guard in self._guards.pop((client, name), ()):
-            self.charge(client, -GUARD)
+    def _release_visitor(self, session: Session, database: Database, name: bytes) -> None:
+        for guard in self._guards.pop((session, name), ()):
+            self.charge(session, -GUARD)
             guard.watches -= 1
             if not guard.watches:
                 guard.close()
                 self.doubted.pop(guard, None)
-                del self._shared_guards[client, guard.wanted, guard.found]
-        visitor = _visitor(database, client.watched_as[database])
-        if visitor is not None and name in client.windows:
+                del self._shared_guards[session, guard.wanted, guard.found]
+        visitor = _visitor(database, session.watched_as[database])
+        if visitor is not None and name in session.windows:
             self._visitor_windows[visitor] -= 1
             if not self._visitor_windows[visitor]:
                 del self._visitor_windows[visitor]
 
-    def unsubscribe_all(self, client: Session, database: Database) -> None:
+    def unsubscribe_all(self, session: Session, database: Database) -> None:
         """End all subscriptions of a session to one database."""
-        for key in tuple(client.watching.get(database, ())):
-            self.unsubscribe(client, database, key)
+        for key in tuple(session.watching.get(database, ())):
+            self.unsubscribe(session, database, key)
 
-    def unsubscribe_in_steps(self, client: Session, database: Database) -> Iterator[None]:
+    def unsubscribe_in_steps(self, session: Session, database: Database) -> Iterator[None]:
         """The same, ``AT_ONCE`` a step."""
-        for count, key in enumerate(tuple(client.watching.get(database, ())), 1):
-            self.unsubscribe(client, database, key)
+        for count, key in enumerate(tuple(session.watching.get(database, ())), 1):
+            self.unsubscribe(session, database, key)
             if count % AT_ONCE == 0:
                 yield None
 
-    def charge(self, client: Session, size: int) -> None:
+    def charge(self, session: Session, size: int) -> None:
         """The subscriptions of a session take so many bytes more, or fewer."""
         self.total += size
-        client.watched_bytes += size
-        if client.watched_bytes:
-            self._holders[client] = None
+        session.watched_bytes += size
+        if session.watched_bytes:
+            self._holders[session] = None
         else:
-            self._holders.pop(client, None)
+            self._holders.pop(session, None)
 
     def make_room(self) -> None:
         """Close sessions while the subscriptions of all together take more than their limit."""
         if self.total <= self._limit:
             return
-        sizes = {client: _held_by(client) for client in self._holders}
+        sizes = {session: _held_by(session) for session in self._holders}
         # What a closed session still holds is released within the next turns.
-        closed = [sizes.pop(client) for client in self._holders if client.revoked or client.closed]
+        closed = [
+            sizes.pop(session) for session in self._holders if session.revoked or session.closed
+        ]
         if (total := self.total - sum(closed)) > self._limit:
-            for client in victims(sizes, total, self._limit, holder_of):
-                self._close(client, sizes[client])
+            for session in victims(sizes, total, self._limit, holder_of):
+                self._close(session, sizes[session])
 
-    def _close(self, client: Session, size: int) -> None:
+    def _close(self, session: Session, size: int) -> None:
         # Visitors can cause this at will, so only the first of them is logged.
-        if client.account is None or not self._counters.watches_closed:
+        if session.account is None or not self._counters.watches_closed:
             _log.warn(
                 "closed {peer}: its {count} watches take {size} bytes, and all together may take"
                 " {limit}; see what its address watches, or raise NUN_MAX_CONNECTIONS. The metric"
                 " connections_closed counts further ones",
-                peer=client.peer,
-                count=client.watch_count,
+                peer=session.peer,
+                count=session.watch_count,
                 size=size,
                 limit=self._limit,
             )
         self._counters.watches_closed += 1
-        client.revoked = True
-        client.backlog.clear()
-        for database in tuple(client.watching):
-            self.unsubscribe_all(client, database)
-        client.connection.abort("watches")
+        session.revoked = True
+        session.backlog.clear()
+        for database in tuple(session.watching):
+            self.unsubscribe_all(session, database)
+        session.connection.abort("watches")
 
 
-def _held_by(client: Session) -> int:
+def _held_by(session: Session) -> int:
     """Return the bytes of a session's subscriptions, with its part of each shared window."""
-    windows = client.windows.values()
-    return client.watched_bytes + sum([one.window.size // len(one.clients) for one in windows])
+    windows = session.windows.values()
+    return session.watched_bytes + sum([one.window.size // len(one.sessions) for one in windows])

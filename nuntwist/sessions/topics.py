@@ -17,9 +17,9 @@ from collections import deque
 from collections.abc import Iterator
 from typing import Any, TypeAlias
 
-from nuntwist.base.log_entry import KEY, Op
+from nuntwist.base.log_entry import KEY, LogEntry
 from nuntwist.database.key_order import KeyOrder
-from nuntwist.database.queries.field_order import MemberOrder
+from nuntwist.database.queries.field_order import FieldOrder
 from nuntwist.database.queries.window import Window
 
 Sessions: TypeAlias = dict[Any, None]
@@ -57,16 +57,16 @@ class ChangeTracker:
         source.is_scheduled = False
         self.scheduled -= 1
         if isinstance(source, KeyTopic):
-            del self.key_topics[id(source.clients)]
+            del self.key_topics[id(source.sessions)]
 
-    def record(self, clients: Sessions, op: Op) -> None:
+    def record(self, sessions: Sessions, entry: LogEntry) -> None:
         """Record the change of a key for the sessions that watch it by one name."""
-        topic = self.key_topics.get(id(clients))
+        topic = self.key_topics.get(id(sessions))
         if topic is None:
-            topic = self.key_topics[id(clients)] = KeyTopic(clients)
+            topic = self.key_topics[id(sessions)] = KeyTopic(sessions)
         self.sequence = sequence = self.sequence + 1
-        topic.changes.pop(op[KEY], None)
-        topic.changes[op[KEY]] = sequence, op
+        topic.changes.pop(entry[KEY], None)
+        topic.changes[entry[KEY]] = sequence, entry
         topic.mark(sequence)
         if not topic.has_news:
             self.announce(topic)
@@ -97,11 +97,11 @@ class Topic(Source):
         knows this much. So sessions that began to watch at different times share a message.
     """
 
-    __slots__ = ("_is_settled", "clients", "floor", "last")
+    __slots__ = ("_is_settled", "floor", "last", "sessions")
 
-    def __init__(self, clients: Sessions) -> None:
+    def __init__(self, sessions: Sessions) -> None:
         super().__init__()
-        self.clients = clients
+        self.sessions = sessions
         self.last = self.floor = 0
         # Whether all its changes were in a pass that has ended; the next change sets the floor.
         self._is_settled = True
@@ -124,16 +124,16 @@ class KeyTopic(Topic):
 
     __slots__ = ("changes",)
 
-    def __init__(self, clients: Sessions) -> None:
-        super().__init__(clients)
-        self.changes: dict[bytes, tuple[int, Op]] = {}
+    def __init__(self, sessions: Sessions) -> None:
+        super().__init__(sessions)
+        self.changes: dict[bytes, tuple[int, LogEntry]] = {}
 
-    def since(self, known: int) -> Iterator[Op]:
+    def since(self, known: int) -> Iterator[LogEntry]:
         """Yield the changes after a sequence number, the latest first."""
-        for sequence, op in reversed(self.changes.values()):
+        for sequence, entry in reversed(self.changes.values()):
             if sequence <= known:
                 return
-            yield op
+            yield entry
 
     def passed(self, sequence: int) -> None:
         super().passed(sequence)
@@ -151,8 +151,8 @@ class WindowTopic(Topic):
 
     __slots__ = ("group", "matched", "window")
 
-    def __init__(self, clients: Sessions, window: Window, group: WindowGroup) -> None:
-        super().__init__(clients)
+    def __init__(self, sessions: Sessions, window: Window, group: WindowGroup) -> None:
+        super().__init__(sessions)
         self.window, self.group, self.matched = window, group, group.last
 
     def match(self) -> bool:
@@ -182,9 +182,7 @@ class WindowGroup(Source):
 
     __slots__ = ("_items", "_sorted", "last", "order", "prefix", "topics", "tracker")
 
-    def __init__(
-        self, tracker: ChangeTracker, order: KeyOrder | MemberOrder, prefix: bytes
-    ) -> None:
+    def __init__(self, tracker: ChangeTracker, order: KeyOrder | FieldOrder, prefix: bytes) -> None:
         super().__init__()
         self.tracker, self.order, self.prefix = tracker, order, prefix
         self.topics: dict[WindowTopic, None] = {}
@@ -193,7 +191,7 @@ class WindowGroup(Source):
         self._items: dict[bytes, int] = {}
         self._sorted: dict[int, list[bytes]] = {}
 
-    def note(self, key: bytes, old: Op | None, new: Op | None) -> None:
+    def note(self, key: bytes, old: LogEntry | None, new: LogEntry | None) -> None:
         """A key has changed in the order of keys."""
         self.note_items(None, key if old or new else None)
 

@@ -40,7 +40,7 @@ from nuntwist.base.log_entry import (
     NO_EPOCH,
     STAMP,
     VALUE,
-    Op,
+    LogEntry,
     Position,
 )
 from nuntwist.database.catalogue import Catalogue
@@ -143,7 +143,7 @@ class Recovery:
         database.saved_index = database.last_index = header.index
         database.saved_stamp, database.partitions = header.stamp, header.partitions
 
-    def _load(self, entries: Sequence[Op]) -> None:
+    def _load(self, entries: Sequence[LogEntry]) -> None:
         if not entries or entries[0][DATABASE] in self._gone:
             return
         database = self._catalogue.by_id[entries[0][DATABASE]]
@@ -202,30 +202,30 @@ class Recovery:
         known = max(self._held_to, self._oplog.base, self._oplog.committed)
         self.applied = last = min(self._oplog.last.index, max(known, self._last_drop(known)))
         apply = catalogue.apply
-        for ops in self._oplog.read(covered):
-            if ops[0][INDEX] > last:
+        for entries in self._oplog.read(covered):
+            if entries[0][INDEX] > last:
                 break
-            for op in ops:
-                if op[INDEX] > last:
+            for entry in entries:
+                if entry[INDEX] > last:
                     break
-                kind, database = op[KIND], by_id.get(op[DATABASE])
+                kind, database = entry[KIND], by_id.get(entry[DATABASE])
                 if kind == DROP_DATABASE:
-                    apply(op)
-                    self._gone.add(op[DATABASE])
+                    apply(entry)
+                    self._gone.add(entry[DATABASE])
                     replayed += 1
                 elif kind == NAME_DATABASE:
-                    apply(op)
-                    if op[VALUE]:
-                        self._gone.add(int(op[VALUE]))
+                    apply(entry)
+                    if entry[VALUE]:
+                        self._gone.add(int(entry[VALUE]))
                     replayed += 1
                 elif kind == CREATE_DATABASE:
                     if database is None:
-                        apply(op)
+                        apply(entry)
                         replayed += 1
-                elif database is not None and op[INDEX] > database.saved_index:
-                    held = database.find(op[KEY])
-                    if held is None or held[INDEX] < op[INDEX]:
-                        apply(op)
+                elif database is not None and entry[INDEX] > database.saved_index:
+                    held = database.find(entry[KEY])
+                    if held is None or held[INDEX] < entry[INDEX]:
+                        apply(entry)
                         replayed += 1
         catalogue.loaded()
         return replayed
@@ -238,12 +238,12 @@ class Recovery:
         if not missing:
             return 0
         found = 0
-        for op in chain.from_iterable(self._oplog.read(after)):
-            gone = op[DATABASE] if op[KIND] == DROP_DATABASE else None
-            if op[KIND] == NAME_DATABASE and op[VALUE]:
-                gone = int(op[VALUE])
+        for entry in chain.from_iterable(self._oplog.read(after)):
+            gone = entry[DATABASE] if entry[KIND] == DROP_DATABASE else None
+            if entry[KIND] == NAME_DATABASE and entry[VALUE]:
+                gone = int(entry[VALUE])
             if gone in missing:
-                found = op[INDEX]
+                found = entry[INDEX]
         return found
 
     def _check_snapshots(self) -> None:

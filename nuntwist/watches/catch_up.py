@@ -91,10 +91,10 @@ class _Behind:
     setbacks: int = 0
     starved_at: float = 0.0
 
-    def is_for(self, client: Session) -> bool:
+    def is_for(self, session: Session) -> bool:
         """Whether a session still has that database and those rights."""
-        is_same = client.database is self.database and client.audience is self.audience
-        return is_same and not client.revoked
+        is_same = session.database is self.database and session.audience is self.audience
+        return is_same and not session.revoked
 
     def entry(self, key: bytes) -> bytes:
         version = EXPIRED if self.keys[key] else -1
@@ -117,7 +117,7 @@ class CatchUp:
 
     def send(
         self,
-        client: Session,
+        session: Session,
         keys: Keys | None,
         ready: Deferred[None] | None,
         are_few: bool,
@@ -132,116 +132,116 @@ class CatchUp:
         :return: fires with True when the session knows everything up to the current position; with
             False if it has lost its database or its rights.
         """
-        one, is_new = self._state_of(client)
+        one, is_new = self._state_of(session)
         done: Deferred[bool] = Deferred()
         one.source, one.source_ready, one.done = keys, ready, done
         if window is not None:
             one.collected[window] = UNKNOWN
-        if is_new and not (are_few and not ready and client.direct and self._step(client, one)):
-            self._later(client, one)
+        if is_new and not (are_few and not ready and session.direct and self._step(session, one)):
+            self._later(session, one)
         return done
 
-    def fall_behind(self, client: Session, topic: KeyTopic | None = None) -> None:
+    def fall_behind(self, session: Session, topic: KeyTopic | None = None) -> None:
         """Let a session be brought up to date in its own queue.
 
         :param topic: one whose changes are collected now, because the topic is about to drop them.
         """
-        if client.database is None or client.revoked:
+        if session.database is None or session.revoked:
             return
-        one, is_new = self._state_of(client)
+        one, is_new = self._state_of(session)
         if is_new:
-            self._later(client, one)
-        one.is_slow |= client.paused or client.unsent > BEHIND
+            self._later(session, one)
+        one.is_slow |= session.paused or session.unsent > BEHIND
         if topic is not None:
-            self._collect_keys(client, one, [topic])
+            self._collect_keys(session, one, [topic])
 
-    def collect(self, client: Session) -> None:
+    def collect(self, session: Session) -> None:
         """Let a session be behind, and collect all keys that have changed for it up to now."""
-        self.fall_behind(client)
-        if (one := self.sessions.get(client)) is not None and one.is_for(client):
-            self._collect_all_keys(client, one)
+        self.fall_behind(session)
+        if (one := self.sessions.get(session)) is not None and one.is_for(session):
+            self._collect_all_keys(session, one)
 
-    def has_collected(self, client: Session) -> bool:
+    def has_collected(self, session: Session) -> bool:
         """Whether keys or windows were collected for a session, and are not sent yet."""
-        one = self.sessions.get(client)
+        one = self.sessions.get(session)
         return one is not None and bool(one.keys or one.windows)
 
-    def must_wait(self, client: Session, written: Iterable[bytes], may_work: bool) -> bool:
+    def must_wait(self, session: Session, written: Iterable[bytes], may_work: bool) -> bool:
         """Whether the answer to a write has to wait until its session has caught up. That may take
         a slow reader very long, so a slow reader is sent the written keys now, and does not wait.
 
         :param written: the keys of the write.
         :param may_work: whether the running task is the session's, so that a step may run now.
         """
-        one = self.sessions.get(client)
-        if one is None or not one.is_for(client):
+        one = self.sessions.get(session)
+        if one is None or not one.is_for(session):
             return False
         if not one.is_slow:
-            return not (may_work and client.direct and self._step(client, one))
+            return not (may_work and session.direct and self._step(session, one))
         if own := [key for key in written if key in one.keys]:
             one.has_sent = True
             text = self._notifications.changes(one.audience, map(one.entry, own), (), False)
-            self._notifications.write((client,), text)
+            self._notifications.write((session,), text)
         return False
 
     def release_all_answers(self) -> None:
         """Add all parked answers to the batch, because their changes may never become visible."""
-        for client in self.sessions:
-            self._release_answers(client)
+        for session in self.sessions:
+            self._release_answers(session)
 
-    def _release_answers(self, client: Session) -> None:
+    def _release_answers(self, session: Session) -> None:
         """Send the answers that have waited for the changes of a session, and let it go on."""
-        if client.parked and not client.closed:
-            self._delivery.add_parked(client)
-            if client.forwards is None:
-                client.waiting = False
-            self._scheduler.enqueue(client)
+        if session.parked and not session.closed:
+            self._delivery.add_parked(session)
+            if session.forwards is None:
+                session.waiting = False
+            self._scheduler.enqueue(session)
 
-    def _state_of(self, client: Session) -> tuple[_Behind, bool]:
-        one = self.sessions.get(client)
-        if one is not None and one.is_for(client):
+    def _state_of(self, session: Session) -> tuple[_Behind, bool]:
+        one = self.sessions.get(session)
+        if one is not None and one.is_for(session):
             return one, False
-        assert client.database is not None
-        assert client.audience is not None
-        one = self.sessions[client] = _Behind(client.database, client.audience, client.known)
+        assert session.database is not None
+        assert session.audience is not None
+        one = self.sessions[session] = _Behind(session.database, session.audience, session.known)
         return one, True
 
     # -- collecting ----------------------------------------------------------------------------
 
-    def _collect_all_keys(self, client: Session, one: _Behind) -> None:
+    def _collect_all_keys(self, session: Session, one: _Behind) -> None:
         tracker = self._subscriptions.tracker
-        if client.known < tracker.sequence:
-            self._collect_keys(client, one, self._subscriptions.changed_for(client))
-            client.known = tracker.sequence
+        if session.known < tracker.sequence:
+            self._collect_keys(session, one, self._subscriptions.changed_for(session))
+            session.known = tracker.sequence
 
-    def _collect_keys(self, client: Session, one: _Behind, topics: list[KeyTopic]) -> None:
+    def _collect_keys(self, session: Session, one: _Behind, topics: list[KeyTopic]) -> None:
         for topic in topics:
-            ops = reversed(list(topic.since(client.known)))
-            self._add(client, one, {op[KEY]: op[VERSION] == EXPIRED for op in ops})
+            entries = reversed(list(topic.since(session.known)))
+            self._add(session, one, {entry[KEY]: entry[VERSION] == EXPIRED for entry in entries})
         if len(one.keys) > MOST_KEYS:
             why = "changed keys wait for it; the client reads too slowly for the keys it watches"
-            self._close(client, f"over {MOST_KEYS} {why}")
+            self._close(session, f"over {MOST_KEYS} {why}")
 
-    def _add(self, client: Session, one: _Behind, keys: dict[bytes, bool]) -> None:
+    def _add(self, session: Session, one: _Behind, keys: dict[bytes, bool]) -> None:
         size = sum(_EACH + len(key) for key in keys if key not in one.keys)
         one.keys.update(keys)
         one.size += size
-        self._subscriptions.charge(client, size)
+        self._subscriptions.charge(session, size)
 
-    def _collect_windows(self, client: Session, one: _Behind) -> bool:
+    def _collect_windows(self, session: Session, one: _Behind) -> bool:
         """Refresh the windows of a session and collect their changes, one by one, while there is
         time and room. Return whether all of them are current."""
         scheduler, sequence = self._scheduler, self._subscriptions.tracker.sequence
         now, size = scheduler.seconds(), sum(map(len, one.windows))
         deadline = now + scheduler.turn_seconds * min(1 + one.setbacks, LONGEST_STEP)
         has_room, is_setback = size <= WINDOW_BYTES, False
-        for name, topic in client.windows.items():
+        for name, topic in session.windows.items():
             known = one.collected.get(name, one.since)
             is_stale = topic.match()
             if not is_stale and topic.last <= known:
                 continue
             if not has_room:
-                self._note_setback(client, one, is_setback, now)
+                self._note_setback(session, one, is_setback, now)
                 return False
             if is_stale:
                 self._notifications.refresh(topic)
@@ -249,17 +249,17 @@ class CatchUp:
             is_setback = is_setback or was_collected
             one.collected[name] = sequence
             text, keys = topic.window.difference(known)
-            self._add(client, one, dict.fromkeys(keys, False))
+            self._add(session, one, dict.fromkeys(keys, False))
             if text:
                 one.windows.append(text)
                 size += len(text)
                 one.size += len(text)
-                self._subscriptions.charge(client, len(text))
+                self._subscriptions.charge(session, len(text))
             is_full = len(one.keys) > LAST_KEYS or size > WINDOW_BYTES
             has_room = not is_full and scheduler.seconds() <= deadline
         return True
 
-    def _note_setback(self, client: Session, one: _Behind, is_setback: bool, now: float) -> None:
+    def _note_setback(self, session: Session, one: _Behind, is_setback: bool, now: float) -> None:
         if not is_setback:
             return
         if not one.setbacks:
@@ -268,58 +268,58 @@ class CatchUp:
         # Time alone would also close a session that got few steps because the node was busy.
         if one.setbacks > 2 * LONGEST_STEP and now > one.starved_at + STARVED_SECONDS:
             why = "have changed faster than they were refreshed; watch fewer or smaller ones"
-            self._close(client, f"for {STARVED_SECONDS:g} s its live queries {why}")
+            self._close(session, f"for {STARVED_SECONDS:g} s its live queries {why}")
 
-    def _close(self, client: Session, why: str) -> None:
-        if not client.revoked:
+    def _close(self, session: Session, why: str) -> None:
+        if not session.revoked:
             self._counters.watchers_closed += 1
-            _log.warn("closed {peer}: {why}", peer=client.peer, why=why)
-            client.revoked = True
-            client.connection.abort("output limit")
+            _log.warn("closed {peer}: {why}", peer=session.peer, why=why)
+            session.revoked = True
+            session.connection.abort("output limit")
 
     # -- sending -------------------------------------------------------------------------------
 
-    def _later(self, client: Session, one: _Behind) -> None:
-        self._scheduler.submit(client.account, partial(self._run, client, one))
+    def _later(self, session: Session, one: _Behind) -> None:
+        self._scheduler.submit(session.account, partial(self._run, session, one))
 
-    def _run(self, client: Session, one: _Behind) -> None:
+    def _run(self, session: Session, one: _Behind) -> None:
         """Take the next step, or wait until the session can take more."""
         wait: Deferred[None] | None = None
         try:
-            if self.sessions.get(client) is not one or not one.is_for(client):
-                self._end(client, one, False)
+            if self.sessions.get(session) is not one or not one.is_for(session):
+                self._end(session, one, False)
                 return
             if one.source_ready is not None:
                 wait, one.source_ready = one.source_ready, None
-            elif client.paused or client.held or client.ready:
-                wait = self._delivery.drained(client)
-                if client.paused:
+            elif session.paused or session.held or session.ready:
+                wait = self._delivery.drained(session)
+                if session.paused:
                     # The delay is the client's, so it does not count as starvation.
                     one.setbacks, one.is_slow = 0, True
-            elif self._step(client, one):
+            elif self._step(session, one):
                 return
         except Exception:
             _log.failure("unexpected error in a watch")
-            client.connection.abort("internal error")
-            self._end(client, one, False)
+            session.connection.abort("internal error")
+            self._end(session, one, False)
             return
         if wait is None:
-            self._later(client, one)
+            self._later(session, one)
         else:
-            wait.addCallback(lambda _: self._later(client, one))
+            wait.addCallback(lambda _: self._later(session, one))
 
-    def _step(self, client: Session, one: _Behind) -> bool:
+    def _step(self, session: Session, one: _Behind) -> bool:
         """Send a chunk. If the backlog has not shrunk since the previous chunk, send all of it,
         because the session would otherwise never reach a position.
 
         :return: whether the session is no longer behind.
         """
         self._notifications.review()
-        if one.is_for(client):
-            self._collect_all_keys(client, one)
-        is_current = one.is_for(client) and not one.source and self._collect_windows(client, one)
-        if not one.is_for(client):
-            self._end(client, one, False)
+        if one.is_for(session):
+            self._collect_all_keys(session, one)
+        is_current = one.is_for(session) and not one.source and self._collect_windows(session, one)
+        if not one.is_for(session):
+            self._end(session, one, False)
             return True
         sends_all = False
         if one.source is None:
@@ -332,15 +332,15 @@ class CatchUp:
             steps = list(islice(one.source, 2))
             one.keys = dict.fromkeys(chain(*steps), False) | one.keys
             if len(steps) < 2:
-                one.source, is_current = None, self._collect_windows(client, one)
-        while not (is_last := self._send_chunk(client, one, is_current)):
+                one.source, is_current = None, self._collect_windows(session, one)
+        while not (is_last := self._send_chunk(session, one, is_current)):
             if not (sends_all and (one.keys or one.windows)):
                 break
         if is_last:
-            self._end(client, one, True)
+            self._end(session, one, True)
         return is_last
 
-    def _send_chunk(self, client: Session, one: _Behind, is_current: bool) -> bool:
+    def _send_chunk(self, session: Session, one: _Behind, is_current: bool) -> bool:
         """Send the next chunk; return whether it was the last one.
 
         :param is_current: whether all that the session lacks has been collected.
@@ -360,25 +360,25 @@ class CatchUp:
         while one.windows and not one.keys and (size <= CHUNK or not windows):
             windows.append(one.windows.popleft())
             size += len(windows[-1])
-        self._release(client, one, min(one.size, freed + sum(map(len, windows))))
+        self._release(session, one, min(one.size, freed + sum(map(len, windows))))
         is_last = is_current and not one.keys and not one.windows
         # The position of a watch is in its answer, which also says whether it is a reset.
         has_position = is_last and one.done is None and (one.has_sent or bool(entries or windows))
         if entries or windows or has_position:
             one.has_sent = True
             text = self._notifications.changes(one.audience, entries, windows, has_position)
-            self._notifications.write((client,), text)
+            self._notifications.write((session,), text)
         return is_last
 
-    def _release(self, client: Session, one: _Behind, size: int) -> None:
+    def _release(self, session: Session, one: _Behind, size: int) -> None:
         one.size -= size
-        self._subscriptions.charge(client, -size)
+        self._subscriptions.charge(session, -size)
 
-    def _end(self, client: Session, one: _Behind, is_complete: bool) -> None:
-        if self.sessions.get(client) is one:
-            del self.sessions[client]
-            self._release_answers(client)
-        self._release(client, one, one.size)
+    def _end(self, session: Session, one: _Behind, is_complete: bool) -> None:
+        if self.sessions.get(session) is one:
+            del self.sessions[session]
+            self._release_answers(session)
+        self._release(session, one, one.size)
         done, one.done = one.done, None
         if done is not None:
             done.callback(is_complete)

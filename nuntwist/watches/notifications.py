@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec import json
 
-from nuntwist.base.log_entry import KEY, VALUE, Op
+from nuntwist.base.log_entry import KEY, VALUE, LogEntry
 from nuntwist.base.metrics import Counters
 from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
@@ -56,39 +56,39 @@ class Notifications:
             members += b',"windows":[%b]' % b",".join(windows)
         return audience.notify(b"changes", position, members)
 
-    def write(self, clients: Collection[Session], text: bytes) -> None:
+    def write(self, sessions: Collection[Session], text: bytes) -> None:
         """Add a message to the output of sessions. It leaves when the current state is visible."""
-        self._delivery.add_event(clients, text, self._journal.index)
+        self._delivery.add_event(sessions, text, self._journal.index)
         self._scheduler.open_turn()
 
     def refresh(self, topic: WindowTopic) -> None:
         """Refresh a stale window, and charge its watchers for that in equal parts."""
-        scheduler, clients = self._scheduler, topic.clients
+        scheduler, sessions = self._scheduler, topic.sessions
         began = scheduler.seconds()
         self._subscriptions.refresh(topic)
         spent = scheduler.seconds() - began
-        if spent < LEAST_CHARGE * len(clients):
+        if spent < LEAST_CHARGE * len(sessions):
             scheduler.charge(None, spent)
             return
-        for client in clients:
-            scheduler.charge(client.account, spent / len(clients))
+        for session in sessions:
+            scheduler.charge(session.account, spent / len(sessions))
 
-    def publish(self, database: Database, op: Op) -> None:
+    def publish(self, database: Database, entry: LogEntry) -> None:
         """Send a published message to the watchers of its key, but not to its sender. It is dropped
         for those that read slowly."""
         self.review()
-        message = json.decode(op[VALUE] or b"", type=Published)
-        key, name, text = op[KEY], message.session.encode(), b'"key":%b,"value":%b,"from":%b'
+        message = json.decode(entry[VALUE] or b"", type=Published)
+        key, name, text = entry[KEY], message.session.encode(), b'"key":%b,"value":%b,"from":%b'
         sender = json.encode(message.user or message.session)
         members = text % (encode_key(key), message.value, sender)
         audiences: dict[Audience, dict[Session, None]] = {}
         for watchers in watchers_of(database, key):
             is_named = watchers is database.watchers.get(key)
-            for audience, clients in watchers.items():
+            for audience, sessions in watchers.items():
                 if isinstance(audience, Audience) and audience.sees(key, is_named):
-                    audiences.setdefault(audience, {}).update(clients)
-        for audience, clients in audiences.items():
-            others = [c for c in clients if not name or c.name != name]
+                    audiences.setdefault(audience, {}).update(sessions)
+        for audience, sessions in audiences.items():
+            others = [c for c in sessions if not name or c.name != name]
             ready = [c for c in others if not c.paused and c.unsent <= BEHIND]
             self._counters.messages_dropped += len(others) - len(ready)
             self.write(ready, audience.notify(b"message", b"", members))
@@ -102,10 +102,10 @@ class Notifications:
         while doubted:
             guard, _ = doubted.popitem()
             if not guard.holds():
-                self.end_watches(guard.client)
+                self.end_watches(guard.session)
 
-    def end_watches(self, client: Session) -> None:
+    def end_watches(self, session: Session) -> None:
         """End all watches of a session, and tell it that its rights have changed. It then watches
         again, and learns which pattern is refused."""
-        notice = RightsChanged(self._subscriptions.end_all(client))
-        self.write((client,), client.encoding.notice(notice))
+        notice = RightsChanged(self._subscriptions.end_all(session))
+        self.write((session,), session.encoding.notice(notice))

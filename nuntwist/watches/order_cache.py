@@ -38,7 +38,7 @@ from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import Database
 from nuntwist.database.key_order import KeyOrder, Order
-from nuntwist.database.queries.field_order import EACH, MemberOrder
+from nuntwist.database.queries.field_order import EACH, FieldOrder
 from nuntwist.database.queries.query import Query, Selection
 from nuntwist.database.ranges import END, EVERYTHING, Ranges, common_prefix, matched_by
 from nuntwist.errors import CommandError, ErrorKind
@@ -76,7 +76,7 @@ class _Identity(NamedTuple):
 
 
 class _VisitorsOrder(NamedTuple):
-    """What decides the items of an order for visitors; ``depth`` is that of a MemberOrder."""
+    """What decides the items of an order for visitors; ``depth`` is that of a FieldOrder."""
 
     database: Database
     keys: KeyOrder
@@ -94,7 +94,7 @@ class _Cached:
     """
 
     identity: _Identity
-    order: MemberOrder
+    order: FieldOrder
     address: str | None
     used: float
 
@@ -118,7 +118,7 @@ class OrderCache:
     # The work of each address and each user, until the period ends.
     _work: Counter[object] = field(default_factory=Counter)
     _period_ends: float = 0.0
-    _of_visitors: dict[_VisitorsOrder, KeyOrder | MemberOrder] = field(default_factory=dict)
+    _of_visitors: dict[_VisitorsOrder, KeyOrder | FieldOrder] = field(default_factory=dict)
     _size: int = 0
     _timer: Any = None
 
@@ -128,11 +128,11 @@ class OrderCache:
             self.when_sorted(database)
 
     def when_sorted(
-        self, database: Database, client: Session | None = None
+        self, database: Database, session: Session | None = None
     ) -> Deferred[None] | None:
         """Complete the order of a database's keys.
 
-        :param client: the session that waits, if any; it goes on in its own turn.
+        :param session: the session that waits, if any; it goes on in its own turn.
         :return: None if it is complete now; else a Deferred that fires when it is. The database may
             have other contents by then, so ask again.
         """
@@ -142,10 +142,10 @@ class OrderCache:
                 deque(order.build(), 0)
             else:
                 self._start(order, order.build())
-        return self._when_built(order, client)
+        return self._when_built(order, session)
 
     def select(
-        self, client: Session, database: Database, query: Query
+        self, session: Session, database: Database, query: Query
     ) -> Selection | Deferred[None]:
         """Find the items that answer a query of a session.
 
@@ -153,20 +153,20 @@ class OrderCache:
             CommandError if the order turns out to be too large.
         :raise CommandError: if an order would have to be built, and a limit forbids it.
         """
-        if (unsorted := self.when_sorted(database, client)) is not None:
+        if (unsorted := self.when_sorted(database, session)) is not None:
             return unsorted
-        policy = client.policy
+        policy = session.policy
         if isinstance(policy, VisitorPolicy):
             policy.check_query(query)
-            return self._select_for_visitor(client, database, policy.rules, query)
+            return self._select_for_visitor(session, database, policy.rules, query)
         ranges, is_exact = policy.shown_ranges(query.pattern)
         if not ranges or (is_exact and query.member is None):
             return Selection(query, database.order, ranges)
         identity = _Identity(database.order, ranges, None if is_exact else policy, query.member)
-        cached = self._cached.get(identity) or self._begin(client, database, identity)
+        cached = self._cached.get(identity) or self._begin(session, database, identity)
         cached.used = self._scheduler.seconds()
         self._cached.move_to_end(identity)
-        return self._when_built(cached.order, client) or Selection(query, cached.order, EVERYTHING)
+        return self._when_built(cached.order, session) or Selection(query, cached.order, EVERYTHING)
 
     def stop(self) -> None:
         """Cancel the timer."""
@@ -176,7 +176,7 @@ class OrderCache:
     # -- visitors ------------------------------------------------------------------------------
 
     def _select_for_visitor(
-        self, client: Session, database: Database, rules: Rules, query: Query
+        self, session: Session, database: Database, rules: Rules, query: Query
     ) -> Selection | Deferred[None]:
         depth = 0 if query.member is None else query.prefix.count(b"/")
         identity = _VisitorsOrder(database, database.order, rules, query.member, depth)
@@ -190,10 +190,10 @@ class OrderCache:
                 self._start(order, steps)
             self._timer = self._timer or self._scheduler.call_later(SWEEP_SECONDS, self._sweep)
         if query.member is None:
-            return self._when_built(order, client) or Selection(
+            return self._when_built(order, session) or Selection(
                 query, order, matched_by(query.pattern)
             )
-        return self._when_built(order, client) or Selection(query.grouped(), order, EVERYTHING)
+        return self._when_built(order, session) or Selection(query.grouped(), order, EVERYTHING)
 
     def _drop_outdated(self) -> None:
         """Drop the visitors' orders of former rules, and of former contents of a database."""
@@ -202,16 +202,16 @@ class OrderCache:
             is_current = database.order is keys and keys.is_complete and database.rules is rules
             if order.is_complete and not is_current:
                 del self._of_visitors[identity]
-                keys.unfollow(order.prefix if isinstance(order, MemberOrder) else b"", order)
+                keys.unfollow(order.prefix if isinstance(order, FieldOrder) else b"", order)
                 self._scheduler.work(order.clear())
 
     # -- building ------------------------------------------------------------------------------
 
-    def _begin(self, client: Session, database: Database, identity: _Identity) -> _Cached:
+    def _begin(self, session: Session, database: Database, identity: _Identity) -> _Cached:
         keys, ranges, policy, member = identity
         prefix, count = common_prefix(ranges), keys.count(ranges)
-        address = None if client.admin else address_of(client.peer)
-        charge = self._account(client, database)
+        address = None if session.admin else address_of(session.peer)
+        charge = self._account(session, database)
         charge(LEAST_WORK + self._make_room_for_keys(keys, prefix, address))
         while address and len(self._by_address.get(address, ())) >= self._limits.orders // SHARE:
             self._drop_one(self._by_address[address], b"your address has too many orders in use")
@@ -219,7 +219,7 @@ class OrderCache:
         shows = None if policy is None else partial(policy.shows, is_named=False)
         weight = 1 + len((policy and policy.text) or b"") // _RIGHTS_PER_KEY
         charge(count * weight)
-        order = MemberOrder(database, prefix, ranges, shows, member)
+        order = FieldOrder(database, prefix, ranges, shows, member)
         cached = self._cached[identity] = _Cached(identity, order, address, 0.0)
         self._by_prefix.setdefault(keys, SortedDict()).setdefault(prefix, []).append(cached)
         self._by_address.setdefault(address, {})[cached] = None
@@ -253,26 +253,26 @@ class OrderCache:
         self._waiting[order] = []
         self._scheduler.work(steps).addCallback(lambda _: None).addBoth(ended)
 
-    def _when_built(self, order: Order, client: Session | None) -> Deferred[None] | None:
+    def _when_built(self, order: Order, session: Session | None) -> Deferred[None] | None:
         if order.is_complete:
             return None
         built: Deferred[None] = Deferred()
         self._waiting[order].append(built)
-        return built if client is None else self._scheduler.in_turn(client, built)
+        return built if session is None else self._scheduler.in_turn(session, built)
 
     # -- limits --------------------------------------------------------------------------------
 
-    def _account(self, client: Session, database: Database) -> Callable[[int], None]:
+    def _account(self, session: Session, database: Database) -> Callable[[int], None]:
         """Return a function that counts work for the address and the user of a session.
 
         :raise CommandError: if one of them has used up its work for now.
         """
         if (now := self._scheduler.seconds()) >= self._period_ends:
             self._work, self._period_ends = Counter(), now + IDLE_SECONDS
-        payers: list[object] = [] if client.admin else [address_of(client.peer)]
+        payers: list[object] = [] if session.admin else [address_of(session.peer)]
         # All visitors with the token of the database are one principal, so only addresses count.
-        if payers and client.principal.user is not None:
-            payers.append((database.number, client.principal.user))
+        if payers and session.principal.user is not None:
+            payers.append((database.number, session.principal.user))
         if any(self._work[payer] >= WORK for payer in payers):
             text = b"too many new orders were asked for: try again in some minutes"
             raise self._refusal(text, ErrorKind.RATE_LIMITED)
@@ -360,7 +360,7 @@ class OrderCache:
         self._timer = again() if self._cached or self._of_visitors else None
 
 
-def _new_order(identity: _VisitorsOrder) -> KeyOrder | MemberOrder:
+def _new_order(identity: _VisitorsOrder) -> KeyOrder | FieldOrder:
     """Make an order for visitors. It follows the keys at once, and has yet to be built."""
     database, keys, rules, member, depth = identity
     if member is None:
@@ -375,4 +375,4 @@ def _new_order(identity: _VisitorsOrder) -> KeyOrder | MemberOrder:
     def shows(key: bytes) -> bool:
         return rules.of_key(key) in wanted
 
-    return MemberOrder(database, common_prefix(ranges), ranges, shows, member, depth)
+    return FieldOrder(database, common_prefix(ranges), ranges, shows, member, depth)

@@ -247,15 +247,15 @@ class History:
         oplog, before, size, old_size = self._journal.oplog, block.last, 0, block.size
         end = min((before // BLOCK + 1) * BLOCK, self._journal.index)
         try:
-            for ops in oplog.read(before):
-                if ops[0][INDEX] != block.last + 1:
+            for entries in oplog.read(before):
+                if entries[0][INDEX] != block.last + 1:
                     break
-                for op in ops[: end - block.last]:
+                for entry in entries[: end - block.last]:
                     block.last += 1
-                    size += len(op[VALUE] or b"")
-                    block.size += _EACH + len(op[KEY])
-                    if op[KIND] in (SET, REMOVE):
-                        name = op[DATABASE], op[KEY]
+                    size += len(entry[VALUE] or b"")
+                    block.size += _EACH + len(entry[KEY])
+                    if entry[KIND] in (SET, REMOVE):
+                        name = entry[DATABASE], entry[KEY]
                         if name not in block.indexes:
                             block.names.append(name)
                         block.indexes[name] = block.last

@@ -25,7 +25,7 @@ from itertools import chain
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from nuntwist.base.limits import Limits
-from nuntwist.base.log_entry import KEY, VALUE, Op
+from nuntwist.base.log_entry import KEY, VALUE, LogEntry
 from nuntwist.base.metrics import Counters
 from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
@@ -76,7 +76,7 @@ class _Message(NamedTuple):
 
     text: bytes
     sequence: int
-    clients: list[Session]
+    sessions: list[Session]
 
 
 _Missing: TypeAlias = tuple[tuple[Topic, int], ...]
@@ -132,37 +132,37 @@ class Changes:
 
     # -- one session -------------------------------------------------------------------------
 
-    def update(self, client: Session) -> None:
+    def update(self, session: Session) -> None:
         """Send a session what it lacks now, or let it be behind with its changed keys collected."""
         self.notifications.review()
-        if client.known == self._tracker.sequence:
+        if session.known == self._tracker.sequence:
             return
         message = None
-        if not (client in self.catch_up.sessions or client.paused or client.unsent > BEHIND):
-            message = self._message_for(client, {}, self._is_own_turn(client))
+        if not (session in self.catch_up.sessions or session.paused or session.unsent > BEHIND):
+            message = self._message_for(session, {}, self._is_own_turn(session))
         if message is None:
-            self.catch_up.collect(client)
+            self.catch_up.collect(session)
             return
-        client.known = message.sequence
+        session.known = message.sequence
         if message.text:
-            self.notifications.write((client,), message.text)
+            self.notifications.write((session,), message.text)
 
     def before_answer(
-        self, client: Session, arguments: Sequence[object], has_written: bool
+        self, session: Session, arguments: Sequence[object], has_written: bool
     ) -> bool:
         """Send a watcher the changes of the call that is about to be answered.
 
         :param arguments: of that call.
         :return: whether the answer has to wait in ``Session.parked`` for these changes.
         """
-        self.update(client)
-        if not has_written or client not in self.catch_up.sessions:
+        self.update(session)
+        if not has_written or session not in self.catch_up.sessions:
             return False
         written = _written_keys(arguments)
-        return self.catch_up.must_wait(client, written, self._is_own_turn(client))
+        return self.catch_up.must_wait(session, written, self._is_own_turn(session))
 
-    def _is_own_turn(self, client: Session) -> bool:
-        return client.account is None or client.account is self._scheduler.running
+    def _is_own_turn(self, session: Session) -> bool:
+        return session.account is None or session.account is self._scheduler.running
 
     # -- passes ------------------------------------------------------------------------------
 
@@ -191,7 +191,7 @@ class Changes:
             followers = list(source.topics)
         else:
             assert isinstance(source, Topic)
-            followers = list(source.clients)
+            followers = list(source.sessions)
         if isinstance(source, WindowTopic) and len(followers) > LARGE_AUDIENCE:
             if source.match():
                 self.notifications.refresh(source)
@@ -212,7 +212,7 @@ class Changes:
         else:
             one.done += len(followers)
             for topic in followers:
-                if topic.clients:
+                if topic.sessions:
                     topic.match()
         # A longer time is a pause of the whole process, which must not lengthen the rest.
         longest = scheduler.turn_seconds + LONGEST_VISIT * len(followers)
@@ -234,45 +234,45 @@ class Changes:
         self._tracker.rested(source)
         self._scheduler.open_turn()
 
-    def _serve(self, topic: Topic, clients: list[Session], sequence: int, began: float) -> int:
+    def _serve(self, topic: Topic, sessions: list[Session], sequence: int, began: float) -> int:
         """Bring those of some sessions of a topic up to date that lack changes before ``sequence``.
 
         :param began: when this slice began.
         :return: how many of them there was time for.
         """
-        scheduler, watching, behind = self._scheduler, topic.clients, self.catch_up.sessions
-        is_large, visited = len(watching) > LARGE_AUDIENCE, len(clients)
+        scheduler, watching, behind = self._scheduler, topic.sessions, self.catch_up.sessions
+        is_large, visited = len(watching) > LARGE_AUDIENCE, len(sessions)
         messages: _Messages = {}
         # Sessions with equal watches that know the same get the same message, without a look at
         # their topics. If no other source has news, their other watches make no difference.
         is_only_source, alike = self._tracker.scheduled == 1, dict[object, _Message]()
         floor = topic.floor
-        for client in clients:
-            known = client.known
-            if known >= sequence or client not in watching:
+        for session in sessions:
+            known = session.known
+            if known >= sequence or session not in watching:
                 continue
             message = None
             signature: object = None
-            if not (client.paused or client.unsent > BEHIND or client in behind):
+            if not (session.paused or session.unsent > BEHIND or session in behind):
                 if is_only_source:
                     signature = known if known > floor else floor
-                elif client.watch_count <= FEW_WINDOWS:
-                    signature = known, *chain(*client.watching.values())
+                elif session.watch_count <= FEW_WINDOWS:
+                    signature = known, *chain(*session.watching.values())
                 if (message := alike.get(signature)) is not None:
-                    message.clients.append(client)
+                    message.sessions.append(session)
                     continue
                 is_shared = is_large and len(messages) < SHARED_MESSAGES
-                message = self._message_for(client, messages, False, is_shared)
+                message = self._message_for(session, messages, False, is_shared)
             if message is None:
-                self.catch_up.fall_behind(client, topic if isinstance(topic, KeyTopic) else None)
+                self.catch_up.fall_behind(session, topic if isinstance(topic, KeyTopic) else None)
             else:
-                message.clients.append(client)
+                message.sessions.append(session)
                 if signature is not None:
                     alike[signature] = message
                 # The first session may have refreshed the window.
                 floor = topic.floor
             if scheduler.seconds() > began + scheduler.turn_seconds:
-                visited = clients.index(client) + 1
+                visited = sessions.index(session) + 1
                 break
         for message in filter(None, messages.values()):
             self._send(message)
@@ -280,19 +280,19 @@ class Changes:
 
     def _send(self, message: _Message) -> None:
         journal, delivery = self._journal, self._delivery
-        text, sequence, clients = message
-        for client in clients:
-            client.known = sequence
+        text, sequence, sessions = message
+        for session in sessions:
+            session.known = sequence
         if text and journal.visible == journal.index:
-            clients = delivery.send_event(clients, text)
-        if text and clients:
-            delivery.add_event(clients, text, journal.index)
+            sessions = delivery.send_event(sessions, text)
+        if text and sessions:
+            delivery.add_event(sessions, text, journal.index)
             delivery.send_batch(journal.visible, journal.index)
 
     # -- messages ----------------------------------------------------------------------------
 
     def _message_for(
-        self, client: Session, messages: _Messages, is_own_turn: bool, is_shared: bool = False
+        self, session: Session, messages: _Messages, is_own_turn: bool, is_shared: bool = False
     ) -> _Message | None:
         """Find or make the message that brings a session up to date; None if it is too costly now.
 
@@ -300,15 +300,15 @@ class Changes:
         :param is_own_turn: whether the running task is the session's, which pays for all work.
         :param is_shared: whether a new message is likely to serve many sessions.
         """
-        tracker, scheduler, known = self._tracker, self._scheduler, client.known
-        looked_at = min(client.watch_count, len(tracker.key_topics))
-        if len(client.windows) > FEW_WINDOWS or (looked_at > FEW_TOPICS and not is_own_turn):
+        tracker, scheduler, known = self._tracker, self._scheduler, session.known
+        looked_at = min(session.watch_count, len(tracker.key_topics))
+        if len(session.windows) > FEW_WINDOWS or (looked_at > FEW_TOPICS and not is_own_turn):
             return None
-        topics: list[Topic] = [*self._subscriptions.changed_for(client)] if looked_at else []
-        for window in client.windows.values():
+        topics: list[Topic] = [*self._subscriptions.changed_for(session)] if looked_at else []
+        for window in session.windows.values():
             if window.match():
-                is_free = is_own_turn or len(window.clients) > LARGE_AUDIENCE
-                if not (is_free or self._may_work_for(client)):
+                is_free = is_own_turn or len(window.sessions) > LARGE_AUDIENCE
+                if not (is_free or self._may_work_for(session)):
                     return None
                 began = scheduler.seconds()
                 self.notifications.refresh(window)
@@ -320,48 +320,48 @@ class Changes:
         if missing in messages:
             return messages[missing]
         if is_own_turn or is_shared or not missing:
-            messages[missing] = self._compose(client, missing)
-        elif self._may_work_for(client):
+            messages[missing] = self._compose(session, missing)
+        elif self._may_work_for(session):
             began = scheduler.seconds()
-            messages[missing] = self._compose(client, missing)
+            messages[missing] = self._compose(session, missing)
             self._spend(spent := scheduler.seconds() - began)
-            scheduler.charge(client.account, spent)
+            scheduler.charge(session.account, spent)
         return messages.get(missing)
 
-    def _may_work_for(self, client: Session) -> bool:
+    def _may_work_for(self, session: Session) -> bool:
         scheduler = self._scheduler
         has_time = self._private_until <= scheduler.seconds() + PRIVATE_BURST / PRIVATE_SHARE
-        return has_time and not scheduler.is_heavy(client.account)
+        return has_time and not scheduler.is_heavy(session.account)
 
     def _spend(self, seconds: float) -> None:
         now = self._scheduler.seconds()
         self._private_until = max(self._private_until, now) + seconds / PRIVATE_SHARE
 
-    def _compose(self, client: Session, missing: _Missing) -> _Message | None:
-        changed: dict[bytes, Op] = {}
+    def _compose(self, session: Session, missing: _Missing) -> _Message | None:
+        changed: dict[bytes, LogEntry] = {}
         windows: list[bytes] = []
         size = 0
         for topic, known in missing:
-            ops: list[Op] = []
+            log_entries: list[LogEntry] = []
             if isinstance(topic, WindowTopic):
                 text, keys = topic.window.difference(known)
-                found: Iterator[Op] = topic.window.entries(reversed(keys))
+                found: Iterator[LogEntry] = topic.window.entries(reversed(keys))
                 if text:
                     windows.append(text)
                     size += len(text)
             else:
                 assert isinstance(topic, KeyTopic)
                 found = topic.since(known)
-            for op in found:
-                size += len(op[KEY]) + len(op[VALUE] or b"")
+            for entry in found:
+                size += len(entry[KEY]) + len(entry[VALUE] or b"")
                 if size > LONGEST_LIVE:
                     return None
-                ops.append(op)
-            for op in reversed(ops):
-                changed[op[KEY]] = op
+                log_entries.append(entry)
+            for entry in reversed(log_entries):
+                changed[entry[KEY]] = entry
         text = b""
         if changed or windows:
-            assert client.audience is not None
+            assert session.audience is not None
             entries = map(encode_entry, changed.values())
-            text = self.notifications.changes(client.audience, entries, windows)
+            text = self.notifications.changes(session.audience, entries, windows)
         return _Message(text, self._tracker.sequence, [])

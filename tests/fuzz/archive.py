@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 
 from nuntwist.access.tokens import secrets as security
-from nuntwist.base.log_entry import IN_RESOLUTION, KEY, SET, VALUE, VERSION, Op
+from nuntwist.base.log_entry import IN_RESOLUTION, KEY, SET, VALUE, VERSION, LogEntry
 from nuntwist.errors import CorruptData
 from nuntwist.storage.backups import sources
 from nuntwist.storage.backups.entries import HIGHEST_VERSION
@@ -96,7 +96,7 @@ def entries(data: bytes) -> None:
     the key and the value of an entry; the first one is the strategy and the name."""
     first, *rest = data.split(b"\n")
     strategy, _, name = first.decode("utf-8", "replace").encode().partition(b" ")
-    ops: list[Op] = []
+    ops: list[LogEntry] = []
     for line in rest:
         version, key, value = (*line.split(b" ", 2), b"", b"")[:3]
         number = parse_number(version)
@@ -119,7 +119,7 @@ def lines(data: bytes) -> None:
         assert list(read_lines([line_of(op).encode()])) == [op]
 
 
-def _check_entry(op: Op) -> None:
+def _check_entry(op: LogEntry) -> None:
     key, value = op[KEY], op[VALUE]
     assert value is not None
     assert key

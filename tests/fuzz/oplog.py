@@ -16,7 +16,7 @@ from nuntwist.base.log_entry import (
     VALUE,
     VERSION,
     Epoch,
-    Op,
+    LogEntry,
 )
 from nuntwist.database.database import CONNECTIONS_KEY, SHARDS
 from nuntwist.errors import CorruptData, StartError
@@ -129,7 +129,7 @@ def admin(data: bytes) -> None:
 def replay(data: bytes) -> None:
     """The same from lines, so that a text of another length is no damage: each is the kind, the
     database, the version, the key and the value of an operation."""
-    ops: list[Op] = []
+    ops: list[LogEntry] = []
     for line in data.split(b"\n"):
         kind, database, version, key, value = (*line.split(b" ", 4), *[b""] * 5)[:5]
         numbers = [parse_number(one) for one in (kind, database, version)]
@@ -139,7 +139,7 @@ def replay(data: bytes) -> None:
     start(SEGMENT_HEAD + b"".join(encode(Epoch(1, 7), 7, [op]) for op in ops))
 
 
-def _is_possible(op: Op) -> bool:
+def _is_possible(op: LogEntry) -> bool:
     """Whether a node may have logged this, under a right checksum: a database is known by the
     index of its first operation, names and keys are texts, and there is a next stamp and version.
     """

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.internet.defer import execute
 
-from nuntwist.base.log_entry import Op
+from nuntwist.base.log_entry import LogEntry
 from nuntwist.errors import CorruptData, StartError
 from nuntwist.interfaces import SnapshotHeader
 from nuntwist.storage.files import MemoryFiles
@@ -38,7 +38,7 @@ def files(data: bytes) -> None:
         there.contents |= {name: bytearray(part) for name in one.files[1:]}
     storage = DiskStorage(there, execute)
     headers: list[SnapshotHeader] = []
-    ops: list[Op] = []
+    ops: list[LogEntry] = []
     failed: list[BaseException] = []
 
     def note(reason: object) -> None:

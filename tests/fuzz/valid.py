@@ -12,7 +12,7 @@ from twisted.internet.defer import execute
 from nuntwist.access.policy import Principal
 from nuntwist.access.tokens.jwt import keys_from
 from nuntwist.access.tokens.secrets import hash_secret
-from nuntwist.base.log_entry import DATABASE, KEY, KIND, VALUE, VERSION, Epoch, Op, Position
+from nuntwist.base.log_entry import DATABASE, KEY, KIND, VALUE, VERSION, Epoch, LogEntry, Position
 from nuntwist.cluster.bully.election.messages import Alive, Heartbeat, HeartbeatReply, PreVote, Rank
 from nuntwist.cluster.bully.membership.members import Hello, MemberList, Membership
 from nuntwist.cluster.bully.replication.messages import Append, LogSummary
@@ -48,7 +48,7 @@ STAMP = 1767323045678 << 16
 SECRET = hash_secret(b"token", b"0123456789abcdef", 1)
 GOLDEN = Path(__file__).parents[1] / "golden_formats"
 
-OPS: list[Op] = [
+OPS: list[LogEntry] = [
     (b"newer " + SECRET, 0, 1, STAMP, 3, 1, b"shop"),
     (SECRET, 0, 2, STAMP + 1, 1, 1, b"$$token"),
     ("värde".encode(), 4, 3, STAMP + 2, 1, 1, "clé".encode()),
@@ -66,7 +66,7 @@ OPS: list[Op] = [
     (b"", 0, 15, STAMP + 14, 4, 14, b"old"),
     (None, 0, 16, STAMP + 15, 6, 0, b""),
 ]
-LAST: list[Op] = [(b"v", 1, 17, STAMP + 16, 1, 6, b"k2")]
+LAST: list[LogEntry] = [(b"v", 1, 17, STAMP + 16, 1, 6, b"k2")]
 
 
 def _records() -> bytes:

@@ -11,7 +11,15 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from nuntwist.base.log_entry import CREATE_DATABASE, IN_RESOLUTION, KEY, KIND, VALUE, VERSION, Op
+from nuntwist.base.log_entry import (
+    CREATE_DATABASE,
+    IN_RESOLUTION,
+    KEY,
+    KIND,
+    VALUE,
+    VERSION,
+    LogEntry,
+)
 from nuntwist.base.log_entry import DATABASE as DATABASE_ID
 from nuntwist.database.database import CONFLICT_PREFIX, RESOLVED
 from tests.simulation.acknowledged_writes import Violation
@@ -46,7 +54,7 @@ class Decisions:
         self.keys: dict[bytes, _Key] = {}
         self.conflicts = 0
 
-    def take(self, op: Op) -> None:
+    def take(self, op: LogEntry) -> None:
         """Check the next operation on the database.
 
         :raise Violation: it breaks a rule.
@@ -56,7 +64,7 @@ class Decisions:
         elif not op[KEY].startswith(b"$"):
             self._take_write(op, self.keys.setdefault(op[KEY], _Key()))
 
-    def _take_conflict(self, op: Op) -> None:
+    def _take_conflict(self, op: LogEntry) -> None:
         name, value = op[KEY], op[VALUE]
         about, _, number = name[len(CONFLICT_PREFIX) :].rpartition(b"_")
         key = self.keys.setdefault(about, _Key())
@@ -80,7 +88,7 @@ class Decisions:
             key.pending.append(name)
             self.conflicts += 1
 
-    def _take_write(self, op: Op, key: _Key) -> None:
+    def _take_write(self, op: LogEntry, key: _Key) -> None:
         version, value = op[VERSION], op[VALUE]
         if (version == IN_RESOLUTION) != bool(key.pending):
             raise Violation(f"{op} while {key} is what it was")
@@ -103,7 +111,7 @@ class Decisions:
 
 
 def check_decided(
-    node: SimulatedNode, ops: list[Op], name: str, given: Mapping[bytes, bytes]
+    node: SimulatedNode, ops: list[LogEntry], name: str, given: Mapping[bytes, bytes]
 ) -> None:
     """Check the complete log of a node, and that its state matches it.
 

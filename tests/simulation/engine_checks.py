@@ -18,7 +18,7 @@ from dataclasses import dataclass
 
 from nuntwist.base.log_entry import INDEX, NO_EPOCH
 from nuntwist.cluster.shared_log.entries import Entry, decode
-from nuntwist.commit.journal import Currency
+from nuntwist.commit.journal import Staleness
 from nuntwist.storage.oplog.record import split
 from nuntwist.testing.engine import StoredLog
 from tests.simulation.acknowledged_writes import Violation
@@ -110,7 +110,7 @@ class EngineInvariants(Invariants):
     def _check_committed(self, node: SimulatedNode, process: _Process) -> None:
         end, committed = self.end_of(node), node.node.journal.committed
         if end != process.end and not self._has(end, process.record):
-            is_starting = node.node.journal.currency is Currency.STARTING
+            is_starting = node.node.journal.staleness is Staleness.STARTING
             if is_starting and self._has(process.record, end):
                 # It has loaded a checkpoint, and serves nobody until it has caught up.
                 return

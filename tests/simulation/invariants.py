@@ -28,7 +28,7 @@ from hashlib import blake2b
 from operator import itemgetter
 from typing import Final
 
-from nuntwist.base.log_entry import INDEX, NO_EPOCH, START, VALUE, Epoch, Op, Position
+from nuntwist.base.log_entry import INDEX, NO_EPOCH, START, VALUE, Epoch, LogEntry, Position
 from nuntwist.cluster.bully.election.states import State
 from nuntwist.database.database import SERVER_PREFIXES
 from nuntwist.database.ranges import EVERYTHING
@@ -78,7 +78,7 @@ class Invariants:
         self._hashes: dict[tuple[Epoch, int], bytes] = {}
         self._seen: dict[int, _Seen] = {}
         # By its hash, the operations of each record, and the hash of the record before it.
-        self._records: dict[bytes, tuple[Sequence[Op], bytes]] = {}
+        self._records: dict[bytes, tuple[Sequence[LogEntry], bytes]] = {}
         self._committed: set[bytes] = set()
         # Each node writes the same bytes, so what they add to a log is worked out once.
         self._additions: dict[tuple[bytes, bytes], list[tuple[int, bytes]]] = {}
@@ -162,7 +162,7 @@ class Invariants:
         known = self._seen[node.place].log
         return known[-1][1] if known else b""
 
-    def operations_of(self, node: SimulatedNode) -> list[Op]:
+    def operations_of(self, node: SimulatedNode) -> list[LogEntry]:
         """All operations up to the end of a node's log, with those that it no longer holds."""
         records, hashed = [], self.end_of(node)
         while hashed:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from nuntwist.base.log_entry import IN_RESOLUTION, REMOVE, SET, Op
+from nuntwist.base.log_entry import IN_RESOLUTION, REMOVE, SET, LogEntry
 from nuntwist.database.database import CONFLICT_PREFIX, RESOLVED
 from tests.simulation.acknowledged_writes import Violation
 from tests.simulation.conflict_checks import Decisions
@@ -14,19 +14,19 @@ GIVEN = {b"mine!": b"3", b"ours!": b"4"}
 FIRST, SECOND = CONFLICT_PREFIX + b"k_3", CONFLICT_PREFIX + b"k_4"
 
 
-def write(value: bytes | None, version: int) -> Op:
+def write(value: bytes | None, version: int) -> LogEntry:
     return (value, version, 0, 0, REMOVE if value is None else SET, 9, b"k")
 
 
-def conflict(name: bytes, old: bytes) -> Op:
+def conflict(name: bytes, old: bytes) -> LogEntry:
     return (b"resolve 3 d 1 k " + old + b" new!", 0, 0, 0, SET, 9, name)
 
 
-def decision(name: bytes, value: bytes) -> Op:
+def decision(name: bytes, value: bytes) -> LogEntry:
     return (RESOLVED + value, 1, 0, 0, SET, 9, name)
 
 
-def gone(name: bytes) -> Op:
+def gone(name: bytes) -> LogEntry:
     return (None, 1, 0, 0, REMOVE, 9, name)
 
 
@@ -35,7 +35,7 @@ HELD = [write(b"old", 1), conflict(FIRST, b"old"), write(b"old", IN_RESOLUTION)]
 DECIDED = [decision(FIRST, b"mine!"), write(b"mine!", 2)]
 
 
-def told(*ops: Op) -> Decisions:
+def told(*ops: LogEntry) -> Decisions:
     decisions = Decisions(GIVEN)
     for op in ops:
         decisions.take(op)
@@ -77,6 +77,6 @@ def test_what_was_decided_may_be_forgotten() -> None:
         ([write(b"x", 2), write(b"y", 2)], "the place of a later one"),
     ],
 )
-def test_what_must_not_come_of_it_is_found(ops: list[Op], why: str) -> None:
+def test_what_must_not_come_of_it_is_found(ops: list[LogEntry], why: str) -> None:
     with pytest.raises(Violation, match=why):
         told(*ops)

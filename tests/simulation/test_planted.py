@@ -16,7 +16,7 @@ import pytest
 from msgspec import structs
 from twisted.internet.defer import succeed
 
-from nuntwist.base.log_entry import KEY, NO_EPOCH, SET, VALUE, Epoch, Op, Position
+from nuntwist.base.log_entry import KEY, NO_EPOCH, SET, VALUE, Epoch, LogEntry, Position
 from nuntwist.client.requests import Requests
 from nuntwist.client.state import Watch
 from nuntwist.cluster.bully.election.bully import Bully
@@ -256,7 +256,7 @@ def rewired(patch: Patch, wrap: Callable[[TcpProtocol, Write], Write]) -> None:
 
     def begin(self: TcpProtocol) -> None:
         usual(self)
-        self.client.write = wrap(self, self.client.write)
+        self.session.write = wrap(self, self.session.write)
 
     usual = TcpProtocol._begin
     patch.setattr(TcpProtocol, "_begin", begin)
@@ -315,7 +315,7 @@ def count_what_is_decided(patch: Patch) -> None:
     """A decided conflict stays in the windows of arbiters."""
     usual = Arbitration._conflict_changed
 
-    def changed(self: Arbitration, database: Any, op: Op) -> None:
+    def changed(self: Arbitration, database: Any, op: LogEntry) -> None:
         if op[KEY] not in database.resolved:
             usual(self, database, op)
 
@@ -437,7 +437,7 @@ def keep_removed_keys_in_order(patch: Patch) -> None:
     """A removed key stays in the order of keys."""
     usual = KeyOrder.note
 
-    def note(self: KeyOrder, key: bytes, old: Op | None, new: Op | None) -> None:
+    def note(self: KeyOrder, key: bytes, old: LogEntry | None, new: LogEntry | None) -> None:
         if new is not None and new[VALUE] is not None:
             usual(self, key, old, new)
 

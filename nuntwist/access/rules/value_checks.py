@@ -13,9 +13,9 @@ from msgspec import Raw, json
 
 from nuntwist.access.rules.definitions import DEFAULT_MAX_BYTES, KeyRule
 from nuntwist.access.rules.visitor_policy import rule_error
-from nuntwist.base.log_entry import STAMP, VALUE, Op, stamp_milliseconds
+from nuntwist.base.log_entry import STAMP, VALUE, LogEntry, stamp_milliseconds
 from nuntwist.database.database import Database
-from nuntwist.database.json_values import parsed, plain_member, without_strings
+from nuntwist.database.json_values import parsed, plain_field, without_strings
 from nuntwist.database.ranges import matched_by
 from nuntwist.errors import CommandError, Error, ErrorKind, shorten
 
@@ -152,12 +152,12 @@ def _own_size(rule: KeyRule, text: bytes) -> int:
     return len(json.encode({k: v for k, v in _members(text).items() if k not in rule.members}))
 
 
-def with_members(
+def with_fields(
     rule: KeyRule,
     database: Database,
     key: bytes,
     text: bytes,
-    old: Op | None,
+    old: LogEntry | None,
     user: bytes | None,
     now: float,
     is_back_end: bool,
@@ -172,13 +172,13 @@ def with_members(
     members: dict[str, Any] = _members(text)
     before = b"" if old is None else old[VALUE] or b""
     if rule.owner is not None:
-        owner = plain_member(before, rule.owner) if old else user and user.decode()
+        owner = plain_field(before, rule.owner) if old else user and user.decode()
         named = json.decode(members.get(rule.owner, b"null")) if is_back_end else None
         members[rule.owner] = next((one for one in (named, owner) if isinstance(one, str)), None)
     if rule.created is not None:
         # A value from before the rules has only the time of its last write.
         first = int(now * 1000) if old is None else stamp_milliseconds(old[STAMP])
-        kept = plain_member(before, rule.created)
+        kept = plain_field(before, rule.created)
         members[rule.created] = kept if type(kept) is int else first
     # A visitor may create a key only while its counts are zero, and its policy has checked that.
     are_zero = old is None and not is_back_end

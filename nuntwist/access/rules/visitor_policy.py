@@ -14,7 +14,7 @@ from nuntwist.access.rules.definitions import ANONYMOUS, Condition, KeyRule, Rul
 from nuntwist.access.rules.parser import rules_of
 from nuntwist.base.log_entry import INDEX
 from nuntwist.database.database import Database
-from nuntwist.database.json_values import plain_member
+from nuntwist.database.json_values import plain_field
 from nuntwist.database.queries.query import Query
 from nuntwist.database.ranges import Ranges, intersection, matched_by
 from nuntwist.errors import SORTING, CommandError, Error, ErrorKind
@@ -122,7 +122,7 @@ class VisitorPolicy(Policy):
             return argument in self.principal.roles
         if kind == "owner":
             text = self.database.value(b"/".join(segments)) or b""
-            return is_new or plain_member(text, rule.owner or "") == user.decode()
+            return is_new or plain_field(text, rule.owner or "") == user.decode()
         wanted = argument.fill(segments, user)
         return wanted is not None and self.exists(wanted) == (kind == "exists")
 

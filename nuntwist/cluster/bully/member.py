@@ -83,7 +83,7 @@ class Member:
         self.services = services = Services(parts, peers, self, self.state_check.forget)
         self.primary = primary = Primary(voter, replica, services.sync_sender.offer)
         self.secondary = secondary = Secondary(
-            voter, replica, scheduler, parts.installer, services.currency.caught_up
+            voter, replica, scheduler, parts.installer, services.staleness.caught_up
         )
         self.discovery = Discovery(voter, replica, primary, connector, self._change_set)
         self.hand_over = HandOver(voter, replica, primary)
@@ -122,7 +122,7 @@ class Member:
     def start(self) -> None:
         """Take part in the set."""
         self.running = True
-        self.services.currency.start()
+        self.services.staleness.start()
         self.replica.stand_by(None)
         self.voter.election.start()
         if self.running and not self.peers.is_alone:
@@ -165,7 +165,7 @@ class Member:
         self.peers.failed = why
         self.stop()
         self.replica.stand_by(None)
-        self.services.currency.cut_off()
+        self.services.staleness.cut_off()
 
     # -- events ------------------------------------------------------------------------------
 
@@ -192,7 +192,7 @@ class Member:
         hard_state = self.voter.identity.hard_state
         if hard_state.own_data and not hard_state.formed:
             # Its data exists nowhere else, so it is current even without a primary.
-            self.services.currency.caught_up()
+            self.services.staleness.caught_up()
         self.hand_over.check_log()
         self.state_check.tick()
         self._waiting.tick()
@@ -225,7 +225,7 @@ class Member:
         self._check_election()
         self.peers.progress.clear()
         self.replica.reset()
-        self.services.currency.start()
+        self.services.staleness.start()
         # Nodes of the new set ignore this node's messages until they have its Hello.
         self.discovery.send_hello()
         voter.election.start()

@@ -10,7 +10,7 @@ from typing import Final
 from twisted.internet.defer import Deferred, inlineCallbacks
 from twisted.internet.task import deferLater
 
-from nuntwist.base.log_entry import DATABASE, INDEX, KEY, KIND, KIND_NAMES, REMOVE, STAMP, Op
+from nuntwist.base.log_entry import DATABASE, INDEX, KEY, KIND, KIND_NAMES, REMOVE, STAMP, LogEntry
 from nuntwist.cluster.bully.election.voter import Voter
 from nuntwist.cluster.bully.hand_over import HandOver
 from nuntwist.cluster.bully.membership.discovery import Discovery
@@ -20,7 +20,7 @@ from nuntwist.cluster.bully.replication.secondary import Secondary
 from nuntwist.cluster.bully.replication.sender import LogSender
 from nuntwist.cluster.readiness import Readiness
 from nuntwist.cluster.replica import Replica
-from nuntwist.commit.journal import Currency
+from nuntwist.commit.journal import Staleness
 from nuntwist.commit.replica_set import Obstacle
 from nuntwist.errors import NO_PRIMARY, CommandError, Error, ErrorKind
 from nuntwist.protocol.calls.results import ReplicaView, SetView
@@ -74,7 +74,7 @@ class ClusterStatus:
             return "a full sync from the primary is under way"
         if peers.in_sync_with is None and not self.primary.leads:
             return "this node is not in sync with its primary"
-        if self.replica.journal.currency is not Currency.CURRENT:
+        if self.replica.journal.staleness is not Staleness.CURRENT:
             return "this node has not caught up with its primary"
         return None
 
@@ -160,23 +160,25 @@ class ClusterStatus:
 
     def pending(self) -> Sequence[str]:
         oplog, count = self.voter.oplog, self.pending_count()
-        ops = chain.from_iterable(oplog.read(max(oplog.last.index - count, oplog.first - 1)))
-        return [self._line(op) for op in islice(ops, min(count, MOST_SHOWN))]
+        entries = chain.from_iterable(oplog.read(max(oplog.last.index - count, oplog.first - 1)))
+        return [self._line(entry) for entry in islice(entries, min(count, MOST_SHOWN))]
 
-    def _line(self, op: Op) -> str:
+    def _line(self, entry: LogEntry) -> str:
         # The value is not shown: it may be long, or secret.
-        what = KIND_NAMES.get(op[KIND], str(op[KIND]))
-        if op[KIND] <= REMOVE:
-            database = self.replica.catalogue.by_id.get(op[DATABASE])
-            what += f" number {op[DATABASE]}" if database is None else f" {database.name.decode()}"
-        has = {node: stream.appended >= op[INDEX] for node, stream in self._awaited().items()}
+        what = KIND_NAMES.get(entry[KIND], str(entry[KIND]))
+        if entry[KIND] <= REMOVE:
+            database = self.replica.catalogue.by_id.get(entry[DATABASE])
+            what += (
+                f" number {entry[DATABASE]}" if database is None else f" {database.name.decode()}"
+            )
+        has = {node: stream.appended >= entry[INDEX] for node, stream in self._awaited().items()}
         replicas = ", ".join(
             f"{self.voter.peers.address_of(node)} {'has it' if held else 'pending'}"
             for node, held in has.items()
         )
         return (
-            f"{what} {op[KEY].decode(errors='replace')}, id: {op[STAMP]}, index: {op[INDEX]},"
-            f" acknowledged: {sum(has.values())} of {len(has)}, {replicas}"
+            f"{what} {entry[KEY].decode(errors='replace')}, id: {entry[STAMP]},"
+            f" index: {entry[INDEX]}, acknowledged: {sum(has.values())} of {len(has)}, {replicas}"
         )
 
     def replication_time(self) -> float:

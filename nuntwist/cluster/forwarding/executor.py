@@ -29,7 +29,7 @@ from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.errors import CommandError, Error, ErrorKind
 from nuntwist.pipeline.dispatch import Dispatcher, error_of
-from nuntwist.pipeline.idempotency import Kept, Retries, encode_results
+from nuntwist.pipeline.idempotency import IdempotencyTable, Kept, encode_results
 from nuntwist.protocol.calls.results import WriteResult, Written
 from nuntwist.protocol.classic.encoding import LINES
 from nuntwist.sessions.session import GONE, Session
@@ -51,7 +51,7 @@ class Executor:
     def __init__(
         self,
         dispatcher: Dispatcher,
-        retries: Retries,
+        retries: IdempotencyTable,
         catalogue: Catalogue,
         journal: Journal,
         scheduler: Scheduler,
@@ -65,8 +65,8 @@ class Executor:
 
     def stop(self) -> None:
         """This node is primary no longer: what waits for a hash must not be decided later."""
-        for client in self._waiting.values():
-            client.closed = True
+        for session in self._waiting.values():
+            session.closed = True
         self._waiting.clear()
 
     def run(self, sender: str, message: Forward, answer: Answer) -> None:
@@ -96,7 +96,7 @@ class Executor:
             self._run(sender, message, answer)
 
     def _run(self, sender: str, message: Forward, answer: Answer) -> None:
-        clients: dict[ClientIdentity, Session] = {}
+        sessions: dict[ClientIdentity, Session] = {}
         results: list[WriteResult] = []
         to_keep: list[WriteResult] = []
         spent: list[int] = []
@@ -106,16 +106,16 @@ class Executor:
         for identity, data in message.items:
             if results and (room < 0 or now > deadline):
                 break
-            client = clients.get(identity)
-            if client is None:
-                client = clients[identity] = self._client(sender, identity)
+            session = sessions.get(identity)
+            if session is None:
+                session = sessions[identity] = self._session_of(sender, identity)
             call = self._checker.decode(data, len(message.items) == 1)
-            outcome = NOT_KNOWN if call is None else self._dispatcher.outcome(client, call)
+            outcome = NOT_KNOWN if call is None else self._dispatcher.outcome(session, call)
             if isinstance(outcome, Deferred):
-                self._wait(client, outcome, message, answer)
+                self._wait(session, outcome, message, answer)
                 return
             results.append(outcome)
-            if client.principal.rules and isinstance(outcome, Error):
+            if session.principal.rules and isinstance(outcome, Error):
                 # No rate limits the refusals of a visitor, so they take little room in the log.
                 to_keep.append(Error(outcome.kind, b"refused", retry=outcome.retry))
             else:
@@ -127,19 +127,19 @@ class Executor:
         self._answer(message, answer, results, to_keep if has_changed else (), spent)
 
     def _wait(
-        self, client: Session, outcome: Deferred[WriteResult], message: Forward, answer: Answer
+        self, session: Session, outcome: Deferred[WriteResult], message: Forward, answer: Answer
     ) -> None:
         place = message.session, message.request
 
         def answered(result: WriteResult) -> None:
             # Nothing happens between the decision and this, so both are in one batch.
-            if not client.closed:
+            if not session.closed:
                 self._waiting.pop(place, None)
                 self._answer(
                     message, answer, (result,), () if isinstance(result, Error) else (result,)
                 )
 
-        self._waiting[place] = client
+        self._waiting[place] = session
         outcome.addErrback(error_of).addCallback(answered)
 
     def _answer(
@@ -159,18 +159,18 @@ class Executor:
         self._scheduler.open_turn()
         answer(message.session, self._journal.index, tuple(results), tuple(microseconds))
 
-    def _client(self, sender: str, identity: ClientIdentity) -> Session:
+    def _session_of(self, sender: str, identity: ClientIdentity) -> Session:
         database, principal = identity.database, identity.principal
         name, owner = identity.name, identity.owner
-        client = Session(GONE, LINES, sender, principal=principal, name=name, owner=owner)
+        session = Session(GONE, LINES, sender, principal=principal, name=name, owner=owner)
         now = stamp_milliseconds(self._journal.stamps.wall()) / 1000.0
         # A dropped database counts as not selected, and so does one whose signed token has expired
         # while the call waited.
         if database is not None and (principal.expires is None or now < principal.expires):
-            client.database = self._catalogue.by_id.get(database)
-        if client.database is None:
-            client.principal = Principal(admin=principal.admin)
-        return client
+            session.database = self._catalogue.by_id.get(database)
+        if session.database is None:
+            session.principal = Principal(admin=principal.admin)
+        return session
 
 
 def _size(result: WriteResult) -> int:

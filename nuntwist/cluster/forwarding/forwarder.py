@@ -80,7 +80,7 @@ class _Entry(NamedTuple):
     :ivar came: when it came, in seconds.
     """
 
-    client: Session
+    session: Session
     identity: ClientIdentity
     call: Call
     data: bytes
@@ -150,14 +150,14 @@ class Forwarder(WriteForwarder):
 
     # -- commands come in --------------------------------------------------------------------
 
-    def takes(self, client: Session, call: Call) -> bool:
+    def takes(self, session: Session, call: Call) -> bool:
         """Whether a call must be forwarded; then call :meth:`take_over`."""
         refusal = self._pipeline.journal.refusal
         if refusal is not NO_PRIMARY and refusal is not NOT_PRIMARY:
             return False
         operation = self._pipeline.dispatcher.operations[call.operation]
         return (
-            operation.writes and not operation.is_local and not unmet_need(client, operation, call)
+            operation.writes and not operation.is_local and not unmet_need(session, operation, call)
         )
 
     def refusal(self, operation: Operation, reason: Error) -> Error:
@@ -166,61 +166,61 @@ class Forwarder(WriteForwarder):
             return Error(ErrorKind.UNAVAILABLE, RESTORE_THERE % self._address)
         return (self._obstacle() or reason) if reason is NO_PRIMARY else reason
 
-    def take_over(self, client: Session) -> None:
+    def take_over(self, session: Session) -> None:
         """The next command in the backlog of a session must be forwarded."""
-        client.forwards = ForwardedCommands()
-        client.waiting = True
+        session.forwards = ForwardedCommands()
+        session.waiting = True
 
-    def pull(self, client: Session) -> None:
+    def pull(self, session: Session) -> None:
         """Forward commands from the backlog of a forwarding session, as many as may be forwarded
         now."""
-        forwards, backlog = client.forwards, client.backlog
-        if forwards is None or client.closed:
+        forwards, backlog = session.forwards, session.backlog
+        if forwards is None or session.closed:
             return
-        while backlog and not client.paused and (not forwards.count or client in self._queue):
+        while backlog and not session.paused and (not forwards.count or session in self._queue):
             lines, at, plain = backlog.popleft()
-            at = self._take(client, forwards, lines, at)
+            at = self._take(session, forwards, lines, at)
             if at < len(lines):
                 backlog.appendleft((lines, at, plain))
                 break
         if backlog:
-            client.connection.pause_reading()
-        if not forwards.count and not client.paused and client not in self._without_room:
-            self._release(client)
-        elif not (backlog or client.paused or client.stalled):
-            client.connection.resume_reading()
+            session.connection.pause_reading()
+        if not forwards.count and not session.paused and session not in self._without_room:
+            self._release(session)
+        elif not (backlog or session.paused or session.stalled):
+            session.connection.resume_reading()
         # At the end of the turn, so that commands of other sessions go with the same request.
         self._pipeline.scheduler.open_turn()
 
-    def _take(self, client: Session, forwards: ForwardedCommands, lines: Inputs, at: int) -> int:
+    def _take(self, session: Session, forwards: ForwardedCommands, lines: Inputs, at: int) -> int:
         """Queue commands from a piece of input.
 
         :return: the position of the first command that was not queued.
         """
-        now, dispatcher, identity = self._seconds(), self._pipeline.dispatcher, identity_of(client)
+        now, dispatcher, identity = self._seconds(), self._pipeline.dispatcher, identity_of(session)
         while at < len(lines):
-            call = dispatcher.parse(client, lines[at])
+            call = dispatcher.parse(session, lines[at])
             operation = dispatcher.operations[call.operation]
             blocking = operation.waits
-            if not self.takes(client, call) or (forwards.count and (blocking or forwards.alone)):
+            if not self.takes(session, call) or (forwards.count and (blocking or forwards.alone)):
                 break
             data = encode_call(call, operation)
             size = len(data) + OVERHEAD
-            if not self._has_room(client, size, forwards):
+            if not self._has_room(session, size, forwards):
                 break
             if dispatcher.audit is not None:
-                dispatcher.audit.forwarded(client, call)
+                dispatcher.audit.forwarded(session, call)
             forwards.alone = blocking
             forwards.count += 1
             forwards.size += size
             self.pending += 1
             self._size += size
-            entry = _Entry(client, identity, call, data, size, now, blocking)
-            self._queue.setdefault(client, []).append(entry)
+            entry = _Entry(session, identity, call, data, size, now, blocking)
+            self._queue.setdefault(session, []).append(entry)
             at += 1
         return at
 
-    def _has_room(self, client: Session, size: int, forwards: ForwardedCommands) -> bool:
+    def _has_room(self, session: Session, size: int, forwards: ForwardedCommands) -> bool:
         limits = self._pipeline.limits
         if forwards.count and (
             forwards.count >= limits.forwards or forwards.size + size > limits.forward_bytes
@@ -229,15 +229,15 @@ class Forwarder(WriteForwarder):
         if self.pending and (
             self.pending >= limits.all_forwards or self._size + size > limits.all_forward_bytes
         ):
-            self._without_room[client] = None
+            self._without_room[session] = None
             return False
         return True
 
-    def _release(self, client: Session) -> None:
+    def _release(self, session: Session) -> None:
         """All forwarded commands of a session are answered: it continues normally."""
-        client.forwards = None
-        client.waiting = bool(client.parked)
-        self._pipeline.scheduler.enqueue(client)
+        session.forwards = None
+        session.waiting = bool(session.parked)
+        self._pipeline.scheduler.enqueue(session)
 
     # -- the primary -------------------------------------------------------------------------
 
@@ -301,9 +301,9 @@ class Forwarder(WriteForwarder):
         scheduler = self._pipeline.scheduler
         # The primary serves requests in their order, so here a busy address has to go last too.
         heavy = {
-            client: None
-            for client in self._queue
-            if scheduler.is_heavy(client.account) or scheduler.has_heavy_address(client.account)
+            session: None
+            for session in self._queue
+            if scheduler.is_heavy(session.account) or scheduler.has_heavy_address(session.account)
         }
         while len(self._queue) > len(heavy) and len(self._requests) < OPEN_REQUESTS:
             self._open(self._first(one for one in self._queue if one not in heavy), False)
@@ -321,9 +321,9 @@ class Forwarder(WriteForwarder):
         sessions, and of the following ones that fit."""
         time_of = self._pipeline.batches.concerns.time_of
         taken: list[_Entry] = []
-        clients, size = [], 0
-        for client in waiting:
-            entries = self._queue[client]
+        sessions, size = [], 0
+        for session in waiting:
+            entries = self._queue[session]
             first = (taken or entries)[0]
             size += sum(entry.size for entry in entries)
             if taken and (
@@ -331,13 +331,13 @@ class Forwarder(WriteForwarder):
                 or entries[0].blocking
                 or len(taken) + len(entries) > REQUEST_ITEMS
                 or size > REQUEST_BYTES
-                or time_of(client) != time_of(first.client)
+                or time_of(session) != time_of(first.session)
             ):
                 break
             taken += entries
-            clients.append(client)
-        for client in clients:
-            del self._queue[client]
+            sessions.append(session)
+        for session in sessions:
+            del self._queue[session]
         return taken
 
     def _send_request(self, number: int, request: _Open) -> None:
@@ -362,12 +362,12 @@ class Forwarder(WriteForwarder):
                 return
             request.outcome = outcome
             for entry, spent in zip(request.entries, outcome.microseconds, strict=False):
-                if entry.client.account is not None:
-                    self._pipeline.scheduler.charge_forwarded(entry.client.account, spent / 1e6)
+                if entry.session.account is not None:
+                    self._pipeline.scheduler.charge_forwarded(entry.session.account, spent / 1e6)
             if outcome.pause and not self._is_pausing:
                 self._is_pausing = True
                 self._call_later(outcome.pause / 1e6, self._end_pause)
-            milliseconds = self._pipeline.batches.concerns.time_of(request.entries[0].client)
+            milliseconds = self._pipeline.batches.concerns.time_of(request.entries[0].session)
             request.timer = self._call_later(
                 milliseconds / 1000.0, self._expire, outcome.request, outcome, milliseconds
             )
@@ -413,26 +413,26 @@ class Forwarder(WriteForwarder):
         journal, outcome = self._pipeline.journal, request.outcome
         return outcome is not None and (
             outcome.index <= journal.committed
-            or not any(_wants_majority(entry.client) for entry in request.entries)
+            or not any(_wants_majority(entry.session) for entry in request.entries)
         )
 
     def _done(self, number: int, request: _Open, results: Sequence[WriteResult]) -> None:
         request.drop_outcome()
         del self._requests[number]
         answers = list(zip(request.entries, results, strict=False))
-        served = {entry.client for entry, _ in answers}
+        served = {entry.session for entry, _ in answers}
         first: dict[Session, list[_Entry]] = {}
         returned: dict[Session, list[Call]] = {}
         for entry in request.entries[len(answers) :]:
-            if entry.client in served:
+            if entry.session in served:
                 # It waits like input on the direct path: for its turn, and until its client reads.
-                returned.setdefault(entry.client, []).append(entry.call)
+                returned.setdefault(entry.session, []).append(entry.call)
                 self._forget(entry)
             else:
-                first.setdefault(entry.client, []).append(entry)
-        for client, calls in returned.items():
-            if not (client.closed or client.revoked):
-                client.backlog.appendleft((tuple(calls), 0, False))
+                first.setdefault(entry.session, []).append(entry)
+        for session, calls in returned.items():
+            if not (session.closed or session.revoked):
+                session.backlog.appendleft((tuple(calls), 0, False))
         if first:
             # Sessions that the primary has not reached keep their place, so that none starves.
             self._queue = first | self._queue
@@ -449,30 +449,30 @@ class Forwarder(WriteForwarder):
     def _forget(self, entry: _Entry) -> None:
         self.pending -= 1
         self._size -= entry.size
-        if (forwards := entry.client.forwards) is not None:
+        if (forwards := entry.session.forwards) is not None:
             forwards.count -= 1
             forwards.size -= entry.size
 
     def _answer(self, answers: Sequence[_Answer]) -> None:
         """Answer clients, and forward what they have sent meanwhile."""
         batches, counters = self._pipeline.batches, self._pipeline.counters
-        clients: dict[Session, None] = {}
+        sessions: dict[Session, None] = {}
         for entry, result in answers:
             self._forget(entry)
-            clients[entry.client] = None
+            sessions[entry.session] = None
             counters.note_command(entry.call.name)
-            if not entry.client.closed:
-                batches.answer(entry.client, entry.call, result)
+            if not entry.session.closed:
+                batches.answer(entry.session, entry.call, result)
         batches.commit()
         waiting, self._without_room = self._without_room, {}
-        for client in clients:
-            if client.forwards is not None and not client.forwards.count:
-                waiting.pop(client, None)
-                if not client.closed:
-                    self._release(client)
-        for client in waiting:
-            if client.backlog:
-                self.pull(client)
+        for session in sessions:
+            if session.forwards is not None and not session.forwards.count:
+                waiting.pop(session, None)
+                if not session.closed:
+                    self._release(session)
+        for session in waiting:
+            if session.backlog:
+                self.pull(session)
         self.start()
 
     # -- without a primary -------------------------------------------------------------------
@@ -492,10 +492,10 @@ class Forwarder(WriteForwarder):
                 failed += [(entry, unknown) for entry in request.entries]
                 request.drop_outcome()
                 del self._requests[number]
-        for client, entries in tuple(self._queue.items()):
+        for session, entries in tuple(self._queue.items()):
             if now < self._due(entries[0]):
                 break
-            del self._queue[client]
+            del self._queue[session]
             failed += [(entry, obstacle or NO_PRIMARY) for entry in entries]
         self._answer(failed)
         self._set_timer()
@@ -519,17 +519,17 @@ def _data_of(entry: _Entry) -> bytes:
     """Return what is sent for a call. The renewal of an ephemeral key is withdrawn when its
     connection has closed: it has no number, so it could overtake the renewal of the session's next
     connection, and this node would then own the key and remove it."""
-    if entry.client.closed:
+    if entry.session.closed:
         writes = (one for one in entry.call.arguments if isinstance(one, Write))
         if any(one.renew for one in writes) and entry.call.numbering is None:
             return WITHDRAWN
     return entry.data
 
 
-def _wants_majority(client: Session) -> bool:
-    return client.concern is not None and client.concern.majority
+def _wants_majority(session: Session) -> bool:
+    return session.concern is not None and session.concern.majority
 
 
-def _used_time(client: Session) -> tuple[float, float]:
-    assert client.account is not None
-    return client.account.address.level, client.account.level
+def _used_time(session: Session) -> tuple[float, float]:
+    assert session.account is not None
+    return session.account.address.level, session.account.level

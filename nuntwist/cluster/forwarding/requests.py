@@ -156,7 +156,7 @@ def _convert(message: Forward, convert: Callable[[bytes, list[bytes]], bytes]) -
     return structs.replace(message, items=items, encrypted=not message.encrypted)
 
 
-def identity_of(client: Session) -> ClientIdentity:
+def identity_of(session: Session) -> ClientIdentity:
     """Return the identity of a client of this node."""
-    number = None if client.database is None else client.database.number
-    return ClientIdentity(number, client.principal, client.name, client.owner)
+    number = None if session.database is None else session.database.number
+    return ClientIdentity(number, session.principal, session.name, session.owner)

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import chain
 
-from nuntwist.base.log_entry import IN_RESOLUTION, INDEX, REMOVE, STAMP, VALUE, VERSION, Op
+from nuntwist.base.log_entry import IN_RESOLUTION, INDEX, REMOVE, STAMP, VALUE, VERSION, LogEntry
 from nuntwist.cluster.full_sync.state_file import StateLoader
 from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
@@ -107,7 +107,7 @@ class StateSwap:
             old, new = before.find(key), database.find(key)
             if differ(old, new) or (old is not None and old[INDEX] > visible):
                 told += 1
-                gone: Op = (None, -1, last, 0, REMOVE, database.number, key)
+                gone: LogEntry = (None, -1, last, 0, REMOVE, database.number, key)
                 self._batches.notify(database, new or gone)
         return told
 
@@ -124,7 +124,7 @@ def is_same(admin: Database, coming: Database, old: Database, new: Database | No
     return here[STAMP] == there[STAMP] or not (here[STAMP] and there[STAMP])
 
 
-def differ(old: Op | None, new: Op | None) -> bool:
+def differ(old: LogEntry | None, new: LogEntry | None) -> bool:
     """Whether watchers that know one entry of a key need an event for the other."""
     if old is None or new is None:
         # A tombstone counts as a missing key.

@@ -41,7 +41,7 @@ from nuntwist.cluster.shared_log.entries import Claimant, Contradiction, TimedLo
 from nuntwist.cluster.shared_log.follower import Follower
 from nuntwist.cluster.shared_log.partitions import SILENT_ROUNDS, Heartbeats, Takeover
 from nuntwist.cluster.shared_log.secret import OtherSecret, SetSecret
-from nuntwist.commit.journal import Currency
+from nuntwist.commit.journal import Staleness
 from nuntwist.commit.replica_set import Obstacle
 from nuntwist.errors import (
     NO_PRIMARY,
@@ -166,7 +166,7 @@ class SharedLogMember:
     def start(self) -> None:
         """Take part in the set."""
         self.running = True
-        self.services.currency.start()
+        self.services.staleness.start()
         self.replica.stand_by(None)
         self._engine.entries.follow(self._told_of)
         self._ticks.start(self._round / 10, now=False)
@@ -192,7 +192,7 @@ class SharedLogMember:
         _log.critical("this node has left its set, and keeps its data: {why}", why=why)
         self.stop()
         self.replica.stand_by(None)
-        self.services.currency.cut_off()
+        self.services.staleness.cut_off()
         self._tell_standing()
 
     def _crashed(self, failure: Failure) -> None:
@@ -470,13 +470,13 @@ class SharedLogMember:
         self.follower.doubt()
         await self.follower.verify()
         await self._checkpoints.compare()
-        peers, currency = self.peers, self.services.currency
-        is_starting = self.replica.journal.currency is Currency.STARTING
+        peers, staleness = self.peers, self.services.staleness
+        is_starting = self.replica.journal.staleness is Staleness.STARTING
         is_alone = peers.primary is None and self._is_primary_gone()
         if (is_starting or is_alone) and self._checkpoints.can_help:
             _log.info("this node loads a checkpoint: {why}", why=self.follower.lacks)
             # The checkpoint may be older than what clients have seen.
-            currency.start()
+            staleness.start()
             self._close_watchers()
             await self._checkpoints.load()
             self._synced()
@@ -492,9 +492,9 @@ class SharedLogMember:
     def _close_watchers(self) -> None:
         connections = self._parts.pipeline.connections
         for database in tuple(self.replica.catalogue.by_id.values()):
-            for client in all_watchers(database):
-                client.close_reason = FULL_SYNC
-                connections.revoke(client)
+            for session in all_watchers(database):
+                session.close_reason = FULL_SYNC
+                connections.revoke(session)
 
     def _synced(self) -> None:
         # Both a checkpoint and the state of the primary are committed.
@@ -621,13 +621,13 @@ class SharedLogMember:
         # A node that has been away is current again only when it has reached the end.
         if is_in_sync and (peers.in_sync_with is not None or follower.is_at_end):
             peers.set_in_sync_with(peers.primary)
-            self.services.currency.caught_up()
+            self.services.staleness.caught_up()
             return
         peers.set_in_sync_with(None)
         if self._is_current_by_engine():
-            self.services.currency.caught_up()
+            self.services.staleness.caught_up()
         else:
-            self.services.currency.primary_lost()
+            self.services.staleness.primary_lost()
 
     def _is_current_by_engine(self) -> bool:
         """Whether reading the engine keeps this node current, without a primary. A node becomes
@@ -637,7 +637,7 @@ class SharedLogMember:
         # An empty log says nothing, and records beyond the engine's may never be committed.
         if follower.lacks is not None or not 0 < last <= follower.end.index:
             return False
-        if self.replica.journal.currency is Currency.CURRENT:
+        if self.replica.journal.staleness is Staleness.CURRENT:
             return bool(self._clock.seconds() < self._at_end_at + WRITE_SECONDS)
         return follower.is_at_end and self._clock.seconds() < self._at_end_at + POLL_SECONDS
 

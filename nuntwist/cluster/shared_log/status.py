@@ -13,7 +13,7 @@ from typing import Final
 from twisted.internet.defer import Deferred
 
 from nuntwist.cluster.shared_log.member import SharedLogMember, Standing
-from nuntwist.commit.journal import Currency
+from nuntwist.commit.journal import Staleness
 from nuntwist.commit.replica_set import Obstacle
 from nuntwist.errors import CommandError
 from nuntwist.protocol.calls.results import ReplicaView, SetView
@@ -85,7 +85,7 @@ class SharedLogStatus:
             return self._engine_trouble() or "no primary is known"
         if peers.in_sync_with is None and member.appender is None:
             return self._engine_trouble() or "this node is behind the engine"
-        if member.replica.journal.currency is not Currency.CURRENT:
+        if member.replica.journal.staleness is not Staleness.CURRENT:
             return "this node has not caught up with its primary"
         return None
 

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator
 from functools import lru_cache
 from typing import Final, Protocol
 
-from nuntwist.base.log_entry import KEY, VALUE, Op
+from nuntwist.base.log_entry import KEY, VALUE, LogEntry
 from nuntwist.database.database import Database, is_secret
 from nuntwist.database.json_values import parsed
 from nuntwist.database.key_order import Order
@@ -66,7 +66,7 @@ class ItemFollower(Protocol):
         """The key of an item was written; ``old`` or ``new`` is None if it came or went."""
 
 
-class MemberOrder(Order):
+class FieldOrder(Order):
     """Some keys of a database, in the order of a member of their values.
 
     :param prefix: all its keys begin with it.
@@ -124,7 +124,7 @@ class MemberOrder(Order):
         if not self.windows[group]:
             del self.windows[group]
 
-    def _item(self, entry: Op) -> bytes:
+    def _item(self, entry: LogEntry) -> bytes:
         key = entry[KEY]
         if self._member is None:
             return key
@@ -137,7 +137,7 @@ class MemberOrder(Order):
             self._of_long[key] = item
         return item
 
-    def note(self, key: bytes, old: Op | None, new: Op | None) -> None:
+    def note(self, key: bytes, old: LogEntry | None, new: LogEntry | None) -> None:
         """A key below the prefix has changed."""
         if not (self.is_complete or key < self._built_to):
             return

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 
 from sortedcontainers import SortedDict
 
-from nuntwist.base.log_entry import Op
+from nuntwist.base.log_entry import LogEntry
 from nuntwist.database.database import Database
 from nuntwist.database.key_order import KeyOrder
 from nuntwist.database.patterns import matching
@@ -61,7 +61,7 @@ class Listing:
             self._order.follow(self._prefix, self)
             self._order.listings += 1
 
-    def note(self, key: bytes, old: Op | None, new: Op | None) -> None:
+    def note(self, key: bytes, old: LogEntry | None, new: LogEntry | None) -> None:
         """A key has changed."""
         if key >= self._next and (old is None or new is None):
             self._was_there.setdefault(key, old is not None)

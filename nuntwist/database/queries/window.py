@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 
 from msgspec import json
 
-from nuntwist.base.log_entry import Op
+from nuntwist.base.log_entry import LogEntry
 from nuntwist.database.database import Database
 from nuntwist.database.queries.query import Selection
 from nuntwist.database.ranges import END
@@ -118,7 +118,7 @@ class Window:
         self.size += more
         return more
 
-    def entries(self, keys: Iterable[bytes]) -> Iterator[Op]:
+    def entries(self, keys: Iterable[bytes]) -> Iterator[LogEntry]:
         """Yield the entries of some keys of the window."""
         return filter(None, map(self._database.find, keys))
 

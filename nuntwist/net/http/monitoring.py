@@ -309,8 +309,8 @@ def is_local_request(request: Request, trusted: TrustedProxies) -> bool:
     host: str | None = getattr(request.getClientAddress(), "host", None)
     headers = request.requestHeaders
     if any(headers.hasHeader(name) for name in FORWARDING):
-        client = trusted.client_behind(host, headers.getRawHeaders(b"x-forwarded-for", []))
-        return client is not None and is_loopback(client)
+        session = trusted.client_behind(host, headers.getRawHeaders(b"x-forwarded-for", []))
+        return session is not None and is_loopback(session)
     if request.clientproto == b"HTTP/1.0":
         # nginx uses this version, and adds no header in its minimal configuration.
         return False

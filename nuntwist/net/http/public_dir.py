@@ -336,8 +336,8 @@ class _Download:
 
     def _fail(self, error: OSError) -> None:
         request = self._request
-        client = f"{peer_name(self._channel.transport)}, for {self._file.path}"
-        self.policy.report("failed_downloads", client, str(error.strerror))
+        session = f"{peer_name(self._channel.transport)}, for {self._file.path}"
+        self.policy.report("failed_downloads", session, str(error.strerror))
         self.stopProducing()
         if request.startedWriting:
             self._channel.abort("the file cannot be read")

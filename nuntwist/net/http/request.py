@@ -30,7 +30,7 @@ from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.protocol.calls.call import Call
 from nuntwist.protocol.calls.results import Notice, Watching
 from nuntwist.protocol.jsonrpc import methods
-from nuntwist.protocol.jsonrpc.encoding import ended, error_members, notification_of, result_of
+from nuntwist.protocol.jsonrpc.encoding import ended, error_fields, notification_of, result_of
 
 EVENT_STREAM: Final = b"text/event-stream"
 REFUSED: Final = b"refused"
@@ -89,7 +89,7 @@ class Problem(Exception):
         """The problem as JSON."""
         title, detail = HTTPStatus(self.status).phrase.encode(), json.encode(self._error.text)
         text = b'{"title":"%b","status":%d,"detail":%b,%b}'
-        return text % (title, self.status, detail, error_members(self._error))
+        return text % (title, self.status, detail, error_fields(self._error))
 
     def send(self, request: Request) -> None:
         """Answer a request with it."""
@@ -113,7 +113,7 @@ class HttpExchange(LocalSession):
 
     def __init__(self, request: Request, pipeline: Pipeline, peer: str) -> None:
         super().__init__(pipeline, peer, _as_event)
-        pipeline.scheduler.meter(self.client)
+        pipeline.scheduler.meter(self.session)
         channel: Any = request.channel
         self.request = request
         self.policy: ConnectionPolicy = channel.site.policy
@@ -162,7 +162,7 @@ class HttpExchange(LocalSession):
 
     def resume_reading(self) -> None:
         if not self._limiter.is_waiting:
-            self.pipeline.connections.finish(self.client)
+            self.pipeline.connections.finish(self.session)
 
     def end(self) -> None:
         if not self.is_over:
@@ -207,8 +207,8 @@ class EventStream(HttpExchange):
         return _as_event(method, position, members)
 
     def _end_soon(self) -> None:
-        self.client.ending = True
-        self.pipeline.scheduler.enqueue(self.client)
+        self.session.ending = True
+        self.pipeline.scheduler.enqueue(self.session)
 
     def notified(self, text: bytes) -> None:
         request: Any = self.request
@@ -227,7 +227,7 @@ class EventStream(HttpExchange):
         request.write(text)
 
     def respond(self) -> None:
-        request, problem, reason = self.request, self._problem, self.client.close_reason
+        request, problem, reason = self.request, self._problem, self.session.close_reason
         if problem is not None:
             if not request.startedWriting and request.getHeader(b"accept") != EVENT_STREAM:
                 problem.send(request)
@@ -252,10 +252,10 @@ class EventStream(HttpExchange):
 
     def pauseProducing(self) -> None:
         """The client reads slowly."""
-        self.pipeline.connections.set_paused(self.client, True)
+        self.pipeline.connections.set_paused(self.session, True)
 
     def resumeProducing(self) -> None:
-        self.pipeline.connections.set_paused(self.client, False)
+        self.pipeline.connections.set_paused(self.session, False)
 
     def stopProducing(self) -> None:
         """The connection is lost; ``notifyFinish`` tells the same."""

@@ -176,7 +176,7 @@ class RestApi:
     def finish_all(self) -> None:
         """The node stops: end all event streams. Their clients connect again by themselves."""
         for exchange in tuple(self._open):
-            self._pipeline.connections.finish(exchange.client)
+            self._pipeline.connections.finish(exchange.session)
 
 
 def _translate(request: Request, registry: Registry) -> tuple[str, Call]:

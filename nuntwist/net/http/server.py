@@ -148,22 +148,22 @@ class CommandRequest:
         self._parts: deque[bytes] = deque()
         self._size = 0
         self._done = self._is_running = False
-        self._client = channel.client = Session(self, MARKED, peer)
+        self._session = channel.session = Session(self, MARKED, peer)
         self._channel, self._held = channel, 0
         self._limiter: RateLimiter = channel.limiter
         self._receive = self._limiter.receiver(pipeline)
         request.notifyFinish().addBoth(self._ended)
 
     def run(self, body: bytes) -> None:
-        self._pipeline.scheduler.meter(self._client)
-        self._pipeline.connections.connect(self._client)
+        self._pipeline.scheduler.meter(self._session)
+        self._pipeline.connections.connect(self._session)
         self._parts.extend(parts_of(body))
         self._held = len(body)
         self._run_parts()
 
     def _run_parts(self) -> None:
         """Give the parts of the body to the pipeline, one by one, until one has to wait."""
-        client, pipeline, parts = self._client, self._pipeline, self._parts
+        session, pipeline, parts = self._session, self._pipeline, self._parts
         limit = self._pipeline.limits.line
         self._is_running = True
         pipeline.scheduler.open_turn()
@@ -173,14 +173,14 @@ class CommandRequest:
             if lines:
                 self._commands.extend(lines)
                 self._hold(LINE_BYTES * len(lines))
-                self._receive(client, (lines, False))
-            is_waiting = client.backlog or client.waiting or pipeline.scheduler.turn_is_over()
+                self._receive(session, (lines, False))
+            is_waiting = session.backlog or session.waiting or pipeline.scheduler.turn_is_over()
             if self._limiter.is_waiting or (parts and is_waiting):
                 # resume_reading continues when these commands are done.
                 self._is_running = False
-                pipeline.scheduler.enqueue(client)
+                pipeline.scheduler.enqueue(session)
                 return
-        self._pipeline.connections.finish(client)
+        self._pipeline.connections.finish(session)
 
     def _hold(self, size: int) -> None:
         """Count further bytes that stay in memory until the request is answered."""
@@ -196,7 +196,7 @@ class CommandRequest:
     def _ended(self, _: object) -> None:
         """Clean up after the answer, which Twisted may have sent, or after a lost connection."""
         self._done = True
-        self._pipeline.connections.disconnect(self._client)
+        self._pipeline.connections.disconnect(self._session)
 
     # -- the connection of the session ---------------------------------------------------------
 
@@ -208,7 +208,7 @@ class CommandRequest:
             self._hold(len(data))
         elif not self._done:
             self._output.clear()
-            self._client.backlog.clear()
+            self._session.backlog.clear()
             limit = self._pipeline.limits.output_limit
             self._respond(413, b"the answer has over %d bytes: ask for less at once\n" % limit)
 
@@ -299,7 +299,7 @@ class HttpConnection(HTTPChannel):
     transport: Any
     _networkProducer: Any
     is_closing = False
-    client: Session | None = None
+    session: Session | None = None
     """The session of the classic commands that are running."""
     _account: Account | None = None
     """Pays for parsing the present request."""
@@ -478,7 +478,7 @@ class HttpConnection(HTTPChannel):
     def requestDone(self, request: Request) -> None:
         """Finish a request. Twisted would parse all pipelined input at once, however much it is."""
         self._input = b"".join([*self._dataBuffer, self._buffer, self._input])
-        self._dataBuffer, self._buffer, self.client = [], b"", None
+        self._dataBuffer, self._buffer, self.session = [], b"", None
         self._policy.input_memory.set_size(self, 0)
         self._policy.commands.start(self)
         super().requestDone(request)
@@ -519,7 +519,7 @@ class HttpConnection(HTTPChannel):
         # The decoder refers to this object. Break the cycle, or an incomplete request would stay in
         # memory (see nuntwist.base.log_entry).
         self._transferDecoder = None
-        self._dataBuffer, self._input, self.client = [], b"", None
+        self._dataBuffer, self._input, self.session = [], b"", None
 
 
 class HttpResource(Resource):
@@ -642,8 +642,8 @@ def _client_of(request: Request) -> tuple[str | None, str]:
 
 def _refuse_host(request: Request, asked: str, is_rest: bool) -> int:
     channel: Any = request.channel
-    client = f"{_client_of(request)[1]}, for the host {asked:.100}"
-    channel.site.policy.report("pages_refused", client, FOREIGN_HOST)
+    session = f"{_client_of(request)[1]}, for the host {asked:.100}"
+    channel.site.policy.report("pages_refused", session, FOREIGN_HOST)
     if not is_rest:
         return _refuse(request, 403, FOREIGN_HOST.encode() + b"\n")
     Problem.of(ErrorKind.FORBIDDEN, FOREIGN_HOST).send(request)

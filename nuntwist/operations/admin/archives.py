@@ -45,7 +45,7 @@ class Archives:
         self.restores.drop_all()
 
     @operation(Needs.ADMIN, waits=True)
-    def backup_begin(self, client: Session, names: bytes) -> Deferred[tuple[int, int]]:
+    def backup_begin(self, session: Session, names: bytes) -> Deferred[tuple[int, int]]:
         """Begin a backup of databases as they are now; of all if none is named.
 
         :return: fires with the id of the backup, and the number of its entries.
@@ -66,7 +66,7 @@ class Archives:
         return backup.ready().addCallbacks(ready, failed)
 
     @operation(Needs.ADMIN, waits=True, reads=False)
-    def backup_read(self, client: Session, number: int) -> bytes:
+    def backup_read(self, session: Session, number: int) -> bytes:
         """Return the next piece of a backup; it is empty at the end."""
         piece = self.backups.find(number).read()
         if not piece:
@@ -74,12 +74,12 @@ class Archives:
         return piece
 
     @operation(Needs.ADMIN, waits=True, reads=False)
-    def backup_drop(self, client: Session, number: int) -> None:
+    def backup_drop(self, session: Session, number: int) -> None:
         """End a backup early."""
         self.backups.drop(number)
 
     @operation(Needs.ADMIN, writes=True, waits=True, is_local=True)
-    def restore_begin(self, client: Session, mode: bytes, names: bytes) -> int:
+    def restore_begin(self, session: Session, mode: bytes, names: bytes) -> int:
         """Begin a restore, and return its id."""
         if mode not in MODES:
             raise CommandError(b"restore-begin takes new, force or merge: " + shorten(mode))
@@ -87,7 +87,7 @@ class Archives:
         return self.restores.add(self.begin_restore(mode, names_in(names)))
 
     @operation(Needs.ADMIN, writes=True, waits=True, is_local=True)
-    def restore_write(self, client: Session, number: int, text: bytes) -> Deferred[None]:
+    def restore_write(self, session: Session, number: int, text: bytes) -> Deferred[None]:
         """Take the next piece of a restore; an error ends it."""
         restore = self.restores.find(number)
         try:
@@ -98,7 +98,7 @@ class Archives:
         return written.addErrback(self._drop_restore, number)
 
     @operation(Needs.ADMIN, writes=True, waits=True, is_local=True)
-    def restore_commit(self, client: Session, number: int) -> Deferred[tuple[int, int]]:
+    def restore_commit(self, session: Session, number: int) -> Deferred[tuple[int, int]]:
         """Complete a restore, so that its databases appear.
 
         :return: fires with the numbers of databases and entries.
@@ -113,7 +113,7 @@ class Archives:
         return committed.addCallback(done)
 
     @operation(Needs.ADMIN, waits=True, reads=False)
-    def restore_drop(self, client: Session, number: int) -> None:
+    def restore_drop(self, session: Session, number: int) -> None:
         """End a restore early."""
         self.restores.drop(number)
 

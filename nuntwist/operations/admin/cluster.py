@@ -28,36 +28,36 @@ class Cluster:
     replica_set: Callable[[], ReplicaSet]
 
     @operation(Needs.ADMIN, reads=False)
-    def ignore(self, client: Session, *arguments: object) -> None:
+    def ignore(self, session: Session, *arguments: object) -> None:
         """Accept a message of a node of NunDB that changes nothing here."""
 
     @operation(Needs.ADMIN, waits=True, reads=False)
-    def set_primary(self, client: Session, *arguments: object) -> None:
+    def set_primary(self, session: Session, *arguments: object) -> None:
         """Hold an election; a node alone begins a new epoch."""
         self.replica_set().force_election()
 
     @operation(Needs.ADMIN, waits=True, reads=False)
-    def set_secoundary(self, client: Session, *arguments: object) -> Deferred[None]:
+    def set_secoundary(self, session: Session, *arguments: object) -> Deferred[None]:
         """Hand over to another member, if there is one."""
         return self.replica_set().step_down()
 
     @operation(Needs.ADMIN, waits=True, reads=False)
-    def full_sync(self, client: Session) -> None:
+    def full_sync(self, session: Session) -> None:
         """Start a full sync from the primary."""
         self.replica_set().full_sync()
 
     @operation(Needs.ADMIN, waits=True, reads=False)
-    def join(self, client: Session, text: bytes) -> Deferred[None]:
+    def join(self, session: Session, text: bytes) -> Deferred[None]:
         """Add a node to the set; it becomes a member when it has all operations."""
         return self.replica_set().join(_address(text))
 
     @operation(Needs.ADMIN, waits=True, reads=False)
-    def leave(self, client: Session, text: bytes) -> Deferred[None]:
+    def leave(self, session: Session, text: bytes) -> Deferred[None]:
         """Remove a member from the set; answered when the change is committed."""
         return self.replica_set().leave(_address(text))
 
     @operation(Needs.ADMIN, waits=True, reads=False)
-    def election(self, client: Session, what: bytes, _: bytes) -> None:
+    def election(self, session: Session, what: bytes, _: bytes) -> None:
         """Take part in an election."""
         if what not in (b"candidate", b"alive", b"win"):
             raise CommandError(b"unknown election command: " + shorten(what))

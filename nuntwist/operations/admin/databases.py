@@ -32,15 +32,15 @@ class Databases:
     orders: OrderCache
 
     @operation(Needs.ADMIN, waits=True)
-    def databases(self, client: Session) -> DatabaseList | Deferred[DatabaseList]:
+    def databases(self, session: Session) -> DatabaseList | Deferred[DatabaseList]:
         """List the databases. Their keys are counted by their order, which takes no scan."""
         reports = []
         for name, database in sorted(self.catalogue.by_name.items()):
-            depends_on_all(client, database)
+            depends_on_all(session, database)
             if database is self.catalogue.admin:
                 continue
             if (unsorted := self.orders.when_sorted(database)) is not None:
-                return unsorted.addCallback(lambda _: self.databases(client))
+                return unsorted.addCallback(lambda _: self.databases(session))
             report = DatabaseReport(
                 name=name.decode(),
                 strategy=database.strategy.decode(),
@@ -54,7 +54,7 @@ class Databases:
 
     @operation(Needs.ADMIN, writes=True, waits=True)
     def create_db(
-        self, client: Session, name: bytes, token: bytes, strategy: bytes
+        self, session: Session, name: bytes, token: bytes, strategy: bytes
     ) -> Deferred[None]:
         """Create a database."""
         if name.startswith(b"$") or b"|" in name:
@@ -70,10 +70,10 @@ class Databases:
             self._refuse_existing(name)
             self.state.decide(CREATE_DATABASE, None, name, strategy + b" " + stored)
 
-        return self.hashing.then(client, self.catalogue.admin, token, create)
+        return self.hashing.then(session, self.catalogue.admin, token, create)
 
     @operation(Needs.ADMIN, writes=True, waits=True)
-    def drop_db(self, client: Session, name: bytes) -> None:
+    def drop_db(self, session: Session, name: bytes) -> None:
         """Remove a database. Sessions that watch a key of it are closed; others have no database
         selected."""
         database = named(self.catalogue, name)
@@ -82,18 +82,18 @@ class Databases:
         self.state.decide(DROP_DATABASE, database.number, name)
 
     @operation(Needs.ADMIN, waits=True, reads=False)
-    def snapshot(self, client: Session, reclaim: bytes, names: bytes) -> Deferred[None]:
+    def snapshot(self, session: Session, reclaim: bytes, names: bytes) -> Deferred[None]:
         """Write snapshots; answered when they are durable."""
         if reclaim not in (b"", b"true", b"false"):
             raise CommandError(b"snapshot takes true or false, then names: " + shorten(reclaim))
         if not names:
-            if client.database is None:
+            if session.database is None:
                 raise CommandError(b"No database selected")
-            return self.snapshots.take_for_client([client.database], reclaim == b"true")
+            return self.snapshots.take_for_client([session.database], reclaim == b"true")
         return self.snapshots.take_for_client(all_named(self.catalogue, names), reclaim == b"true")
 
     @operation(Needs.ADMIN, waits=True, reads=False)
-    def replicate_snapshot(self, client: Session, names: bytes, reclaim: bytes) -> Deferred[None]:
+    def replicate_snapshot(self, session: Session, names: bytes, reclaim: bytes) -> Deferred[None]:
         """Write snapshots, with the arguments in the order in which NunDB's nodes send them."""
         if reclaim not in (b"true", b"false"):
             raise CommandError(b"replicate-snapshot takes true or false: " + shorten(reclaim))

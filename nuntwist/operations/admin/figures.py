@@ -45,7 +45,7 @@ class Sampler:
         self._last = self._read()
 
     @operation(Needs.ADMIN, reads=False)
-    def figures(self, client: Session, after: float) -> Figures:
+    def figures(self, session: Session, after: float) -> Figures:
         """Return the samples that were taken after a time, oldest first."""
         return Figures(SAMPLE_SECONDS, [one for one in self._samples if one.time > after])
 

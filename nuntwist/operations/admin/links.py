@@ -48,7 +48,7 @@ class LinkOperations:
 
     @operation(Needs.ADMIN, writes=True, waits=True)
     def link_db(
-        self, client: Session, name: bytes, urls: bytes, user: bytes, token: bytes
+        self, session: Session, name: bytes, urls: bytes, user: bytes, token: bytes
     ) -> Deferred[None]:
         """Link a database with the one of its name at another site. This site dials."""
         database, links = named(self.catalogue, name), self.links
@@ -72,7 +72,7 @@ class LinkOperations:
         return self.secrets.seal(token).addCallback(store)
 
     @operation(Needs.ADMIN, writes=True, waits=True)
-    def unlink_db(self, client: Session, name: bytes, link: bytes) -> None:
+    def unlink_db(self, session: Session, name: bytes, link: bytes) -> None:
         """Remove one link of a database; or, with ``all``, all its links and its ids."""
         database, links = named(self.catalogue, name), self.links
         site, text = links.parts.sites.of(database), link.decode()
@@ -91,17 +91,17 @@ class LinkOperations:
         links.review()
 
     @operation(Needs.ADMIN, writes=True, waits=True, only_reports=True)
-    def link_state(self, client: Session, name: bytes) -> Written:
+    def link_state(self, session: Session, name: bytes) -> Written:
         """Describe the links of a database, as JSON text. This counts as a write, because only the
         primary knows the answer, and a secondary forwards nothing but writes."""
         report = self.links.report(named(self.catalogue, name))
         return Written(None, (json.encode(report).decode(),))
 
     @operation(Needs.ADMIN)
-    def conflicts(self, client: Session, name: bytes, after: bytes) -> ConflictList:
+    def conflicts(self, session: Session, name: bytes, after: bytes) -> ConflictList:
         """List the keys after a key that have concurrent values."""
         database, found, size = named(self.catalogue, name), list[Conflict](), 0
-        depends_on_all(client, database)
+        depends_on_all(session, database)
         if database.links is None or not database.links.family:
             return ConflictList(0, [], None)
         keys = database.links.conflicts
@@ -117,9 +117,9 @@ class LinkOperations:
         return ConflictList(len(keys), found, None)
 
     @operation(Needs.DATABASE, reads=False)
-    def link_frame(self, client: Session, text: str) -> None:
+    def link_frame(self, session: Session, text: str) -> None:
         """Take a frame of a site that has dialled in."""
-        self.links.receive(client, selected(client), text)
+        self.links.receive(session, selected(session), text)
 
 
 def _check_urls(urls: bytes) -> list[str]:

@@ -55,28 +55,28 @@ class Refusals:
     _latest: dict[Refusal, tuple[int, float]] = field(default_factory=dict)
 
     @operation(Needs.ADMIN, reads=False)
-    def refusals(self, client: Session) -> RefusalList:
+    def refusals(self, session: Session) -> RefusalList:
         """Return the latest refusals in all databases, newest first."""
         latest = reversed(self._latest.items())
         return RefusalList([structs.replace(one, count=n, time=at) for one, (n, at) in latest])
 
-    def note(self, client: Session, call: Call, error: Error) -> None:
+    def note(self, session: Session, call: Call, error: Error) -> None:
         """Keep an error that a client is answered with, if it is a refusal."""
         is_login = call.operation in ("login", "use_db")
         is_refusal = is_login or error.details is not None or error.kind in _KINDS
-        if not is_refusal or error.retry or client.admin:
+        if not is_refusal or error.retry or session.admin:
             return
-        principal, details = client.principal, error.details or {}
-        request, key = _asked(client, call, error)
-        database = None if client.database is None else client.database.name
-        user, standing, reason = principal.user, standing_of(client), error.message
+        principal, details = session.principal, error.details or {}
+        request, key = _asked(session, call, error)
+        database = None if session.database is None else session.database.name
+        user, standing, reason = principal.user, standing_of(session), error.message
         roles = principal.roles[:MOST_ROLES]
         if is_login:
             database, user, remark = self._login(call)
             standing, roles, reason = "nobody", (), reason + remark
         template, action = details.get("template"), details.get("action")
         refusal = Refusal(
-            address=address_of(client.peer),
+            address=address_of(session.peer),
             database=None if database is None else shown(database),
             standing=standing,
             user=None if user is None else shown(user),
@@ -115,7 +115,7 @@ class Refusals:
         return name, user, b""
 
 
-def _asked(client: Session, call: Call, error: Error) -> tuple[str, bytes | None]:
+def _asked(session: Session, call: Call, error: Error) -> tuple[str, bytes | None]:
     """Return what a call has asked for, and its key or pattern if it has one."""
     request = _REQUESTS.get(call.operation, call.operation.replace("_", "-"))
     first = call.arguments[0] if call.arguments else None
@@ -128,15 +128,15 @@ def _asked(client: Session, call: Call, error: Error) -> tuple[str, bytes | None
         case Query():
             return request, first.pattern
         case list() if first:
-            return request, _refused_pattern(client, first)
+            return request, _refused_pattern(session, first)
         case bytes() if call.operation in _ON_KEYS:
             return request, first
     return request, None
 
 
-def _refused_pattern(client: Session, patterns: Sequence[bytes]) -> bytes:
+def _refused_pattern(session: Session, patterns: Sequence[bytes]) -> bytes:
     """Find the pattern for which a watch was refused; the first one if each is allowed."""
-    policy = client.policy
+    policy = session.policy
     for pattern in patterns:
         try:
             policy.check(Action.LIST, pattern)

@@ -56,9 +56,9 @@ class RuleOperations:
     _recounts: dict[Database, object] = field(default_factory=dict)
 
     @operation(Needs.ADMIN | Needs.DATABASE, writes=True, waits=True)
-    def set_rules(self, client: Session, text: bytes) -> None:
+    def set_rules(self, session: Session, text: bytes) -> None:
         """Check and store the rules of the selected database."""
-        database = selected(client)
+        database = selected(session)
         if database is self.catalogue.admin:
             raise CommandError(b"$admin has no rules")
         parser.parse(text.decode())
@@ -69,27 +69,27 @@ class RuleOperations:
             self.recount(database)
 
     @operation(Needs.ADMIN | Needs.DATABASE, writes=True, waits=True)
-    def remove_rules(self, client: Session) -> None:
+    def remove_rules(self, session: Session) -> None:
         """Remove the rules of the selected database, which then has no visitors."""
-        database = selected(client)
+        database = selected(session)
         if database.rules is not None:
             self.writer.decide(database, HAD_RULES_KEY, b"true")
             self.writer.decide(database, RULES_KEY, None)
 
     @operation(Needs.ADMIN | Needs.DATABASE)
-    def get_rules(self, client: Session) -> RulesText:
+    def get_rules(self, session: Session) -> RulesText:
         """Return the rules of the selected database as they were set."""
-        depends_on_all(client, selected(client))
-        return RulesText(parser.text_of(selected(client)))
+        depends_on_all(session, selected(session))
+        return RulesText(parser.text_of(selected(session)))
 
     @operation(Needs.ADMIN | Needs.DATABASE)
-    def check_access(self, client: Session, question: Question) -> Verdict:
+    def check_access(self, session: Session, question: Question) -> Verdict:
         """Tell whether a visitor would be allowed something now, apart from the rates."""
-        database, (user, roles, action, key, value) = selected(client), question
+        database, (user, roles, action, key, value) = selected(session), question
         rules = _required(database)
         if roles and user is None:
             raise CommandError(b"only a user has roles: name one")
-        depends_on_all(client, database)
+        depends_on_all(session, database)
         policy = VisitorPolicy(database, Principal(user, rules=rules.digest, roles=roles))
         reached, segments = [rules.of_key(key)], key.split(b"/")
         if action in ("read", "list"):
@@ -114,9 +114,9 @@ class RuleOperations:
         return Verdict(True, first.template.text, f'{action} = "{condition and condition.text}"')
 
     @operation(Needs.ADMIN | Needs.DATABASE, waits=True)
-    def check_values(self, client: Session) -> Deferred[InvalidValues]:
+    def check_values(self, session: Session) -> Deferred[InvalidValues]:
         """Count the stored values that the rules would refuse, in slices."""
-        database, found = selected(client), InvalidValues(0, {})
+        database, found = selected(session), InvalidValues(0, {})
         rules = _required(database)
 
         def steps() -> Iterator[object]:
@@ -130,7 +130,7 @@ class RuleOperations:
                 found.invalid += error is not None
                 if error is not None and len(found.examples) < NAMED:
                     found.examples[key.decode()] = error.text
-            depends_on_all(client, database)
+            depends_on_all(session, database)
 
         return self.scheduler.work(steps()).addCallback(lambda _: found)
 

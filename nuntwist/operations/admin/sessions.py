@@ -37,25 +37,25 @@ class Sessions:
         connections.opened_listeners.append(self._opened)
         connections.closed_listeners.append(self._closed)
 
-    def _opened(self, client: Session) -> None:
-        self._open[client] = next(self._ids), self._wall()
+    def _opened(self, session: Session) -> None:
+        self._open[session] = next(self._ids), self._wall()
 
-    def _closed(self, client: Session) -> None:
-        self._open.pop(client, None)
+    def _closed(self, session: Session) -> None:
+        self._open.pop(session, None)
 
     @operation(Needs.ADMIN, waits=True, reads=False)
-    def sessions(self, client: Session, wanted: SessionFilter) -> SessionList:
+    def sessions(self, asking: Session, wanted: SessionFilter) -> SessionList:
         """Return a page of the sessions, oldest first."""
         page: list[SessionReport] = []
         for session, (number, since) in self._open.items():
             if number > wanted.after and _matches(session, wanted):
                 if len(page) == wanted.limit:
                     return SessionList(len(self._open), page, page[-1].id)
-                page.append(_report(session, number, since, session is client))
+                page.append(_report(session, number, since, session is asking))
         return SessionList(len(self._open), page, None)
 
     @operation(Needs.ADMIN, waits=True, reads=False)
-    def disconnect(self, client: Session, number: int) -> None:
+    def disconnect(self, asking: Session, number: int) -> None:
         """Close a session. Its client may connect again."""
         session = next((one for one, (own, _) in self._open.items() if own == number), None)
         if session is None:

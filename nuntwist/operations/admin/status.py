@@ -44,7 +44,7 @@ class Status:
     workers: Callable[[], Sequence[WorkerView]]
 
     @operation(Needs.ADMIN, reads=False)
-    def cluster_state(self, client: Session, form: bytes) -> SetState:
+    def cluster_state(self, session: Session, form: bytes) -> SetState:
         """Return the members of the set; on a node alone, the node itself."""
         if form not in (b"", b"json"):
             raise CommandError(b"cluster-state takes json, or nothing: " + shorten(form))
@@ -64,7 +64,7 @@ class Status:
         )
 
     @operation(Needs.ADMIN, reads=False)
-    def metrics_state(self, client: Session) -> Metrics:
+    def metrics_state(self, session: Session) -> Metrics:
         """Return the figures that the exporter of NunDB reads."""
         replica_set = self.replica_set()
         return Metrics(
@@ -92,7 +92,7 @@ class Status:
 
     # It waits, so that earlier writes are in the log.
     @operation(Needs.ADMIN, waits=True, reads=False)
-    def oplog_state(self, client: Session) -> LogState:
+    def oplog_state(self, session: Session) -> LogState:
         """Return what the log holds, and whether it takes writes."""
         oplog = self.journal.oplog
         return LogState(
@@ -108,14 +108,14 @@ class Status:
         )
 
     @operation(Needs.ADMIN, waits=True, reads=False)
-    def oplog_clean(self, client: Session, keep: int) -> Deferred[int]:
+    def oplog_clean(self, session: Session, keep: int) -> Deferred[int]:
         """Drop the operations from the log that snapshots contain; fires with the freed bytes."""
         if keep < 0:
             raise CommandError(b"oplog-clean takes a number of bytes, 0 or more")
         return self.journal.log.covered(self.snapshots.covered(), keep)
 
     @operation(Needs.ADMIN, waits=True)
-    def debug(self, client: Session, word: bytes, form: bytes) -> Any:
+    def debug(self, session: Session, word: bytes, form: bytes) -> Any:
         """Show what the node does, or hold an election."""
         if form == b"json" and word != b"list-dbs":
             raise CommandError(b"no JSON for: " + shorten(word))
@@ -129,8 +129,8 @@ class Status:
             case b"list-dbs":
                 return self._databases(form == b"json")
             case b"pending-conflicts" | b"pendding-conflitcts":
-                database = selected(client)
-                depends_on_all(client, database)
+                database = selected(session)
+                depends_on_all(session, database)
                 return sorted(key for keys in database.conflicts.values() for key in keys)
             case b"force-election":
                 self.replica_set().force_election()
@@ -150,10 +150,10 @@ def _measure(database: Database, state: DatabaseState) -> Iterator[None]:
     """Count a slice a turn. To count with each change would cost every write."""
     counted, last = 0, database.removed_stamp
     for shard in database.shards:
-        held = [op for op in shard.values() if op[VALUE] is not None and op[INDEX] > 0]
+        held = [entry for entry in shard.values() if entry[VALUE] is not None and entry[INDEX] > 0]
         state.keys += len(held)
-        state.bytes += sum(len(op[KEY]) + len(op[VALUE] or b"") for op in held)
-        last = max([last, *(op[STAMP] for op in held)])
+        state.bytes += sum(len(entry[KEY]) + len(entry[VALUE] or b"") for entry in held)
+        last = max([last, *(entry[STAMP] for entry in held)])
         counted += len(shard)
         if counted >= SLICE:
             counted = 0

@@ -53,23 +53,23 @@ class Users:
     limits: Limits
 
     @operation(Needs.ADMIN | Needs.DATABASE, writes=True, waits=True)
-    def create_user(self, client: Session, name: bytes, token: bytes) -> Outcome:
+    def create_user(self, session: Session, name: bytes, token: bytes) -> Outcome:
         """Create a user, or change the token of one."""
-        return self.writes.write_secure(client, Write("classic", "set", USER_PREFIX + name, token))
+        return self.writes.write_secure(session, Write("classic", "set", USER_PREFIX + name, token))
 
     @operation(Needs.ADMIN | Needs.DATABASE, writes=True, waits=True)
-    def set_permissions(self, client: Session, name: bytes, listed: bytes) -> Outcome:
+    def set_permissions(self, session: Session, name: bytes, listed: bytes) -> Outcome:
         """Set the permissions of a user, or of all sessions with the database's token."""
         key = PERMISSION_PREFIX + name
-        return self.writes.write_secure(client, Write("classic", "set", key, listed))
+        return self.writes.write_secure(session, Write("classic", "set", key, listed))
 
     @operation(Needs.ADMIN | Needs.DATABASE, writes=True, waits=True)
-    def drop_user(self, client: Session, name: bytes) -> None:
+    def drop_user(self, session: Session, name: bytes) -> None:
         """Remove a user and its permissions, and close its sessions.
 
         With signed tokens, a user need not exist, nor be connected to this node.
         """
-        database = selected(client)
+        database = selected(session)
         is_there = database.user_token(name) is not None
         if not is_there and (name in RESERVED_NAMES or database.value(SIGNING_KEYS) is None):
             raise CommandError(NO_SUCH_USER + shorten(name), ErrorKind.NOT_FOUND)
@@ -79,32 +79,32 @@ class Users:
             self._sign_out(database, name)
 
     @operation(Needs.ADMIN | Needs.DATABASE, waits=True)
-    def list_users(self, client: Session) -> list[bytes] | Deferred[list[bytes]]:
+    def list_users(self, session: Session) -> list[bytes] | Deferred[list[bytes]]:
         """List the users of the selected database."""
-        database = selected(client)
+        database = selected(session)
         if (unsorted := self.orders.when_sorted(database)) is not None:
-            return unsorted.addCallback(lambda _: self.list_users(client))
-        depends_on_all(client, database)
+            return unsorted.addCallback(lambda _: self.list_users(session))
+        depends_on_all(session, database)
         slices = database.order.slices(matched_by(USER_PREFIX + b"*"))
         return [key.removeprefix(USER_PREFIX) for keys in slices for key in keys]
 
     @operation(Needs.ADMIN | Needs.DATABASE, waits=True)
-    def get_permissions(self, client: Session, name: bytes) -> bytes | None:
+    def get_permissions(self, session: Session, name: bytes) -> bytes | None:
         """The permissions of a user, or of all sessions with the database's token."""
-        database = selected(client)
-        depends_on_all(client, database)
+        database = selected(session)
+        depends_on_all(session, database)
         return database.permissions.get(name)
 
     @operation(Needs.ADMIN | Needs.DATABASE, writes=True, waits=True)
     def set_token(
-        self, client: Session, option: bytes, second: bytes, third: bytes
+        self, session: Session, option: bytes, second: bytes, third: bytes
     ) -> Deferred[None]:
         """Change the token of a database or a user; existing sessions are kept or closed."""
         _refuse_option(b"set-token", option)
         user, token = (second, third) if third else (None, second)
-        database = selected(client)
+        database = selected(session)
         key = TOKEN_KEY if user is None else USER_PREFIX + user
-        self.writer.authorise(Author.of(client), database, Write("classic", "set", key))
+        self.writer.authorise(Author.of(session), database, Write("classic", "set", key))
 
         def change(stored: bytes) -> None:
             if user is not None and database.user_token(user) is None:
@@ -113,14 +113,14 @@ class Users:
             if option == b"close":
                 self._sign_out(database, user or b"")
 
-        return self.hashing.then(client, database, token, change)
+        return self.hashing.then(session, database, token, change)
 
     @operation(Needs.ADMIN | Needs.DATABASE, writes=True, waits=True)
-    def set_signing_keys(self, client: Session, option: bytes, given: bytes) -> Deferred[None]:
+    def set_signing_keys(self, session: Session, option: bytes, given: bytes) -> Deferred[None]:
         """Change or remove the keys for signed tokens; sessions with such a token are kept or
         closed."""
         _refuse_option(b"set-signing-keys", option)
-        database = selected(client)
+        database = selected(session)
         if database is self.catalogue.admin:
             raise CommandError(b"$admin takes no signed tokens")
 
@@ -136,11 +136,11 @@ class Users:
         return sealed.addCallback(change)
 
     @operation(Needs.ADMIN | Needs.DATABASE, waits=True)
-    def get_signing_keys(self, client: Session) -> Deferred[list[bytes]]:
+    def get_signing_keys(self, session: Session) -> Deferred[list[bytes]]:
         """The algorithms and names of the keys."""
-        database = selected(client)
+        database = selected(session)
         kept = database.value(SIGNING_KEYS)
-        depends_on_all(client, database)
+        depends_on_all(session, database)
         if kept is None:
             return succeed([])
 

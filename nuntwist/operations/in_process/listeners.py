@@ -19,7 +19,7 @@ from twisted.python.failure import Failure
 
 from nuntwist.base.log_entry import NO_EPOCH, Epoch
 from nuntwist.base.metrics import NodeInfo
-from nuntwist.commit.journal import Currency, Journal
+from nuntwist.commit.journal import Journal, Staleness
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.errors import RequestFailed, StorageUnavailable
@@ -118,7 +118,7 @@ class Listening:
             # Another primary may have gone further, so the listener is asked for its position.
             self._term, self._position, self._not_before = term, None, 0.0
         is_there = self.database.name.encode() in self.catalogue.by_name
-        is_ready = is_there and self.journal.currency is Currency.CURRENT
+        is_ready = is_there and self.journal.staleness is Staleness.CURRENT
         if term is not None and is_ready and self.scheduler.seconds() >= self._not_before:
             self._running = Deferred.fromCoroutine(self._listen())
             self._running.addBoth(self._ended)
@@ -139,29 +139,29 @@ class Listening:
         database = self.catalogue.by_name.get(self.database.name.encode())
         if database is None or self._current_term() != self._term:
             return
-        session, inbox = self.open_session(), _Inbox()
-        session.heard, session.client.peer = inbox.add, f"the watch of {self.listener.name}"
-        session.select(database)
+        local, inbox = self.open_session(), _Inbox()
+        local.heard, local.session.peer = inbox.add, f"the watch of {self.listener.name}"
+        local.select(database)
         params = WatchParams(list(self.listener.patterns), self._position)
         try:
             try:
-                position, reset, _ = await session.ask(watch(params))
+                position, reset, _ = await local.ask(watch(params))
             except RequestFailed as error:
                 if error.kind in ("invalid", "too_large"):
                     raise
                 return
             inbox.position = position.decode()
-            while (changes := await inbox.take(reset)) and await self._tell(session, changes):
+            while (changes := await inbox.take(reset)) and await self._tell(local, changes):
                 reset = False
         finally:
-            session.end()
+            local.end()
 
-    async def _tell(self, session: NodeSession, changes: Changes) -> bool:
+    async def _tell(self, local: NodeSession, changes: Changes) -> bool:
         """Give changes to the listener once they are committed; return whether to go on."""
-        if session.client.closed:
+        if local.session.closed:
             # The log that the position belongs to may have been replaced.
             return False
-        session.pipeline.connections.set_paused(session.client, True)
+        local.pipeline.connections.set_paused(local.session, True)
         # The journal calls back inside the pipeline, where no code of a plugin may run.
         later: Deferred[object] = Deferred()
         committed = self.journal.when_committed(index_of(changes.position))
@@ -172,5 +172,5 @@ class Listening:
         if changes.values or changes.removed or changes.reset:
             await maybeDeferred(self.listener.changed, self.database, changes)
         self._position, self._delay = changes.position, 0.0
-        session.pipeline.connections.set_paused(session.client, False)
+        local.pipeline.connections.set_paused(local.session, False)
         return True

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from twisted.internet.defer import Deferred
 
-from nuntwist.commit.journal import Currency, Journal
+from nuntwist.commit.journal import Journal, Staleness
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.errors import (
     NO_DATABASE,
@@ -63,7 +63,7 @@ class LocalRequests:
         if self._has_stopped:
             raise CommandError(NOT_RUNNING)
         if database is None and call.operation != "create_db":
-            is_starting = self.journal.currency is Currency.STARTING
+            is_starting = self.journal.staleness is Staleness.STARTING
             raise CommandError(NOT_CAUGHT_UP if is_starting else NO_SUCH_DATABASE)
         session = self._sessions[name] = self._sessions.get(name) or self.open_session()
         if len(session.unanswered) >= MOST_WAITING:

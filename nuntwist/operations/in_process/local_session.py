@@ -43,14 +43,14 @@ class LocalSession:
 
     def __init__(self, pipeline: Pipeline, peer: str, notify: Notify = _no_bytes) -> None:
         self.pipeline, self.notify = pipeline, notify
-        self.client = Session(self, self, peer, audience=Audience(notify))
+        self.session = Session(self, self, peer, audience=Audience(notify))
         self.receive: Callable[[Session, tuple[tuple[Call, ...], bool]], None] = pipeline.receive
         self._unsent: deque[tuple[Call, Any]] = deque()
-        pipeline.connections.connect(self.client, self.is_own)
+        pipeline.connections.connect(self.session, self.is_own)
 
     def send(self, *calls: Call) -> None:
         """Make calls; they run in order."""
-        self.receive(self.client, (calls, False))
+        self.receive(self.session, (calls, False))
 
     def answered(self, call: Call, result: Any) -> None:
         """A call has a result or an Error. The pipeline is sending, and must not be called."""
@@ -88,10 +88,10 @@ class LocalSession:
         """There is nothing to resume."""
 
     def end(self) -> None:
-        self.pipeline.connections.disconnect(self.client)
+        self.pipeline.connections.disconnect(self.session)
         # The session refers to this object, and a cycle might never be collected
         # (nuntwist.base.log_entry).
-        self.client.encoding = LINES
+        self.session.encoding = LINES
 
     def abort(self, reason: str) -> None:
         self.end()
@@ -117,16 +117,16 @@ class NodeSession(LocalSession):
 
     def __init__(self, pipeline: Pipeline) -> None:
         super().__init__(pipeline, "this node", _changes_only)
-        self.client.principal = Principal(admin=True)
+        self.session.principal = Principal(admin=True)
         self.heard: Callable[[bytes | None], None] = lambda message: None
         self.unanswered: deque[Deferred[Any]] = deque()
         self._reports: deque[tuple[Callable[[Any], None], Any]] = deque()
 
     def select(self, database: Database) -> None:
         """Use a database for the calls that have not run yet."""
-        if self.client.database is not database:
-            self.client.database = database
-            self.client.audience = Audience(self.notify, b"%d" % database.number, UNRESTRICTED)
+        if self.session.database is not database:
+            self.session.database = database
+            self.session.audience = Audience(self.notify, b"%d" % database.number, UNRESTRICTED)
 
     def ask(self, call: Call) -> Deferred[Any]:
         """Make a call, after all earlier ones.
@@ -135,8 +135,8 @@ class NodeSession(LocalSession):
             call.
         """
         self.unanswered.append(Deferred())
-        self.client.backlog.append(((call,), 0, False))
-        self.pipeline.scheduler.enqueue(self.client)
+        self.session.backlog.append(((call,), 0, False))
+        self.pipeline.scheduler.enqueue(self.session)
         return self.unanswered[-1]
 
     def answered(self, call: Call, result: Any) -> None:
@@ -152,7 +152,7 @@ class NodeSession(LocalSession):
             self._report(self.heard, message)
 
     def end(self) -> None:
-        if not self.client.closed:
+        if not self.session.closed:
             super().end()
             while self.unanswered:
                 self.answered(Call(""), outcome_unknown(b"the node has stopped"))

@@ -36,17 +36,22 @@ _ROUTES: Final = ("events", "hello", "key")
 class _Context:
     """The :class:`nuntwist.plugins.CommandContext` of one run; it only collects the writes."""
 
-    def __init__(self, reads: Reads, client: Session, policy: Policy, may_write: bool) -> None:
-        self.principal, self.database = client.principal, selected(client).name.decode()
+    def __init__(self, reads: Reads, session: Session, policy: Policy, may_write: bool) -> None:
+        self.principal, self.database = session.principal, selected(session).name.decode()
         self.writes: dict[str, Write] = {}
-        self._reads, self._client, self._policy, self._may_write = reads, client, policy, may_write
+        self._reads, self._session, self._policy, self._may_write = (
+            reads,
+            session,
+            policy,
+            may_write,
+        )
 
     def get(self, key: str, default: Any = None) -> Any:
         if key in self.writes:
             text = self.writes[key].value
         else:
             self._policy.check(Action.READ, key_of(key))
-            entry = self._reads.get(self._client, key.encode())
+            entry = self._reads.get(self._session, key.encode())
             text = None if entry is None else to_json(entry[VALUE] or b"")
         return default if text is None else json.decode(text)
 
@@ -104,21 +109,21 @@ class PluginCommands:
         self,
         plugin: str,
         command: Command,
-        client: Session,
+        session: Session,
         key: bytes,
         value: bytes | None,
         dialect: bytes,
     ) -> Written | Error:
-        author = Author.of(client)
+        author = Author.of(session)
         if command.trusted:
             author = structs.replace(author, policy=UNRESTRICTED)
         stored = CONVENTIONS["json" if dialect == b"json" else "classic"].stored
         given = None if value is None else json.decode(to_json(stored(value)))
-        context = _Context(self.reads, client, author.policy, command.right != "r")
+        context = _Context(self.reads, session, author.policy, command.right != "r")
         returned = self.calls.call(plugin, command.run, context, key.decode(), given)
         text = None if returned is None else self.calls.call(plugin, stored_text, returned)
         self.writer.check_size(text)
-        result = self.writer.write(author, selected(client), list(context.writes.values()))
+        result = self.writer.write(author, selected(session), list(context.writes.values()))
         if isinstance(result, Error):
             return structs.replace(result, index=None)
         return Written(result.version, () if text is None else (to_json(text).decode(),))

@@ -22,7 +22,7 @@ from twisted.internet.task import LoopingCall
 
 from nuntwist.access.policy import Action
 from nuntwist.base.limits import RESOLVED_SECONDS, Limits
-from nuntwist.base.log_entry import IN_RESOLUTION, STAMP, Op, stamp_milliseconds
+from nuntwist.base.log_entry import IN_RESOLUTION, STAMP, LogEntry, stamp_milliseconds
 from nuntwist.commit.journal import Journal
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import CONFLICT_PREFIX, RESOLVED, Database
@@ -50,29 +50,29 @@ class Conflicts:
     limits: Limits
 
     @operation(Needs.DATABASE)
-    def arbiter(self, client: Session) -> list[Op]:
+    def arbiter(self, session: Session) -> list[LogEntry]:
         """Make this session an arbiter, and return the first open conflicts. The next ones are sent
         as those are decided."""
-        database = selected(client)
-        if not client.policy.allows_any(Action.ARBITRATE):
+        database = selected(session)
+        if not session.policy.allows_any(Action.ARBITRATE):
             raise CommandError(DENIED)
-        if client not in database.arbiters and self.arbitration.count >= self.limits.arbiters:
+        if session not in database.arbiters and self.arbitration.count >= self.limits.arbiters:
             text = b"too many arbiters: a node takes %d" % self.limits.arbiters
             raise CommandError(text, ErrorKind.RATE_LIMITED)
         if self.journal.refusal is None:
             for decided in tuple(database.resolved):
                 self.writer.decide(database, decided, None)
-        depends_on_all(client, database)
-        return self.arbitration.begin(client, database)
+        depends_on_all(session, database)
+        return self.arbitration.begin(session, database)
 
     @operation(Needs.ADMIN_OR_DATABASE, writes=True)
     def resolve(
-        self, client: Session, number: bytes, name: bytes, key: bytes, version: int, value: bytes
+        self, session: Session, number: bytes, name: bytes, key: bytes, version: int, value: bytes
     ) -> Written | Error:
         """Apply the decision of an arbiter: settle one conflict, and the key if it was the last
         one."""
-        database, author = named(self.catalogue, name), Author.of(client)
-        if not client.admin and database is not client.database:
+        database, author = named(self.catalogue, name), Author.of(session)
+        if not session.admin and database is not session.database:
             raise CommandError(NO_DATABASE)
         # The right comes first, so that the answer does not tell others which conflicts exist.
         author.policy.check(Action.ARBITRATE, key)

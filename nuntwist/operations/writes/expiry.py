@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from twisted.internet.interfaces import IDelayedCall
 
-from nuntwist.base.log_entry import EXPIRED, INDEX, KEY, Op
+from nuntwist.base.log_entry import EXPIRED, INDEX, KEY, LogEntry
 from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import Catalogue
@@ -75,9 +75,9 @@ class Expiry:
         self._heap.clear()
         self._wait()
 
-    def _note(self, database: Database, op: Op) -> None:
+    def _note(self, database: Database, entry: LogEntry) -> None:
         """The lifetime of a key has changed."""
-        key = op[KEY].removeprefix(LIFETIME_PREFIX)
+        key = entry[KEY].removeprefix(LIFETIME_PREFIX)
         lifetime = database.lifetimes.by_key.get(key)
         if lifetime and lifetime.expires and self._journal.not_primary is None:
             heapq.heappush(self._heap, (lifetime.expires, database.number, key))

@@ -60,62 +60,62 @@ class Writes:
     orders: OrderCache
 
     @operation(Needs.DATABASE, writes=True)
-    def write(self, client: Session, write: Write) -> Written | Error:
+    def write(self, session: Session, write: Write) -> Written | Error:
         """Do one write."""
-        return self._write(client, selected(client), write)
+        return self._write(session, selected(session), write)
 
     @operation(Needs.DATABASE, writes=True)
-    def transaction(self, client: Session, transaction: Transaction) -> Written | Error:
+    def transaction(self, session: Session, transaction: Transaction) -> Written | Error:
         """Do several writes, or none of them."""
-        return self.writer.write(Author.of(client), selected(client), transaction.writes)
+        return self.writer.write(Author.of(session), selected(session), transaction.writes)
 
     @operation(Needs.DATABASE, writes=True)
-    def remove_matching(self, client: Session, pattern: bytes) -> Written | Error:
+    def remove_matching(self, session: Session, pattern: bytes) -> Written | Error:
         """Remove the first ``MOST_WRITES`` keys of a pattern, as one transaction.
 
         :return: a result whose values are the number of keys, and whether there are more. The
             number is null for a session that may not list them all.
         """
-        database, ranges = selected(client), matched_by(pattern)
+        database, ranges = selected(session), matched_by(pattern)
         # The right may not depend on the keys that exist, or a refusal would tell of them.
-        if pattern[:1] == b"$" or client.policy.ranges(Action.REMOVE, pattern) != (ranges, True):
+        if pattern[:1] == b"$" or session.policy.ranges(Action.REMOVE, pattern) != (ranges, True):
             raise CommandError(DENIED)
         if self.orders.when_sorted(database) is not None:
             # A numbered write cannot wait, because the next one of its session may be running.
             raise CommandError(SORTING)
         keys = database.order.scan(ranges, MOST_WRITES + 1)
         writes = [Write("json", "remove", key) for key in keys[:MOST_WRITES]]
-        result = self.writer.write(Author.of(client), database, writes)
+        result = self.writer.write(Author.of(session), database, writes)
         if isinstance(result, Error):
             return structs.replace(result, index=None)
-        may_list = client.policy.ranges(Action.LIST, pattern) == (ranges, True)
+        may_list = session.policy.ranges(Action.LIST, pattern) == (ranges, True)
         count = str(len(writes)) if may_list else "null"
         return Written(result.version, (count, str(len(keys) > MOST_WRITES).lower()))
 
     @operation(Needs.ADMIN | Needs.DATABASE, writes=True, waits=True)
-    def write_secure(self, client: Session, write: Write) -> Outcome:
+    def write_secure(self, session: Session, write: Write) -> Outcome:
         """Write a key that begins with ``$$``; a token is hashed first."""
-        return self._write_any(client, selected(client), write)
+        return self._write_any(session, selected(session), write)
 
     @operation(Needs.ADMIN, writes=True, waits=True)
-    def write_in(self, client: Session, name: bytes, write: Write) -> Outcome:
+    def write_in(self, session: Session, name: bytes, write: Write) -> Outcome:
         """Write a key of any database."""
-        return self._write_any(client, named(self.catalogue, name), write)
+        return self._write_any(session, named(self.catalogue, name), write)
 
-    def _write(self, client: Session, database: Database, write: Write) -> Written | Error:
-        result = self.writer.write(Author.of(client), database, (write,))
+    def _write(self, session: Session, database: Database, write: Write) -> Written | Error:
+        result = self.writer.write(Author.of(session), database, (write,))
         return structs.replace(result, index=None) if isinstance(result, Error) else result
 
-    def _write_any(self, client: Session, database: Database, write: Write) -> Outcome:
+    def _write_any(self, session: Session, database: Database, write: Write) -> Outcome:
         key, value = write.key, write.value or b""
-        self.writer.authorise(Author.of(client), database, write)
+        self.writer.authorise(Author.of(session), database, write)
         if write.kind == "remove" or not (is_secret(key) or key.startswith(PERMISSION_PREFIX)):
-            return self._write(client, database, write)
+            return self._write(session, database, write)
         if write.kind != "set":
             raise CommandError(CONVENTIONS[write.source].no_sum)
         if not is_secret(key):
             check_list(value)
-            return self._write(client, database, write)
+            return self._write(session, database, write)
         if key.startswith(USER_PREFIX):
             self._check_user(database, key.removeprefix(USER_PREFIX))
         if not value:
@@ -125,9 +125,9 @@ class Writes:
             raise CommandError(b"a token cannot hold spaces")
 
         def store(hashed: bytes) -> Written | Error:
-            return self._write(client, database, structs.replace(write, value=hashed))
+            return self._write(session, database, structs.replace(write, value=hashed))
 
-        return self.hashing.then(client, database, value, store)
+        return self.hashing.then(session, database, value, store)
 
     def _check_user(self, database: Database, name: bytes) -> None:
         if database is self.catalogue.admin:
@@ -137,14 +137,14 @@ class Writes:
             raise CommandError(b"no user can be called " + shorten(name))
 
     @operation(Needs.DATABASE, writes=True)
-    def publish(self, client: Session, key: bytes, value: bytes) -> None:
+    def publish(self, session: Session, key: bytes, value: bytes) -> None:
         """Log a message, so that each node tells those who watch the key there. A visitor needs
         the right ``publish``; all others need what a ``set`` of that key would need.
 
         :param value: JSON text.
         """
-        database, as_set = selected(client), Write("json", "set", key, value)
-        author, rules = Author.of(client), rules_of(database)
+        database, as_set = selected(session), Write("json", "set", key, value)
+        author, rules = Author.of(session), rules_of(database)
         try:
             text = self._checked_message(author, database, rules, as_set)
         except CommandError as error:
@@ -152,8 +152,8 @@ class Writes:
                 size = len(key) + len(value)
                 self.writer.count_refusal(author, database, rules, error.error, size)
             raise
-        user = client.principal.name or "" if client.principal.rules else ""
-        message = Published(client.name.decode(), Raw(to_json(text)), user)
+        user = session.principal.name or "" if session.principal.rules else ""
+        message = Published(session.name.decode(), Raw(to_json(text)), user)
         self.state.decide(PUBLISH, database.number, key, json.encode(message))
 
     def _checked_message(
@@ -191,7 +191,7 @@ class Writes:
     @operation(Needs.ADMIN, writes=True)
     def replay(
         self,
-        client: Session,
+        session: Session,
         number: int,
         stamp: int,
         version: int,
@@ -223,7 +223,7 @@ class Writes:
             raise CommandError(b"a later change is there", ErrorKind.CONFLICT)
         if lifetime is not None and lifetime.version == version:
             write.lifetime = lifetime.expires, lifetime.owner
-        return self._write(client, database, write)
+        return self._write(session, database, write)
 
 
 def _decoded(text: bytes) -> bytes:

@@ -36,7 +36,7 @@ from nuntwist.access.rules.visitor_policy import (
     rule_error,
 )
 from nuntwist.base.limits import TELL_SECONDS, Limits
-from nuntwist.base.log_entry import IN_RESOLUTION, INDEX, REMOVE, SET, VALUE, Op, StampClock
+from nuntwist.base.log_entry import IN_RESOLUTION, INDEX, REMOVE, SET, VALUE, LogEntry, StampClock
 from nuntwist.base.metrics import Counters
 from nuntwist.database import json_values
 from nuntwist.database.catalogue import Catalogue
@@ -83,9 +83,9 @@ class Author(Struct, frozen=True, gc=False):
     owner: bytes = b""
 
     @classmethod
-    def of(cls, client: Session) -> Author:
+    def of(cls, session: Session) -> Author:
         """Return the author of a session's writes."""
-        return cls(client.principal, client.policy, client.name, client.owner)
+        return cls(session.principal, session.policy, session.name, session.owner)
 
 
 NODE: Final = Author(Principal(admin=True), ADMIN)
@@ -102,7 +102,7 @@ class _Change(Struct, gc=False):
     """
 
     key: bytes
-    old: Op | None
+    old: LogEntry | None
     value: bytes | None
     version: int
     lifetime: tuple[int, bytes] = (0, b"")
@@ -340,7 +340,7 @@ class Writer:
     # -- condition -----------------------------------------------------------------------------
 
     def _condition(
-        self, author: Author, database: Database, write: Write, old: Op | None
+        self, author: Author, database: Database, write: Write, old: LogEntry | None
     ) -> int | None:
         """Check the conditions of a write against the entry of its key.
 
@@ -364,7 +364,7 @@ class Writer:
         return ANY_VERSION if write.kind == "remove" else current + 1
 
     def _open_conflict(
-        self, database: Database, write: Write, old: Op | None, value: bytes
+        self, database: Database, write: Write, old: LogEntry | None, value: bytes
     ) -> Error:
         """Turn a write into a conflict; :mod:`nuntwist.operations.writes.conflicts` has the
         format."""
@@ -398,7 +398,7 @@ class Writer:
         database: Database,
         rules: Rules | None,
         key: bytes,
-        old: Op | None,
+        old: LogEntry | None,
         value: bytes | None,
     ) -> bytes | None:
         """Check a value by the rules, and return it with the members that the node writes.
@@ -415,7 +415,7 @@ class Writer:
         if not rule.members:
             return value
         user = author.principal.user if author.principal.rules else None
-        return value_checks.with_members(
+        return value_checks.with_fields(
             rule, database, key, value, old, user, self.wall(), not is_own
         )
 
@@ -512,7 +512,7 @@ class Writer:
     # -- apply ---------------------------------------------------------------------------------
 
     def _lifetime(
-        self, author: Author, database: Database, write: Write, old: Op | None
+        self, author: Author, database: Database, write: Write, old: LogEntry | None
     ) -> tuple[int, bytes]:
         """Return when the key ends after a write, and its owner."""
         expires, owner = write.lifetime or (0, b"")
@@ -538,7 +538,7 @@ class Writer:
         is_answer = change.write is not None and change.write.source == "arbiter"
         site.after_write(self._store(database, change), held, by, is_answer)
 
-    def _store(self, database: Database, change: _Change) -> Op:
+    def _store(self, database: Database, change: _Change) -> LogEntry:
         kind = REMOVE if change.value is None else SET
         entry = self.state.change(database, kind, change.key, change.value, change.version)
         self.state.set_lifetime(database, entry, *change.lifetime)
@@ -614,12 +614,12 @@ def _refuse_unsorted(author: Author, rules: Rules, writes: Sequence[Write]) -> N
             raise CommandError(SORTING)
 
 
-def _owns(author: Author, database: Database, entry: Op | None) -> bool:
+def _owns(author: Author, database: Database, entry: LogEntry | None) -> bool:
     lifetime = database.lifetimes.of(entry)
     return lifetime is not None and lifetime.owner.startswith(author.name + b"@")
 
 
-def _is_met(author: Author, database: Database, write: Write, old: Op | None) -> bool:
+def _is_met(author: Author, database: Database, write: Write, old: LogEntry | None) -> bool:
     if old is None:
         return not write.if_exists and write.if_version is None
     if write.if_exists is False or (write.renew and not _owns(author, database, old)):

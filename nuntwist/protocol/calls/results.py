@@ -11,7 +11,7 @@ from typing import Literal, NamedTuple, TypeAlias
 
 from msgspec import Raw, Struct
 
-from nuntwist.base.log_entry import Op
+from nuntwist.base.log_entry import LogEntry
 from nuntwist.errors import Error
 
 # -- keys ------------------------------------------------------------------------------------------
@@ -43,7 +43,7 @@ class Entries(NamedTuple):
     :ivar position: in the log, of the state that was read.
     """
 
-    entries: Sequence[Op]
+    entries: Sequence[LogEntry]
     levels: Sequence[tuple[bytes, int]]
     last: bytes | None
     position: bytes

@@ -15,7 +15,7 @@ from typing import Any, TypeAlias
 
 import msgspec
 
-from nuntwist.base.log_entry import VALUE, VERSION, Op
+from nuntwist.base.log_entry import VALUE, VERSION, LogEntry
 from nuntwist.database.json_values import EMPTY, to_text
 from nuntwist.protocol.calls.requests import Concern
 from nuntwist.protocol.calls.results import (
@@ -55,11 +55,11 @@ def _lines(title: bytes, lines: Iterable[str]) -> Messages:
 # -- keys ------------------------------------------------------------------------------------------
 
 
-def value(entry: Op | None, *_: object) -> Messages:
+def value(entry: LogEntry | None, *_: object) -> Messages:
     return (b"value %b\n" % (EMPTY if entry is None else entry[VALUE] or b""),)
 
 
-def value_and_version(entry: Op | None, *_: object) -> Messages:
+def value_and_version(entry: LogEntry | None, *_: object) -> Messages:
     # NunDB gives a missing key the version 1.
     shown = (1, EMPTY) if entry is None else (entry[VERSION], entry[VALUE] or b"")
     return (b"value-version %d %b\n" % shown,)
@@ -69,7 +69,7 @@ def plugin_value(result: Written, *_: object) -> Messages:
     return [b"value %b\n" % to_text(text.encode()) for text in result.values]
 
 
-def conflicts(entries: Iterable[Op], *_: object) -> Messages:
+def conflicts(entries: Iterable[LogEntry], *_: object) -> Messages:
     return [entry[VALUE] or b"" for entry in entries]
 
 

@@ -7,7 +7,7 @@ from typing import Any, Final, TypeAlias
 
 from msgspec import json
 
-from nuntwist.database.json_values import members_of
+from nuntwist.database.json_values import fields_of
 from nuntwist.errors import Error
 from nuntwist.protocol.calls.call import Call
 from nuntwist.protocol.calls.results import (
@@ -35,7 +35,7 @@ Notify: TypeAlias = Callable[[bytes, bytes, bytes], bytes]
 other members of the parameters as JSON text. Sessions with the same function share the bytes."""
 
 
-def error_members(error: Error) -> bytes:
+def error_fields(error: Error) -> bytes:
     """Return what an error says beside its message, as members of a JSON object."""
     parts = [b'"kind":"%b"' % error.kind.value.encode()]
     if error.retry:
@@ -43,7 +43,7 @@ def error_members(error: Error) -> bytes:
     if error.index is not None:
         parts.append(b'"index":%d' % error.index)
     if error.current is not None:
-        parts.append(members_of(error.current))
+        parts.append(fields_of(error.current))
     if error.details:
         parts.append(json.encode(error.details)[1:-1])
     return b",".join(parts)
@@ -134,7 +134,7 @@ class JsonEncoding:
             return b""
         text = b"%d" % number if isinstance(number, int) else number
         code, message = _CODES.get(error.code, error.kind.status), json.encode(error.text)
-        body = b'{"code":%d,"message":%b,"data":{%b}}' % (code, message, error_members(error))
+        body = b'{"code":%d,"message":%b,"data":{%b}}' % (code, message, error_fields(error))
         return self.wrap(b'{"jsonrpc":"2.0","id":%b,"error":%b}' % (text, body))
 
     def notice(self, notice: Notice) -> bytes:

@@ -12,8 +12,8 @@ from typing import Annotated, Any, Final, Literal
 
 from msgspec import Meta, Raw, Struct, json, structs
 
-from nuntwist.base.log_entry import Op
-from nuntwist.database.json_values import encode_entry, key_of, members_of, pattern_of
+from nuntwist.base.log_entry import LogEntry
+from nuntwist.database.json_values import encode_entry, fields_of, key_of, pattern_of
 from nuntwist.database.queries.query import MOST_IN_WINDOW, Query
 from nuntwist.errors import wrong_parameters
 from nuntwist.protocol.calls.call import Call
@@ -232,8 +232,8 @@ class Method:
 # -- results ---------------------------------------------------------------------------------------
 
 
-def _entry(entry: Op | None, *_: object) -> bytes:
-    return b"{}" if entry is None else b"{%b}" % members_of(entry)
+def _entry(entry: LogEntry | None, *_: object) -> bytes:
+    return b"{}" if entry is None else b"{%b}" % fields_of(entry)
 
 
 def _answer(found: Entries | Counted, query: Query) -> bytes:

@@ -22,12 +22,12 @@ class FreshSessions:
         self._next: dict[Session, None] = {}
         self._is_reading = False
         pipeline.connections.opened_listeners.append(self._opened)
-        pipeline.connections.closed_listeners.append(lambda client: self._next.pop(client, None))
+        pipeline.connections.closed_listeners.append(lambda session: self._next.pop(session, None))
 
-    def _opened(self, client: Session) -> None:
+    def _opened(self, session: Session) -> None:
         if self._info.role != "Primary":
-            client.waiting = True
-            self._next[client] = None
+            session.waiting = True
+            self._next[session] = None
             self._read()
 
     def _read(self) -> None:
@@ -40,9 +40,9 @@ class FreshSessions:
 
     def _release(self, clients: dict[Session, None]) -> None:
         self._is_reading = False
-        for client in clients:
-            client.waiting = False
+        for session in clients:
+            session.waiting = False
             # Its input may also wait in its transport, so an empty backlog says nothing.
-            if not client.closed:
-                self._pipeline.scheduler.enqueue(client)
+            if not session.closed:
+                self._pipeline.scheduler.enqueue(session)
         self._read()

@@ -29,9 +29,9 @@ def relay_operations(registry: Registry, channel: Channel) -> None:
     """Let a worker pass these operations on. It still checks that its client is an admin. The main
     process applies the concerns of the session, because its state and its log are used."""
 
-    def relay(name: str, client: Session, *arguments: object) -> Deferred[Any]:
-        database = None if client.database is None else client.database.name
-        concerns = client.concern, client.linearizable
+    def relay(name: str, local: Session, *arguments: object) -> Deferred[Any]:
+        database = None if local.database is None else local.database.name
+        concerns = local.concern, local.linearizable
         return channel.call("operation", name, database, arguments, *concerns)
 
     for name, operation in registry.operations.items():
@@ -69,11 +69,11 @@ def run_relayed(
     :param concern: the write concern of the client; ``linearizable`` is its read concern.
     :return: fires with the result or the Error.
     """
-    session = _RelayedSession(node.pipeline, "a worker")
-    session.outcome = Deferred()
-    session.client.principal = Principal(admin=True)
-    session.client.database = node.catalogue.by_name.get(database or b"")
-    session.client.set_concerns(concern, linearizable)
-    session.send(Call(name, arguments, "relayed"))
-    node.pipeline.connections.finish(session.client)
-    return session.outcome
+    local = _RelayedSession(node.pipeline, "a worker")
+    local.outcome = Deferred()
+    local.session.principal = Principal(admin=True)
+    local.session.database = node.catalogue.by_name.get(database or b"")
+    local.session.set_concerns(concern, linearizable)
+    local.send(Call(name, arguments, "relayed"))
+    node.pipeline.connections.finish(local.session)
+    return local.outcome

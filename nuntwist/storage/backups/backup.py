@@ -13,7 +13,7 @@ from datetime import UTC, datetime
 from twisted.internet.defer import Deferred
 
 from nuntwist import __version__
-from nuntwist.base.log_entry import INDEX, KEY, Op, stamp_milliseconds
+from nuntwist.base.log_entry import INDEX, KEY, LogEntry, stamp_milliseconds
 from nuntwist.commit.journal import Journal
 from nuntwist.database.catalogue import ADMIN_NAME, Catalogue
 from nuntwist.database.database import SERVER_PREFIXES, SHARDS, Database
@@ -87,17 +87,17 @@ class Backup:
         for _, view in self._views:
             view.close()
 
-    def _entries(self, database: Database, view: View) -> Iterator[Op]:
+    def _entries(self, database: Database, view: View) -> Iterator[LogEntry]:
         # Leave out the keys of $admin that the server derives from existing databases, and the
         # records of forwarded writes, which only this set understands.
         # A database is restored without its links, so their keys are left out, too.
         is_admins = database.name == ADMIN_NAME
         left_out = SERVER_PREFIXES if is_admins else LINK_PREFIX
         for shard in range(SHARDS):
-            for op in view.read(shard):
+            for entry in view.read(shard):
                 if self._for_member or not (
-                    op[KEY].startswith(left_out)
-                    or (is_admins and (op[INDEX], op[KEY]) in self._listings)
+                    entry[KEY].startswith(left_out)
+                    or (is_admins and (entry[INDEX], entry[KEY]) in self._listings)
                 ):
-                    yield op
+                    yield entry
         view.close()

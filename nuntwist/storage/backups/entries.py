@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from nuntwist.access.permissions import check_list
-from nuntwist.base.log_entry import IN_RESOLUTION, INDEX, KEY, SET, VALUE, VERSION, Op
+from nuntwist.base.log_entry import IN_RESOLUTION, INDEX, KEY, SET, VALUE, VERSION, LogEntry
 from nuntwist.database.database import (
     CONFLICT_PREFIX,
     CONNECTIONS_KEY,
@@ -64,7 +64,7 @@ def check(key: bytes, value: bytes, version: int) -> None:
             raise WrongEntry(str(error)) from None
 
 
-def entry(key: bytes, value: bytes, version: int) -> Op:
+def entry(key: bytes, value: bytes, version: int) -> LogEntry:
     """Make an entry.
 
     :raise WrongEntry: if no client could have set it.
@@ -80,15 +80,15 @@ def is_name(name: bytes) -> bool:
     return bool(name) and not name.startswith(b"$") and not set(name) & set(b" |;\r\n")
 
 
-def check_entry(op: Op) -> None:
+def check_entry(entry: LogEntry) -> None:
     """Check an entry of an archive.
 
     :raise CommandError: if no client could have set it.
     """
     try:
-        check(op[KEY], op[VALUE] or b"", op[VERSION])
+        check(entry[KEY], entry[VALUE] or b"", entry[VERSION])
     except WrongEntry as error:
-        what = b"%b: %b" % (printable(op[KEY]), str(error).encode())
+        what = b"%b: %b" % (printable(entry[KEY]), str(error).encode())
         raise CommandError(b"the backup holds what no client could set: " + what) from None
 
 
@@ -121,7 +121,7 @@ def is_local(key: bytes) -> bool:
     )
 
 
-def is_listing(op: Op, by_id: dict[int, Database]) -> bool:
+def is_listing(entry: LogEntry, by_id: dict[int, Database]) -> bool:
     """Whether an entry of ``$admin`` is derived from an existing database."""
-    database = by_id.get(op[INDEX])
-    return database is not None and database.name == op[KEY]
+    database = by_id.get(entry[INDEX])
+    return database is not None and database.name == entry[KEY]

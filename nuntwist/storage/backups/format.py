@@ -20,7 +20,7 @@ from itertools import repeat
 from typing import Final
 from zlib import crc32
 
-from nuntwist.base.log_entry import KEY, SET, VALUE, Op
+from nuntwist.base.log_entry import KEY, SET, VALUE, LogEntry
 from nuntwist.errors import CorruptData
 
 MAGIC: Final = b"NUNDATA\n"
@@ -76,7 +76,7 @@ class Head:
     databases: tuple[DatabaseHead, ...]
 
 
-Piece = Head | DatabaseHead | list[Op]
+Piece = Head | DatabaseHead | list[LogEntry]
 """The head of an archive, the beginning of a database, or some of its entries as SET operations."""
 
 
@@ -113,12 +113,12 @@ class Writer:
         """The beginning of the next database."""
         return self._block(DATABASE_BLOCK, database.name)
 
-    def entries(self, ops: Sequence[Op]) -> bytes:
+    def entries(self, entries: Sequence[LogEntry]) -> bytes:
         """Some entries of the current database; each must have a value."""
-        if not ops:
+        if not entries:
             return b""
-        values, versions, indexes, stamps, _, _, keys = zip(*ops, strict=True)
-        texts, count = keys + values, len(ops)
+        values, versions, indexes, stamps, _, _, keys = zip(*entries, strict=True)
+        texts, count = keys + values, len(entries)
         numbers = struct.pack(
             _COLUMNS.format(count), *map(len, texts), *versions, *indexes, *stamps
         )
@@ -136,7 +136,7 @@ class Writer:
         return head + body
 
 
-def archive_of(head: Head, contents: Iterable[Iterable[Op]]) -> Iterator[bytes]:
+def archive_of(head: Head, contents: Iterable[Iterable[LogEntry]]) -> Iterator[bytes]:
     """Write a whole archive, in blocks of a moderate size.
 
     :param contents: the entries of each database of the head.
@@ -146,9 +146,9 @@ def archive_of(head: Head, contents: Iterable[Iterable[Op]]) -> Iterator[bytes]:
     for database, entries in zip(head.databases, contents, strict=True):
         yield writer.database(database)
         block, size = [], 0
-        for op in entries:
-            block.append(op)
-            size += len(op[KEY]) + len(op[VALUE] or b"")
+        for entry in entries:
+            block.append(entry)
+            size += len(entry[KEY]) + len(entry[VALUE] or b"")
             if len(block) >= BLOCK_ENTRIES or size >= BLOCK_BYTES:
                 yield writer.entries(block)
                 block, size = [], 0
@@ -262,7 +262,7 @@ class Reader:
             raise self._damaged("its head cannot be read") from None
         return Head(str(made), index, str(release), databases)
 
-    def _entries(self, body: bytes) -> list[Op]:
+    def _entries(self, body: bytes) -> list[LogEntry]:
         read = BytesIO(body).read
         count = int.from_bytes(read(4), "little")
         text_size = len(body) - 4 - count * _ENTRY_SIZE

@@ -35,7 +35,7 @@ from nuntwist.base.log_entry import (
     SET,
     VALUE,
     VERSION,
-    Op,
+    LogEntry,
 )
 from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
@@ -111,12 +111,12 @@ class Restore:
         self._reader = Reader("the backup")
         self._staged: dict[bytes, Database] = {}
         self._in_resolution: list[tuple[Database, bytes]] = []
-        self._lifetimes: list[tuple[Database, Op]] = []
+        self._lifetimes: list[tuple[Database, LogEntry]] = []
         # This maps each merged key that got another version to its archived and its new version.
         self._renumbered: dict[Database, dict[bytes, tuple[int, int]]] = {}
         self._left_out = 0
         self._target: Database | None = None
-        self._admin: dict[bytes, Op] | None = None
+        self._admin: dict[bytes, LogEntry] | None = None
         self._admin_bytes = 0
         self._count = 0
         self._databases = 0
@@ -200,10 +200,10 @@ class Restore:
         """The keys of ``$admin``, without those that only the server writes."""
         catalogue = self._catalogue
         return [
-            op[KEY]
+            entry[KEY]
             for shard in range(SHARDS)
-            for op in catalogue.admin.entries(shard)
-            if not is_listing(op, catalogue.by_id) and not op[KEY].startswith(SERVER_PREFIXES)
+            for entry in catalogue.admin.entries(shard)
+            if not is_listing(entry, catalogue.by_id) and not entry[KEY].startswith(SERVER_PREFIXES)
         ]
 
     def _target_for(self, database: DatabaseHead) -> Database | None:
@@ -219,8 +219,8 @@ class Restore:
             self._admin = {}
             return there
         name, value = STAGED + database.name, database.strategy + b" "
-        op = self._state.decide(CREATE_DATABASE, None, name, value)
-        staged = self._staged[database.name] = self._catalogue.by_id[op[DATABASE]]
+        entry = self._state.decide(CREATE_DATABASE, None, name, value)
+        staged = self._staged[database.name] = self._catalogue.by_id[entry[DATABASE]]
         self._mark_restored(staged)
         return staged
 
@@ -229,26 +229,26 @@ class Restore:
         if database.number != ADMIN_ID:
             self._state.change(database, SET, RESTORED, b"")
 
-    def _set(self, database: Database, entries: list[Op]) -> None:
+    def _set(self, database: Database, entries: list[LogEntry]) -> None:
         if self._catalogue.by_id.get(database.number) is not database:
             raise CommandError(b"the database was dropped meanwhile")
         _refuse_linked(database)
         merging = database.name in self._catalogue.by_name
-        for op in entries:
-            key, value, version = op[KEY], op[VALUE], op[VERSION]
+        for entry in entries:
+            key, value, version = entry[KEY], entry[VALUE], entry[VERSION]
             if key == CONNECTIONS_KEY or (database.number == ADMIN_ID and is_local(key)):
                 continue
-            check_entry(op)
+            check_entry(entry)
             if database.number == ADMIN_ID and self._admin is not None:
-                self._admin[key] = op
+                self._admin[key] = entry
                 self._admin_bytes += len(key) + len(value or b"")
                 if self._admin_bytes > ADMIN_BYTES:
                     raise CommandError(b"the keys of $admin are too large together")
             elif key.startswith(SERVER_PREFIXES):
                 if key.startswith(LIFETIME_PREFIX):
-                    self._lifetimes.append((database, op))
+                    self._lifetimes.append((database, entry))
             elif key.startswith(CONFLICT_PREFIX):
-                self._set_conflict(database, op, merging)
+                self._set_conflict(database, entry, merging)
             elif not merging:
                 if version == IN_RESOLUTION:
                     self._in_resolution.append((database, key))
@@ -265,16 +265,16 @@ class Restore:
                     renumbered.pop(key, None)
                 self._state.change(database, SET, key, value, max(version, held + 1))
 
-    def _set_conflict(self, database: Database, op: Op, merging: bool) -> None:
-        value = op[VALUE] or b""
+    def _set_conflict(self, database: Database, entry: LogEntry, merging: bool) -> None:
+        value = entry[VALUE] or b""
         message = None if merging else value
         if not value.startswith(RESOLVED):
             fits = not merging and database.strategy == b"arbiter"
             name = database.name.removeprefix(STAGED)
-            message = conflict_in(name, op[KEY], value) if fits else None
+            message = conflict_in(name, entry[KEY], value) if fits else None
             self._left_out += message is None
         if message is not None:
-            self._state.change(database, SET, op[KEY], message, max(op[VERSION], 0))
+            self._state.change(database, SET, entry[KEY], message, max(entry[VERSION], 0))
 
     def _check_conflicts(self) -> None:
         """Make keys and conflicts consistent: each key in resolution has an open conflict, and each
@@ -323,8 +323,8 @@ class Restore:
         return self._databases, self._count
 
     def _set_lifetimes(self) -> Iterator[None]:
-        for count, (database, op) in enumerate(self._lifetimes, 1):
-            self._set_lifetime(database, op[KEY].removeprefix(LIFETIME_PREFIX), op[VALUE])
+        for count, (database, entry) in enumerate(self._lifetimes, 1):
+            self._set_lifetime(database, entry[KEY].removeprefix(LIFETIME_PREFIX), entry[VALUE])
             if count % AT_ONCE == 0:
                 yield None
 
@@ -367,8 +367,8 @@ class Restore:
             for key in self._admin_keys():
                 if key not in self._admin:
                     self._state.change(catalogue.admin, REMOVE, key)
-            for key, op in self._admin.items():
-                self._state.change(catalogue.admin, SET, key, op[VALUE], max(op[VERSION], 0))
+            for key, entry in self._admin.items():
+                self._state.change(catalogue.admin, SET, key, entry[VALUE], max(entry[VERSION], 0))
 
     def close(self) -> None:
         """Drop the staged databases, unless they were committed."""

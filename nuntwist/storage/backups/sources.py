@@ -27,7 +27,7 @@ from typing import Final
 
 import msgspec
 
-from nuntwist.base.log_entry import KEY, VALUE, VERSION, Op
+from nuntwist.base.log_entry import KEY, VALUE, VERSION, LogEntry
 from nuntwist.database.catalogue import ADMIN_NAME, NAMED
 from nuntwist.database.database import CONNECTIONS_KEY, TOKEN_KEY, USER_PREFIX
 from nuntwist.errors import CorruptData, NuntwistError
@@ -41,8 +41,8 @@ class NoToken(NuntwistError):
 
 
 def secured(
-    entries: Iterable[Op], token: bytes | None, hash_secret: Callable[[bytes], bytes]
-) -> Iterator[Op]:
+    entries: Iterable[LogEntry], token: bytes | None, hash_secret: Callable[[bytes], bytes]
+) -> Iterator[LogEntry]:
     """Prepare the entries of a database for an archive: hash tokens, and leave out keys that the
     server keeps for itself.
 
@@ -51,25 +51,25 @@ def secured(
     """
     if token is not None:
         yield entry(TOKEN_KEY, hash_secret(token), 0)
-    for op in entries:
-        key, value = op[KEY], op[VALUE] or b""
+    for log_entry in entries:
+        key, value = log_entry[KEY], log_entry[VALUE] or b""
         if key == CONNECTIONS_KEY or (key == TOKEN_KEY and token is not None):
             continue
         if not (key == TOKEN_KEY or key.startswith(USER_PREFIX)) or _HASHED.match(value):
-            yield op
+            yield log_entry
         elif value:
-            yield (hash_secret(value), *op[1:])
+            yield (hash_secret(value), *log_entry[1:])
 
 
-def with_token(name: bytes, entries: Iterable[Op]) -> Iterator[Op]:
+def with_token(name: bytes, entries: Iterable[LogEntry]) -> Iterator[LogEntry]:
     """Pass on entries, and check at the end that there was a token.
 
     :raise NoToken: if there was none.
     """
     found = name == ADMIN_NAME
-    for op in entries:
-        found = found or op[KEY] == TOKEN_KEY
-        yield op
+    for one in entries:
+        found = found or one[KEY] == TOKEN_KEY
+        yield one
     if not found:
         raise NoToken(
             f"The database {name.decode()} has no token: give one with --token, or --merge the"
@@ -94,13 +94,13 @@ class WrongLine(NuntwistError):
     """A line is invalid; the text is ``line N: REASON``."""
 
 
-def line_of(op: Op) -> str:
+def line_of(entry: LogEntry) -> str:
     """An entry as a line, without its line end."""
-    key, value = _quoted(op[KEY].decode()), _quoted((op[VALUE] or b"").decode())
-    return f'{{"key": {key}, "value": {value}, "version": {op[VERSION]}}}'
+    key, value = _quoted(entry[KEY].decode()), _quoted((entry[VALUE] or b"").decode())
+    return f'{{"key": {key}, "value": {value}, "version": {entry[VERSION]}}}'
 
 
-def read_lines(lines: Iterable[bytes]) -> Iterator[Op]:
+def read_lines(lines: Iterable[bytes]) -> Iterator[LogEntry]:
     """Read entries from lines.
 
     :param lines: each at most LONGEST + 1 bytes long.
@@ -149,7 +149,7 @@ def strategy_in(file: str, content: bytes) -> bytes:
     return strategy
 
 
-def entries_in(name: str, keys: bytes, values: bytes) -> Iterator[Op]:
+def entries_in(name: str, keys: bytes, values: bytes) -> Iterator[LogEntry]:
     """Read the entries of a database.
 
     :param name: the name of the database.
@@ -180,8 +180,10 @@ def _text_at(file: str, content: bytes, at: int, followed_by: int) -> tuple[byte
     return content[start:end], end
 
 
-def of_admin(entries: Iterable[Op]) -> list[Op]:
+def of_admin(entries: Iterable[LogEntry]) -> list[LogEntry]:
     """The entries of NunDB's ``$admin``, without those that name databases."""
     return [
-        op for op in entries if op[VALUE] != NAMED and op[KEY] not in (TOKEN_KEY, CONNECTIONS_KEY)
+        entry
+        for entry in entries
+        if entry[VALUE] != NAMED and entry[KEY] not in (TOKEN_KEY, CONNECTIONS_KEY)
     ]

@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from nuntwist.base.log_entry import DATABASE, INDEX, STAMP, Epoch, Op
+from nuntwist.base.log_entry import DATABASE, INDEX, STAMP, Epoch, LogEntry
 from nuntwist.errors import CorruptData
 from nuntwist.storage.files import Files
 from nuntwist.storage.oplog.record import decode
@@ -37,8 +37,8 @@ class SegmentReport(Segment):
         self.damage: CorruptData | None = None
         try:
             for head, body, offset in self.scan(is_last):
-                ops = decode(head, body, self.name, offset)
-                self.stamps = self.stamps[0] or ops[0][STAMP], ops[-1][STAMP]
+                entries = decode(head, body, self.name, offset)
+                self.stamps = self.stamps[0] or entries[0][STAMP], entries[-1][STAMP]
         except CorruptData as damage:
             self.damage = damage
         self.operations = self.last - first + 1
@@ -49,7 +49,7 @@ class Logged(NamedTuple):
 
     epoch: Epoch
     node: int
-    op: Op
+    op: LogEntry
 
 
 def segment_reports(files: Files) -> Iterator[SegmentReport]:
@@ -91,9 +91,9 @@ def operations(
             raise gap
         try:
             for head, body, offset in segment.scan(segment is segments[-1]):
-                for op in decode(head, body, segment.name, offset) if head.last >= start else ():
-                    if op[INDEX] >= start and database in (None, op[DATABASE]):
-                        yield Logged(head.epoch, head.node, op)
+                for entry in decode(head, body, segment.name, offset) if head.last >= start else ():
+                    if entry[INDEX] >= start and database in (None, entry[DATABASE]):
+                        yield Logged(head.epoch, head.node, entry)
             before = segment
         except FileNotFoundError:
             if before or name:

@@ -40,7 +40,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from nuntwist.base.log_entry import INDEX, NO_EPOCH, STAMP, Epoch, Op, Position
+from nuntwist.base.log_entry import INDEX, NO_EPOCH, STAMP, Epoch, LogEntry, Position
 from nuntwist.errors import LogFailed, StartError, StorageUnavailable
 from nuntwist.interfaces import IOplog, Received
 from nuntwist.storage.files import Files, InThread, WriteBack, pieces_of, write_all
@@ -192,7 +192,7 @@ class FileOplog:
                     return b"".join(pieces_of(self._files, segment.name, begin, end))
         raise ValueError(f"no record begins with index {after + 1}")
 
-    def read(self, after: int) -> Iterator[Sequence[Op]]:
+    def read(self, after: int) -> Iterator[Sequence[LogEntry]]:
         """Return the written operations after an index, a record at a time."""
         for segment in tuple(self._segments):
             if segment.last > after:
@@ -284,20 +284,20 @@ class FileOplog:
 
     # -- appending ---------------------------------------------------------------------------
 
-    def append(self, epoch: Epoch, ops: Sequence[Op], committed: int = 0) -> None:
+    def append(self, epoch: Epoch, entries: Sequence[LogEntry], committed: int = 0) -> None:
         """Append a batch as one record.
 
         :raise ValueError: if the operations do not follow the last one. A log with a gap could not
             be read back.
         """
-        first, last = ops[0][INDEX], ops[-1]
+        first, last = entries[0][INDEX], entries[-1]
         if self._closed:
             raise StorageUnavailable("the log is closed")
         if first != self._last + 1:
             raise ValueError(f"index {first} was to be logged after {self._last}")
         if epoch != self._epoch:
             self._add_epoch(epoch, first)
-        self._put(encode(epoch, self._node, ops, committed), first, last)
+        self._put(encode(epoch, self._node, entries, committed), first, last)
 
     def append_records(self, records: Sequence[Received]) -> None:
         """Append records of another node.
@@ -316,7 +316,7 @@ class FileOplog:
         if self._closed:
             raise StorageUnavailable("the log is closed")
 
-    def _put(self, data: bytes, first: int, last: Op) -> None:
+    def _put(self, data: bytes, first: int, last: LogEntry) -> None:
         """Write one or more records, or let them wait for the running flush.
 
         :param first: the index of the first operation.

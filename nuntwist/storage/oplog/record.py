@@ -17,7 +17,7 @@ from collections.abc import Iterator, Sequence
 from io import BytesIO
 from typing import BinaryIO, Final, NamedTuple
 
-from nuntwist.base.log_entry import INDEX, PUBLISH, REMOVE, Epoch, Op, Position
+from nuntwist.base.log_entry import INDEX, PUBLISH, REMOVE, Epoch, LogEntry, Position
 from nuntwist.errors import CorruptData
 from nuntwist.interfaces import Received
 
@@ -89,15 +89,15 @@ Record = tuple[Head, bytes, int]
 """Head, body, and the offset of the record in its file."""
 
 
-def encode(epoch: Epoch, node: int, ops: Sequence[Op], committed: int = 0) -> bytes:
+def encode(epoch: Epoch, node: int, entries: Sequence[LogEntry], committed: int = 0) -> bytes:
     """Encode a record.
 
     :param node: the id of the node that decided the operations.
-    :param ops: one or more, with dense indexes.
+    :param entries: one or more, with dense indexes.
     :param committed: the commit index.
     """
     parts: list[bytes] = []
-    for value, version, _, stamp, kind, database, key in ops:
+    for value, version, _, stamp, kind, database, key in entries:
         if value is None:
             value = b""
         parts.append(_pack_op(kind, len(key), len(value), database, stamp, version))
@@ -110,8 +110,8 @@ def encode(epoch: Epoch, node: int, ops: Sequence[Op], committed: int = 0) -> by
         FORMAT,
         0,
         0,
-        len(ops),
-        ops[0][INDEX],
+        len(entries),
+        entries[0][INDEX],
         epoch.number,
         epoch.origin,
         node,
@@ -190,13 +190,13 @@ def check_row(records: Sequence[Received], last: Position) -> None:
         epoch, before = record.epoch, record.ops[-1][INDEX]
 
 
-def decode(head: Head, body: bytes, name: str, offset: int) -> list[Op]:
+def decode(head: Head, body: bytes, name: str, offset: int) -> list[LogEntry]:
     """Decode the operations of a body whose checksum was checked.
 
     :raise CorruptData: if this release cannot read them.
     """
-    ops: list[Op] = []
-    add = ops.append
+    entries: list[LogEntry] = []
+    add = entries.append
     unpack = _OP_READ.unpack_from
     at, shared = 0, 0
     try:
@@ -218,7 +218,7 @@ def decode(head: Head, body: bytes, name: str, offset: int) -> list[Op]:
         raise CorruptData(name, offset, "a record ends within an operation") from None
     if at != len(body):
         raise CorruptData(name, offset, "a record does not end with its last operation")
-    return ops
+    return entries
 
 
 def _with_fields(word: int, body: bytes, at: int, name: str, offset: int) -> tuple[int, int]:

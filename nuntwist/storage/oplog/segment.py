@@ -16,7 +16,7 @@ from zlib import crc32
 
 from twisted.logger import Logger
 
-from nuntwist.base.log_entry import STAMP, START, Epoch, Op, Position
+from nuntwist.base.log_entry import STAMP, START, Epoch, LogEntry, Position
 from nuntwist.errors import CorruptData
 from nuntwist.storage.files import Files, Handle, pieces_of, write_all, write_durably
 from nuntwist.storage.oplog.record import HEAD_SIZE, Record, decode, records
@@ -138,11 +138,11 @@ class Segment:
                     self._bookmark = record[0].first, record[2]
                     yield record
 
-    def read(self, after: int) -> Iterator[Sequence[Op]]:
+    def read(self, after: int) -> Iterator[Sequence[LogEntry]]:
         """Return the operations after an index, a record at a time."""
         for head, body, offset in self._records_after(after):
-            ops = decode(head, body, self.name, offset)
-            yield ops if head.first > after else ops[after + 1 - head.first :]
+            entries = decode(head, body, self.name, offset)
+            yield entries if head.first > after else entries[after + 1 - head.first :]
 
     def span(self, after: int, limit: int = 0) -> tuple[int, int]:
         """The offsets at which the records after an index begin and end.
@@ -165,7 +165,7 @@ class Segment:
     def last_stamp(self) -> int:
         """The highest stamp, which is in the last record; 0 if there is none."""
         for head, body, offset in self._records_after(self.last - 1):
-            return max(op[STAMP] for op in decode(head, body, self.name, offset))
+            return max(entry[STAMP] for entry in decode(head, body, self.name, offset))
         return 0
 
     # -- writing -----------------------------------------------------------------------------

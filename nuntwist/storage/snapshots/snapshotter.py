@@ -34,7 +34,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from nuntwist.base.limits import Limits
-from nuntwist.base.log_entry import INDEX, KEY, VALUE, Op, stamp_milliseconds
+from nuntwist.base.log_entry import INDEX, KEY, VALUE, LogEntry, stamp_milliseconds
 from nuntwist.base.metrics import Counters
 from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
@@ -373,7 +373,9 @@ def _find_changed(database: Database, changed: set[int]) -> Iterator[None]:
     for shard in database.shards:
         if len(changed) == count:
             return
-        changed.update(crc32(op[KEY]) % count for op in shard.values() if op[INDEX] > since)
+        changed.update(
+            crc32(entry[KEY]) % count for entry in shard.values() if entry[INDEX] > since
+        )
         looked_at += len(shard)
         if looked_at >= SLICE:
             looked_at = 0
@@ -389,7 +391,7 @@ def write_partitions(
     :param changed: the partitions to write; None for all.
     :raise StorageUnavailable: if a block could not be written.
     """
-    blocks: list[list[Op]] = [[] for _ in range(count)]
+    blocks: list[list[LogEntry]] = [[] for _ in range(count)]
 
     def write(least: int) -> None:
         for number, block in enumerate(blocks):
@@ -401,9 +403,9 @@ def write_partitions(
     size = 0
     entries = chain.from_iterable(map(database.entries, range(SHARDS)))
     while some := list(islice(entries, SLICE)):
-        for op in some:
-            blocks[crc32(op[KEY]) % count].append(op)
-            size += len(op[VALUE] or b"")
+        for entry in some:
+            blocks[crc32(entry[KEY]) % count].append(entry)
+            size += len(entry[VALUE] or b"")
             if size > SLICE_BYTES:
                 size = 0
                 write(1)

@@ -16,7 +16,7 @@ from nuntwist.base.log_entry import (
     STAMP,
     START,
     Epoch,
-    Op,
+    LogEntry,
     Position,
 )
 from nuntwist.errors import StorageUnavailable
@@ -26,20 +26,20 @@ EPOCH = Epoch(3, 0xABCDEF)
 LATER = Epoch(4, 0x123456)
 
 
-def op(index: int, key: bytes = b"k", value: bytes | None = b"v", version: int = 0) -> Op:
+def op(index: int, key: bytes = b"k", value: bytes | None = b"v", version: int = 0) -> LogEntry:
     """A SET, or a REMOVE where the value is None, whose stamp follows from its index."""
     kind = REMOVE if value is None else SET
     return (value, version, index, 1_000 + index, kind, 7, key)
 
 
-def run(first: int, count: int) -> list[Op]:
+def run(first: int, count: int) -> list[LogEntry]:
     """Operations in a row."""
     return [
         op(index, b"key-%d" % index, b"x" * (index % 50)) for index in range(first, first + count)
     ]
 
 
-def all_of(log: IOplog, after: int = 0) -> list[Op]:
+def all_of(log: IOplog, after: int = 0) -> list[LogEntry]:
     """Every operation after an index."""
     return [one for batch in log.read(after) for one in batch]
 
@@ -60,11 +60,11 @@ class OplogConformance:
         log.open()
         return log
 
-    def filled(self, *batches: Sequence[Op]) -> IOplog:
+    def filled(self, *batches: Sequence[LogEntry]) -> IOplog:
         """An open log with some batches."""
         log = self.opened()
-        for ops in batches:
-            log.append(EPOCH, ops)
+        for entries in batches:
+            log.append(EPOCH, entries)
         return log
 
     def test_it_provides_the_interface(self) -> None:
@@ -76,7 +76,7 @@ class OplogConformance:
         assert list(log.read(0)) == []
 
     def test_it_gives_back_what_it_was_given(self) -> None:
-        ops: list[Op] = [
+        entries: list[LogEntry] = [
             (b"none hash", 0, 1, 5, CREATE_DATABASE, 1, b"d"),
             (b"", -2, 2, 6, SET, 1, b"empty"),
             ("värde".encode(), 2**63 - 1, 3, 7, SET, 0, "clé".encode()),
@@ -84,11 +84,11 @@ class OplogConformance:
             (None, -1, 5, 2**64 - 2, REMOVE, 1, b"empty"),
             (None, 0, 6, 2**64 - 1, DROP_DATABASE, 1, b"d"),
         ]
-        log = self.filled(ops[:2], ops[2:])
+        log = self.filled(entries[:2], entries[2:])
         found = all_of(log)
         # A dropped database has no value; a log may give that back as an empty one.
-        assert found[:5] == ops[:5]
-        assert found[5][1:] == ops[5][1:]
+        assert found[:5] == entries[:5]
+        assert found[5][1:] == entries[5][1:]
         assert not found[5][0]
 
     def test_batches_stay_batches(self) -> None:
@@ -97,10 +97,10 @@ class OplogConformance:
         assert [list(batch) for batch in log.read(0)] == batches
 
     def test_read_begins_after_any_index(self) -> None:
-        ops = run(1, 12)
-        log = self.filled(ops[:1], ops[1:6], ops[6:7], ops[7:])
+        entries = run(1, 12)
+        log = self.filled(entries[:1], entries[1:6], entries[6:7], entries[7:])
         for after in range(14):
-            assert all_of(log, after) == ops[after:], after
+            assert all_of(log, after) == entries[after:], after
             assert all(log.read(after)), "an empty batch"
 
     def test_it_says_what_it_holds(self) -> None:

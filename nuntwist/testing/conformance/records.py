@@ -18,8 +18,8 @@ OTHER_NODE = 0x77
 
 def received(first: int, count: int, epoch: Epoch = EPOCH) -> Received:
     """A record of another node."""
-    ops = run(first, count)
-    return Received(epoch, ops, encode(epoch, OTHER_NODE, ops))
+    entries = run(first, count)
+    return Received(epoch, entries, encode(epoch, OTHER_NODE, entries))
 
 
 def got(done: Deferred[int]) -> object:

@@ -9,10 +9,10 @@ import pytest
 from twisted.internet.defer import Deferred
 from zope.interface.verify import verifyObject
 
-from nuntwist.base.log_entry import SET, Epoch, Op
+from nuntwist.base.log_entry import SET, Epoch, LogEntry
 from nuntwist.interfaces import ISnapshotWriter, IStorage, SnapshotHeader
 
-Found = dict[int, tuple[SnapshotHeader, list[Op]]]
+Found = dict[int, tuple[SnapshotHeader, list[LogEntry]]]
 
 
 def header(number: int = 7, index: int = 5, name: bytes = b"d") -> SnapshotHeader:
@@ -25,12 +25,14 @@ def split(count: int, number: int = 7, index: int = 5) -> SnapshotHeader:
     return replace(header(number, index), partitions=count)
 
 
-def entry(number: int, key: bytes, value: bytes = b"v", version: int = 0, index: int = 1) -> Op:
+def entry(
+    number: int, key: bytes, value: bytes = b"v", version: int = 0, index: int = 1
+) -> LogEntry:
     """An entry of a database."""
     return (value, version, index, 1_000 + index, SET, number, key)
 
 
-def entries(number: int, count: int, value: bytes = b"v") -> list[Op]:
+def entries(number: int, count: int, value: bytes = b"v") -> list[LogEntry]:
     """Some entries of a database."""
     return [entry(number, b"key-%d" % i, value, i - 2, i + 1) for i in range(count)]
 
@@ -47,7 +49,7 @@ def done(deferred: Deferred[None]) -> None:
     assert outcome == [None]
 
 
-def save(storage: IStorage, head: SnapshotHeader, *pieces: Sequence[Op]) -> None:
+def save(storage: IStorage, head: SnapshotHeader, *pieces: Sequence[LogEntry]) -> None:
     """Take a snapshot, the entries in the first partition."""
     writer = storage.begin(head, None)
     for piece in pieces:
@@ -59,7 +61,7 @@ def save_parts(
     storage: IStorage,
     head: SnapshotHeader,
     changed: Collection[int] | None,
-    parts: Mapping[int, Sequence[Op]],
+    parts: Mapping[int, Sequence[LogEntry]],
 ) -> None:
     """Take a snapshot, or as much of it as has changed."""
     writer = storage.begin(head, changed)
@@ -78,7 +80,7 @@ def load(storage: IStorage) -> Found:
         found[head.database_id] = (head, [])
         current[:] = [head.database_id]
 
-    def take(piece: Sequence[Op]) -> None:
+    def take(piece: Sequence[LogEntry]) -> None:
         found[current[0]][1].extend(piece)
 
     done(storage.load(database, take))
@@ -112,7 +114,7 @@ class StorageConformance:
     def test_it_gives_back_what_it_was_given(self) -> None:
         storage = self.opened()
         head = SnapshotHeader(2**64 - 1, "données ;,|/".encode(), b"arbiter", 2**63)
-        odd: list[Op] = [
+        odd: list[LogEntry] = [
             (b"", -(2**63), 0, 0, SET, 2**64 - 1, b""),
             (b"a\nb\0\xff", 2**63 - 1, 2**64 - 1, 2**64 - 1, SET, 2**64 - 1, b"$$token"),
         ]

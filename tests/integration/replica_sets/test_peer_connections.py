@@ -291,7 +291,7 @@ def test_nothing_of_the_client_is_left_on_a_link() -> Steps:
     hand_over = TcpProtocol._hand_over
 
     def seen(protocol: TcpProtocol, peer: Any, data: bytes) -> None:
-        clients.append(protocol.client)
+        clients.append(protocol.session)
         hand_over(protocol, peer, data)
 
     with pytest.MonkeyPatch.context() as patch:

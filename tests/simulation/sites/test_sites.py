@@ -19,7 +19,7 @@ from typing import Any, Final
 import pytest
 from msgspec import structs
 
-from nuntwist.base.log_entry import INDEX, KEY, VALUE, Op
+from nuntwist.base.log_entry import INDEX, KEY, VALUE, LogEntry
 from nuntwist.database.database import Database
 from nuntwist.database.link_state import IDS_PREFIX, OWN_PREFIX, SEEN_PREFIX, LinkState, Seen
 from nuntwist.database.ranges import END
@@ -138,7 +138,7 @@ def log_all(patch: Patch) -> None:
 
 
 def count_bookkeeping(patch: Patch) -> None:
-    def store(self: Site, key: bytes, value: bytes | None) -> Op:
+    def store(self: Site, key: bytes, value: bytes | None) -> LogEntry:
         op = usual(self, key, value)
         if key.startswith(SEEN_PREFIX) and self._last_write:
             self._last_write = op[INDEX]
@@ -248,7 +248,7 @@ def removals_not_first(patch: Patch) -> None:
 
 
 def no_tombstones(patch: Patch) -> None:
-    def store_record(self: Site, key: bytes, entries: Entries, *others: Any) -> Op:
+    def store_record(self: Site, key: bytes, entries: Entries, *others: Any) -> LogEntry:
         kept = [one for one in entries if one.kind is not Kind.REMOVAL or one.cuts]
         return usual(self, key, kept, *others)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 from collections.abc import Sequence
 
-from nuntwist.base.log_entry import SET, Op
+from nuntwist.base.log_entry import SET, LogEntry
 from nuntwist.storage.backups.format import DatabaseHead, Head, Writer
 from nuntwist.testing import LineConnection, MemoryNode
 
@@ -57,7 +57,7 @@ def raw(text: str) -> bytes:
 def archive_of(name: str, entries: Sequence[tuple[str, str, int]], strategy: str = "none") -> bytes:
     """An archive of one database; what is no UTF-8 is written as Python's surrogates."""
     member, writer = DatabaseHead(name.encode(), strategy.encode()), Writer()
-    ops: list[Op] = [
+    ops: list[LogEntry] = [
         (raw(value), version, 0, 0, SET, 0, raw(key)) for key, value, version in entries
     ]
     head = Head("2026-01-01T00:00:00+00:00", 0, "test", (member,))

@@ -101,7 +101,7 @@ class Caller:
                 self.waits.append(now - self._due)
                 self._due, self._is_waiting = now + think, False
 
-        page.protocol.client.write = answered
+        page.protocol.session.write = answered
 
     def poll(self) -> None:
         """Send the request if it is due and the node reads."""

@@ -9,7 +9,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final, cast
 
-from nuntwist.commit.journal import Currency
+from nuntwist.commit.journal import Staleness
 from nuntwist.config import NodeConfig
 from nuntwist.net.limits import ConnectionPolicy
 from nuntwist.net.tcp import TcpFactory
@@ -112,7 +112,7 @@ class Asker:
         if self.example.arguments is None:
             self._client.send(self.example.text.replace(DATABASE, self.database))
         else:
-            session = self._client.protocol.client
+            session = self._client.protocol.session
             self._node.node.pipeline.receive(session, ((self.example.call(),), False))
             self._node.settle()
 
@@ -243,7 +243,7 @@ class AllRoles(QuietSet):
         self.run(CHECK_SECONDS + 0.1)
         self._isolate()
         own = [self.nodes[place].node.journal for place in self._own]
-        self.until(lambda: all(journal.currency is Currency.CUT_OFF for journal in own))
+        self.until(lambda: all(journal.staleness is Staleness.CUT_OFF for journal in own))
 
     def restart_alone(self) -> None:
         """Start the node in the role again with its data, but without peers or an engine."""
@@ -255,4 +255,4 @@ class AllRoles(QuietSet):
             self.nodes[place].crash()
             self.nodes[place].start()
         self._open_ports()
-        assert self.asked.journal.currency is Currency.STARTING
+        assert self.asked.journal.staleness is Staleness.STARTING

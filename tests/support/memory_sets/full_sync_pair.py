@@ -8,7 +8,7 @@ from collections.abc import Callable
 import pytest
 from twisted.internet.defer import maybeDeferred
 
-from nuntwist.base.log_entry import INDEX, VALUE, Epoch, Op
+from nuntwist.base.log_entry import INDEX, VALUE, Epoch, LogEntry
 from nuntwist.cluster.bully.replication.messages import (
     Append,
     AppendReply,
@@ -41,7 +41,7 @@ from nuntwist.testing import HeapClock, MemoryNode
 NUMBER = 7
 """Of the epoch, as messages say it."""
 
-Whole = dict[int, tuple[bytes, bytes, int, dict[bytes, Op]]]
+Whole = dict[int, tuple[bytes, bytes, int, dict[bytes, LogEntry]]]
 
 
 def whole(node: MemoryNode) -> Whole:
@@ -294,5 +294,5 @@ class FullSyncPair:
         return sorted(here, key=_first) == sorted(there, key=_first)
 
 
-def _first(item: tuple[int, bytes, bytes, dict[bytes, Op]]) -> int:
+def _first(item: tuple[int, bytes, bytes, dict[bytes, LogEntry]]) -> int:
     return item[0]

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from nuntwist.base.log_entry import SET, Epoch, Op
+from nuntwist.base.log_entry import SET, Epoch, LogEntry
 from nuntwist.storage.oplog.record import encode
 from nuntwist.storage.oplog.segment import SEGMENT_HEAD
 from nuntwist.testing import EPOCH_2026, MemoryNode
@@ -73,7 +73,7 @@ def test_replayed_keys_end(run: Run, target: MemoryNode) -> None:
         *((b"once", b"1", 0), (b"$$lifetime_once", b"0 %d " % expires, 0), (b"once", b"2", 1)),
         (b"plain", b"1", 0),
     ]
-    ops: list[Op] = [
+    ops: list[LogEntry] = [
         (value, version, 101 + at, stamp + at, SET, number, key)
         for at, (key, value, version) in enumerate(entries)
     ]

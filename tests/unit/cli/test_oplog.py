@@ -22,7 +22,7 @@ from nuntwist.base.log_entry import (
     REMOVE,
     SET,
     Epoch,
-    Op,
+    LogEntry,
 )
 from nuntwist.cli import main
 from nuntwist.cli.oplog import json_line, text_line
@@ -39,7 +39,7 @@ STAMP = 1767323045678 << 16
 HASH = b"scrypt$16384$8$1$c2FsdA$aGFzaA"
 
 
-def op(index: int, kind: int, key: bytes, value: bytes | None = None, version: int = 0) -> Op:
+def op(index: int, kind: int, key: bytes, value: bytes | None = None, version: int = 0) -> LogEntry:
     return (value, version, index, STAMP + index, kind, 1, key)
 
 
@@ -353,7 +353,7 @@ def test_a_running_node_keeps_repair_out(run: Run, directory: Path) -> None:
 
 
 def test_what_a_newer_release_wrote_is_not_cut(run: Run, directory: Path) -> None:
-    newer: Op = (b"", 0, 8, STAMP + 8, 99, 1, b"k")
+    newer: LogEntry = (b"", 0, 8, STAMP + 8, 99, 1, b"k")
     with (directory / THREE).open("ab") as file:
         file.write(encode(EPOCH, 9, [newer]))
     before = contents(directory)

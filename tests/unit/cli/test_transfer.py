@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from nuntwist.base.log_entry import REMOVE, SET, Epoch, Op
+from nuntwist.base.log_entry import REMOVE, SET, Epoch, LogEntry
 from nuntwist.cli import main
 from nuntwist.cli.transfer import AT_ONCE
 from nuntwist.storage.oplog.record import encode
@@ -372,7 +372,7 @@ def test_what_a_failover_cut_off_is_written_again(run: Run, node: MemoryNode) ->
     number = node.node.catalogue.by_name[b"e"].number
     late = node.node.stamps.next()
     node.clock.advance(1.0)
-    ops: list[Op] = [
+    ops: list[LogEntry] = [
         (b"first", 0, 101, late, SET, number, b"a;b"),
         (b"x; remove a;b", 1, 102, late + 1, SET, number, b"a;b"),
         (b"gone", 0, 103, late + 2, SET, number, b"gone"),

@@ -268,7 +268,7 @@ def test_an_answer_that_waits_for_the_changes_of_its_session_depends_on_its_own_
     page.call("watch", patterns=["*"])
     # The event of this write is held, so the page cannot catch up at once.
     other.send("set a 2")
-    session = page.protocol.client
+    session = page.protocol.session
     node.node.pipeline.changes.catch_up.fall_behind(session)
     assert page.call(method, key="b", **({"value": 2} if method == "set" else {})) is None
     assert session.parked

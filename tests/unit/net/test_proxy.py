@@ -261,8 +261,8 @@ class Place:
 
     def peers(self) -> list[str]:
         """The addresses of those who are connected."""
-        lines = [one.client.peer for one in self.factories["tcp"].clients]
-        return lines + [one.client.peer for one in self.factories["ws"].clients]
+        lines = [one.session.peer for one in self.factories["tcp"].clients]
+        return lines + [one.session.peer for one in self.factories["ws"].clients]
 
 
 @pytest.mark.parametrize(("header", "client"), GOOD)

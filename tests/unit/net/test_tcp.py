@@ -162,7 +162,7 @@ def test_a_transport_that_fills_in_the_middle_stops_the_rest(
         if len(client.transport.value()) > 64 << 10:
             producer.pauseProducing()
 
-    client.protocol.client.write = write_and_fill
+    client.protocol.session.write = write_and_fill
     client.protocol.dataReceived(b"get k\n" * 2_000)
     node.settle()
     total = 0

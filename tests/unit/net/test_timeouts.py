@@ -229,10 +229,10 @@ def test_who_is_not_read_cannot_be_late(node: MemoryNode, kind: str) -> None:
 def test_what_was_sent_before_is_answered_first(node: MemoryNode, kind: str) -> None:
     client: Connection = node.tcp() if kind == "tcp" else node.ws()
     client.deliver(b"pi" if kind == "tcp" else client_frame(b"ping")[:3])
-    client.protocol.client.waiting = True
+    client.protocol.session.waiting = True
     node.clock.advance(1.5 * COMMAND)
     assert client.taken() == b""
-    client.protocol.client.waiting = False
+    client.protocol.session.waiting = False
     node.clock.advance(COMMAND)
     assert b"must end within" in client.taken()
     assert node.node.counters.late_commands == 1
@@ -337,10 +337,10 @@ def test_the_system_finds_a_vanished_client_over_tcp_within_a_minute() -> None:
 
 def test_who_waits_for_us_is_not_silent(impatient: MemoryNode) -> None:
     client = impatient.ws()
-    client.protocol.client.waiting = True
+    client.protocol.session.waiting = True
     impatient.clock.advance(1_000.0)
     assert not client.closed
-    client.protocol.client.waiting = False
+    client.protocol.session.waiting = False
     impatient.clock.advance(120.0)
     assert client.closed
 

@@ -136,7 +136,7 @@ def test_who_is_signed_out_and_takes_nothing_is_cut_off(kind: str, before: bool)
         backpressure.pauseProducing()
     else:
         # Something that it has asked for is still under way.
-        client.protocol.client.waiting = True
+        client.protocol.session.waiting = True
     admin.ask("drop-user ana")
     if not before:
         assert not client.closed

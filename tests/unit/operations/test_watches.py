@@ -208,9 +208,9 @@ def test_a_slow_reader_gets_its_written_key_and_the_answer_first(
     node: MemoryNode,
 ) -> None:
     page, set_paused = watching(node, "*"), node.node.pipeline.connections.set_paused
-    set_paused(page.protocol.client, True)
+    set_paused(page.protocol.session, True)
     write(node, *[f"set other{n} {'x' * 30_000}" for n in range(10)])
-    set_paused(page.protocol.client, False)
+    set_paused(page.protocol.session, False)
     request = {"id": 7, "method": "set", "params": {"key": "k", "value": 1}}
     page.protocol.dataReceived(client_frame(json.dumps(request).encode()))
     node.settle()
@@ -268,7 +268,7 @@ def test_a_page_that_does_not_answer_a_ping_is_lost_after_ten_seconds() -> None:
     alive.deliver(client_frame(b"", 10))
     assert node.node.counters.idle_closed == 0
     node.clock.advance(2.0)
-    assert [one.protocol.client.closed for one in (silent, alive)] == [True, False]
+    assert [one.protocol.session.closed for one in (silent, alive)] == [True, False]
 
 
 def test_positions_come_although_writes_are_faster_than_pages(node: MemoryNode) -> None:

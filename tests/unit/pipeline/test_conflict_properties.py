@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 
 from nuntwist.access.policy import ListPolicy
 from nuntwist.base.limits import Limits
-from nuntwist.base.log_entry import IN_RESOLUTION, SET, VALUE, VERSION, Op
+from nuntwist.base.log_entry import IN_RESOLUTION, SET, VALUE, VERSION, LogEntry
 from nuntwist.database.database import Database
 from nuntwist.operations.writes.conflicts import Conflicts
 from nuntwist.pipeline.arbitration import Arbitration
@@ -313,7 +313,9 @@ def forget_the_version_before(patch: Patch) -> None:
     """What a key had before its conflicts is not kept with them."""
     usual = StateMachine.change
 
-    def change(self: StateMachine, database: Database, kind: int, key: bytes, *rest: Any) -> Op:
+    def change(
+        self: StateMachine, database: Database, kind: int, key: bytes, *rest: Any
+    ) -> LogEntry:
         if rest and rest[0] and rest[0].startswith(b"resolve "):
             rest = rest[0], 0
         return usual(self, database, kind, key, *rest)

@@ -16,7 +16,7 @@ from typing import Final
 
 import pytest
 
-from nuntwist.base.log_entry import Op
+from nuntwist.base.log_entry import LogEntry
 from nuntwist.database.database import SERVER_PREFIXES
 from nuntwist.errors import INTERNAL, NO_PRIMARY, NOT_CAUGHT_UP
 from nuntwist.protocol.calls.call import Needs, Operation
@@ -118,7 +118,7 @@ def saying(askers: Iterable[Asker], *texts: str) -> list[Asker]:
     return [one for one in askers if any(text in one.text for text in texts)]
 
 
-def data_of(nodes: AllRoles) -> set[tuple[int, Op]]:
+def data_of(nodes: AllRoles) -> set[tuple[int, LogEntry]]:
     """Return the entries of all nodes, without the records that nodes keep for themselves."""
     return {
         (node.place, entry)

@@ -39,8 +39,8 @@ class One:
         self.dispatcher = Dispatcher(registry, self.journal, mock.Mock(), mock.Mock(), 100)
         self.ran: list[str] = []
         self.answer: Any = None
-        self.client = Session(GONE, LINES, "somewhere", principal=Principal(admin=True))
-        self.client.database = mock.Mock(permissions={}, number=1)
+        self.session = Session(GONE, LINES, "somewhere", principal=Principal(admin=True))
+        self.session.database = mock.Mock(permissions={}, number=1)
 
     def _handler(self, name: str) -> Any:
         def handle(client: Session, *arguments: object) -> Any:
@@ -53,7 +53,7 @@ class One:
 
     def ask(self, text: bytes) -> Any:
         """Return the outcome of a command."""
-        return self.dispatcher.outcome(self.client, self.dispatcher.parse(self.client, text))
+        return self.dispatcher.outcome(self.session, self.dispatcher.parse(self.session, text))
 
 
 @pytest.fixture
@@ -70,7 +70,7 @@ def test_what_is_no_command_is_not_looked_at_further(one: One) -> None:
 def test_a_login_comes_before_whether_writes_are_taken(one: One) -> None:
     one.journal.refusal = NO_PRIMARY
     assert one.ask(b"set k v") is NO_PRIMARY
-    one.client.principal, one.client.database = Principal(), None
+    one.session.principal, one.session.database = Principal(), None
     assert one.ask(b"set k v") is NO_DATABASE
     assert one.ran == []
 
@@ -85,17 +85,17 @@ def test_reads_go_on_where_writes_are_refused_also_inside_rp(one: One) -> None:
     one.journal.refusal = NO_PRIMARY
     assert one.ask(b"get k") is one.ask(b"rp 1 get k") is None
     assert one.ask(b"rp 1 set k v") is NO_PRIMARY
-    one.client.principal = Principal()
+    one.session.principal = Principal()
     assert one.ask(b"rp 1 get k") is NOT_ADMIN
     assert one.ran == ["get", "get"]
 
 
 def test_what_a_write_tells_of_has_to_be_durable_even_if_it_is_refused(one: One) -> None:
     one.ask(b"get k")
-    assert one.client.needed == 0
+    assert one.session.needed == 0
     one.answer = CommandError(b"it is there already")
     assert one.ask(b"set k v").message == b"it is there already"
-    assert one.client.needed == 7
+    assert one.session.needed == 7
 
 
 def test_the_audit_is_told_of_what_was_refused_too(one: One) -> None:

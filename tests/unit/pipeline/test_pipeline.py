@@ -254,7 +254,7 @@ def test_who_is_gone_counts_for_nothing_whatever_comes_for_it_later() -> None:
     for _ in range(20):
         slow = connect(node, "watch k")
         slow.transport.producer.pauseProducing()
-        gone = slow.protocol.client
+        gone = slow.protocol.session
         slow.close()
         delivery.send(gone, b"x" * 50_000)
         gone.paused = True

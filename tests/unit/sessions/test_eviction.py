@@ -62,13 +62,13 @@ def test_long_requests_that_wait_for_their_turn_count_as_input() -> None:
     memory, request = site.node.policy.input_memory, client_frame(b" " * 100_000 + b"{}")
     pages = [visitor_at(site.node, "10.0.1.1", "eve") for _ in range(4)]
     for page in pages:
-        page.protocol.client.waiting = True
+        page.protocol.session.waiting = True
         page.deliver(request[:-1])
         page.deliver(request[-1:])
     assert sum(page.closed for page in pages) == 2
     for page in pages:
-        page.protocol.client.waiting = False
-        site.node.node.pipeline.scheduler.enqueue(page.protocol.client)
+        page.protocol.session.waiting = False
+        site.node.node.pipeline.scheduler.enqueue(page.protocol.session)
     site.node.settle()
     assert memory.total == 0
 

@@ -41,11 +41,11 @@ class One:
         self.pipeline = self.node.node.pipeline
         self.connections: Connections = self.pipeline.connections
         self.connection = Connection()
-        self.client = Session(self.connection, LINES, "somewhere")
-        self.connections.connect(self.client)
+        self.session = Session(self.connection, LINES, "somewhere")
+        self.connections.connect(self.session)
 
     def send(self, *lines: bytes) -> None:
-        self.pipeline.receive(self.client, (list(lines), False))
+        self.pipeline.receive(self.session, (list(lines), False))
 
     @property
     def connected(self) -> int:
@@ -59,7 +59,7 @@ def one() -> One:
 
 def test_what_has_come_is_answered_before_the_end(one: One) -> None:
     one.send(b"use-db d t", b"get k")
-    one.connections.finish(one.client)
+    one.connections.finish(one.session)
     one.node.settle()
     text, _, after = "".join(one.connection.told).partition("end")
     assert text == "ok \nvalue v\nok \n"
@@ -69,61 +69,61 @@ def test_what_has_come_is_answered_before_the_end(one: One) -> None:
 
 
 def test_what_waits_holds_up_the_end(one: One) -> None:
-    one.client.waiting = True
+    one.session.waiting = True
     one.send(b"ping")
-    one.connections.finish(one.client)
+    one.connections.finish(one.session)
     one.node.settle()
     assert "end" not in one.connection.told
-    one.client.waiting = False
-    one.pipeline._resume(one.client)
+    one.session.waiting = False
+    one.pipeline._resume(one.session)
     one.node.settle()
     assert one.connection.told[-2:] == ["pong\nok \n", "end"]
 
 
 def test_what_has_not_been_run_holds_up_the_end(one: One) -> None:
-    one.connections.set_paused(one.client, True)
+    one.connections.set_paused(one.session, True)
     one.send(b"ping")
-    one.connections.finish(one.client)
+    one.connections.finish(one.session)
     one.node.settle()
     assert "end" not in one.connection.told
-    one.connections.set_paused(one.client, False)
+    one.connections.set_paused(one.session, False)
     one.node.settle()
     assert one.connection.told[-2:] == ["pong\nok \n", "end"]
 
 
 def test_the_first_reason_is_the_one_that_is_told(one: One) -> None:
-    one.connections.finish(one.client, b"first")
-    one.connections.finish(one.client, b"second")
-    one.connections.finish(one.client)
-    assert one.client.close_reason == b"first"
+    one.connections.finish(one.session, b"first")
+    one.connections.finish(one.session, b"second")
+    one.connections.finish(one.session)
+    assert one.session.close_reason == b"first"
 
 
 def test_who_has_no_right_to_be_here_is_told_no_more(one: One) -> None:
     one.send(b"use-db d t", b"watch k")
     one.node.settle()
-    one.client.waiting = True
+    one.session.waiting = True
     one.send(b"get k")
-    one.connections.revoke(one.client)
-    assert one.client.watching == {}
-    assert not one.client.backlog
-    one.client.waiting = False
-    one.pipeline._resume(one.client)
+    one.connections.revoke(one.session)
+    assert one.session.watching == {}
+    assert not one.session.backlog
+    one.session.waiting = False
+    one.pipeline._resume(one.session)
     one.node.settle()
-    assert one.client.database is None
-    assert one.client.close_reason == SIGNED_OUT
+    assert one.session.database is None
+    assert one.session.close_reason == SIGNED_OUT
     assert one.connection.told[-1] == "end"
     assert "value" not in "".join(one.connection.told)
 
 
 def test_who_takes_nothing_is_not_waited_for(one: One) -> None:
-    one.connections.set_paused(one.client, True)
-    one.connections.revoke(one.client)
+    one.connections.set_paused(one.session, True)
+    one.connections.revoke(one.session)
     assert one.connection.told == ["abort: signed out"]
 
 
 def test_who_stops_taking_while_it_goes_is_not_either(one: One) -> None:
-    one.connections.revoke(one.client)
-    one.connections.set_paused(one.client, True)
+    one.connections.revoke(one.session)
+    one.connections.set_paused(one.session, True)
     assert one.connection.told[-1] == "abort: signed out"
 
 
@@ -133,7 +133,7 @@ def test_who_is_gone_leaves_nothing_and_goes_once(one: One) -> None:
     database = one.node.node.catalogue.by_name[b"d"]
     assert (one.connected, len(database.selected)) == (1, 1)
     for _ in range(2):
-        one.connections.disconnect(one.client)
+        one.connections.disconnect(one.session)
         assert (one.connected, len(database.selected)) == (0, 0)
     assert database.watchers == {}
-    assert one.client.connection is GONE
+    assert one.session.connection is GONE

@@ -13,7 +13,7 @@ from nuntwist.base.log_entry import REMOVE, SET
 from nuntwist.database import key_order
 from nuntwist.database.database import Database
 from nuntwist.database.queries import field_order
-from nuntwist.database.queries.field_order import MemberOrder, sort_key
+from nuntwist.database.queries.field_order import FieldOrder, sort_key
 from nuntwist.database.ranges import EVERYTHING
 from nuntwist.testing import MemoryNode, PageConnection
 from nuntwist.watches import order_cache
@@ -37,7 +37,7 @@ def top(page: PageConnection, member: str = "votes", pattern: str = "q/*") -> An
 def elsewhere(node: MemoryNode, number: int = 1) -> PageConnection:
     """Connect a page from another address."""
     page = node.page("board")
-    page.protocol.client.peer = f"192.0.2.{number}:4000"
+    page.protocol.session.peer = f"192.0.2.{number}:4000"
     return page
 
 
@@ -67,7 +67,7 @@ def test_orders_are_right_after_writes_during_their_build(
     for _ in database.order.build():
         write()
     assert database.order.scan(EVERYTHING, 9_000) == sorted(data)
-    by_value = MemberOrder(database, b"", EVERYTHING, None, ())
+    by_value = FieldOrder(database, b"", EVERYTHING, None, ())
     for _ in by_value.build():
         for _ in range(50):
             write()

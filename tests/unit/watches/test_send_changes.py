@@ -123,9 +123,9 @@ def test_watchers_pay_for_their_windows_and_a_writer_does_not(hall: Hall) -> Non
     hall.clock.advance(2.0)
     # The five attackers share their windows, so each pays a fifth of 100 ms.
     paid = hall.clock.now + level_above_now(0.001)
-    assert writer.protocol.client.account.level < paid
+    assert writer.protocol.session.account.level < paid
     for windows in attackers:
-        assert windows.page.protocol.client.account.level > paid
+        assert windows.page.protocol.session.account.level > paid
         *chunks, last = told(windows.page)
         assert sum(len(one["windows"]) for one in [*chunks, last]) == 100
         assert ["position" in one for one in [*chunks, last]] == [False] * len(chunks) + [True]
@@ -198,11 +198,11 @@ def test_sessions_that_have_seen_different_states_all_get_the_present_windows(
             for key, value in new.items()
         ]
         writer = chance.choice(pages).page
-        if writer.protocol.client.waiting or writer.protocol.client.queued:
+        if writer.protocol.session.waiting or writer.protocol.session.queued:
             continue
         index = hall.node.node.journal.index
         send(writer, "transaction", operations=operations)
-        while hall.node.node.journal.index == index and writer.protocol.client.queued:
+        while hall.node.node.journal.index == index and writer.protocol.session.queued:
             hall.clock.step(hall.clock.now + MS)
         data = {key: value for key, value in (data | new).items() if value}
         states[hall.node.node.journal.index] = data
@@ -227,7 +227,7 @@ def answer_of(data: dict[str, Any], query: dict[str, Any]) -> Any:
 def test_a_slow_reader_with_a_busy_pattern_and_a_busy_window_reaches_positions(hall: Hall) -> None:
     page = hall.page(patterns=["big/*"])
     call(page, "watch", query=TOP)
-    client, connections = page.protocol.client, hall.node.node.pipeline.connections
+    client, connections = page.protocol.session, hall.node.node.pipeline.connections
     write = client.write
 
     def fill_the_link(data: bytes) -> None:
@@ -260,8 +260,8 @@ def test_an_unwatch_leaves_the_other_guarded_windows_of_a_session_that_is_behind
     queries = [{"pattern": "cards/signed:ben/b/*", "limit": 1 + n} for n in range(20)]
     for query in queries:
         assert "window" in ann.call("watch", query=query)
-    site.node.node.pipeline.changes.catch_up.fall_behind(ann.protocol.client)
+    site.node.node.pipeline.changes.catch_up.fall_behind(ann.protocol.session)
     site.node.node.pipeline.dispatcher.operations["unwatch"].run(
-        ann.protocol.client, next(iter(ann.protocol.client.windows))
+        ann.protocol.session, next(iter(ann.protocol.session.windows))
     )
-    assert len(ann.protocol.client.windows) == 19
+    assert len(ann.protocol.session.windows) == 19

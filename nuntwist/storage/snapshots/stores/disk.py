@@ -23,7 +23,7 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from nuntwist import __version__
-from nuntwist.base.log_entry import ADMIN_ID, Op
+from nuntwist.base.log_entry import ADMIN_ID, LogEntry
 from nuntwist.errors import CorruptData, StartError, StorageUnavailable
 from nuntwist.interfaces import ISnapshotWriter, IStorage, SnapshotHeader
 from nuntwist.storage.backups.format import DatabaseHead, Head, Reader, Writer
@@ -99,7 +99,7 @@ class DiskStorage:
     def load(
         self,
         database: Callable[[SnapshotHeader], None],
-        entries: Callable[[Sequence[Op]], None],
+        entries: Callable[[Sequence[LogEntry]], None],
     ) -> Deferred[None]:
         """Load all snapshots, by rising id, so that a database comes after a dropped one of the
         same name.
@@ -116,7 +116,9 @@ class DiskStorage:
             return fail(_cannot_read(error))
         return succeed(None)
 
-    def _load(self, part: Part, reader: Reader, entries: Callable[[Sequence[Op]], None]) -> None:
+    def _load(
+        self, part: Part, reader: Reader, entries: Callable[[Sequence[LogEntry]], None]
+    ) -> None:
         try:
             for data in pieces_of(self.files, part.name, 0):
                 for piece in reader.feed(data):
@@ -240,7 +242,7 @@ class _DiskWriter:
         self._written: dict[int, tuple[Handle, Writer, WriteBack]] = {}
         self._failed: StorageUnavailable | None = None
 
-    def write(self, partition: int, entries: Sequence[Op]) -> None:
+    def write(self, partition: int, entries: Sequence[LogEntry]) -> None:
         """Append a block to the file of a partition; the first block creates the file."""
         try:
             if partition not in self._written:

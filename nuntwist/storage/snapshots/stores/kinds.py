@@ -65,11 +65,11 @@ def _copy(setup: StorageSetup) -> BucketCopy:
 
     config = setup.config
     inflight, retries = config.s3_max_inflight_requests, config.s3_retry
-    client = connect(config.s3_api_url, config.s3_key_id, config.s3_secret_key, inflight, retries)
-    own = Prefix(client, config.s3_bucket, config.s3_prefix, retries)
+    session = connect(config.s3_api_url, config.s3_key_id, config.s3_secret_key, inflight, retries)
+    own = Prefix(session, config.s3_bucket, config.s3_prefix, retries)
     other = own
     if config.s3_read_prefix and config.s3_read_prefix != config.s3_prefix:
-        other = Prefix(client, config.s3_bucket, config.s3_read_prefix, retries)
+        other = Prefix(session, config.s3_bucket, config.s3_read_prefix, retries)
     return BucketCopy(
         setup.files,
         setup.is_new,

@@ -362,7 +362,7 @@ def test_a_connection_that_closes_while_it_waits(node: MemoryNode, threads: Thre
     assert other.received() == ""
     assert other.ask("get a") == "value <Empty>\nok \n"
     database = node.node.catalogue.by_name[b"d"]
-    assert list(database.selected) == [other.protocol.client]
+    assert list(database.selected) == [other.protocol.session]
     assert node.node.counters.connections == 1
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from nuntwist.base.log_entry import ADMIN_ID, REMOVE, SET, Op
+from nuntwist.base.log_entry import ADMIN_ID, REMOVE, SET, LogEntry
 from nuntwist.cluster.full_sync.exchange import differ, is_same
 from nuntwist.cluster.full_sync.messages import SyncBegin
 from nuntwist.cluster.full_sync.state_file import StateLoader
@@ -15,7 +15,7 @@ from nuntwist.testing import MemoryNode
 from tests.support.memory_sets.full_sync_pair import swap_of
 
 
-def entry(value: bytes | None, version: int = 1) -> Op:
+def entry(value: bytes | None, version: int = 1) -> LogEntry:
     return (value, version, 5, 70, SET if value is not None else REMOVE, 3, b"k")
 
 
@@ -35,7 +35,7 @@ def entry(value: bytes | None, version: int = 1) -> Op:
     ],
 )
 def test_who_watches_is_told_of_another_value_or_version(
-    old: Op | None, new: Op | None, told: bool
+    old: LogEntry | None, new: LogEntry | None, told: bool
 ) -> None:
     assert differ(old, new) is told
 

@@ -83,7 +83,7 @@ class Caller(Connection):
         hand_over = self.protocol._hand_over
 
         def seen(peer: PeerProtocol, data: bytes) -> None:
-            client = self.protocol.client
+            client = self.protocol.session
             hand_over(peer, data)
             assert client.closed
             self.protocol = peer

@@ -14,7 +14,7 @@ from nuntwist.client.connection import Settings
 from nuntwist.client.requests import Kind
 from nuntwist.client.requests import Request as Call
 from nuntwist.cluster.shared_log.member import WRITE_SECONDS
-from nuntwist.commit.journal import Currency
+from nuntwist.commit.journal import Staleness
 from nuntwist.testing import PASSWORD, USER
 from nuntwist.testing.clock import Process
 from tests.simulation.clients.client import Request
@@ -55,12 +55,12 @@ def run_writing(nodes: EngineSet, place: int, seconds: int) -> None:
         nodes.run(0.5)
 
 
-def currencies(nodes: EngineSet, place: int, seconds: float) -> set[Currency]:
+def currencies(nodes: EngineSet, place: int, seconds: float) -> set[Staleness]:
     """Let time pass, and return the states that a node was in."""
     seen = set()
     for _ in range(round(seconds * 20)):
         nodes.run(0.05)
-        seen.add(nodes.nodes[place].node.journal.currency)
+        seen.add(nodes.nodes[place].node.journal.staleness)
     return seen
 
 
@@ -208,7 +208,7 @@ def test_an_idle_set_whose_nodes_reach_each_other_appends_nothing() -> None:
 def test_a_reader_that_has_only_the_engine_stays_current() -> None:
     nodes = formed(2, 1)
     cut(nodes, 3)
-    assert currencies(nodes, 3, 30.0) == {Currency.CURRENT}
+    assert currencies(nodes, 3, 30.0) == {Staleness.CURRENT}
     nodes.ask(1, "use-db d t", "set k new")
     nodes.run(0.1)
     assert "new" in nodes.ask(3, "use-db d t", "get k")[-1]
@@ -234,10 +234,10 @@ def test_a_reader_that_misses_changes_says_so_and_recovers(has_primary: bool) ->
         cut(nodes, 3)
     nodes.ask(1, "use-db d t", "set k v")
     nodes.run(WRITE_SECONDS + 3.5)
-    assert currencies(nodes, 3, 5.0) == {Currency.CUT_OFF}
+    assert currencies(nodes, 3, 5.0) == {Staleness.CUT_OFF}
     nodes.engine.cut.clear()
     nodes.run(3.0)
-    assert currencies(nodes, 3, 1.0) == {Currency.CURRENT}
+    assert currencies(nodes, 3, 1.0) == {Staleness.CURRENT}
 
 
 def test_watches_outlast_an_outage_that_begins_before_the_followers_have_the_last_write() -> None:
@@ -245,9 +245,9 @@ def test_watches_outlast_an_outage_that_begins_before_the_followers_have_the_las
     nodes.engine.cut |= {2, 3}
     nodes.ask(1, "use-db d t", "set k v")
     nodes.engine.cut.add(1)
-    assert currencies(nodes, 3, 7.0) == {Currency.CURRENT}
+    assert currencies(nodes, 3, 7.0) == {Staleness.CURRENT}
     nodes.engine.cut.clear()
-    assert currencies(nodes, 3, 5.0) == {Currency.CURRENT}
+    assert currencies(nodes, 3, 5.0) == {Staleness.CURRENT}
 
 
 def test_a_page_gets_its_ephemeral_key_back_after_its_reader_was_without_a_primary() -> None:

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from nuntwist.access.permissions import matches
 from nuntwist.base.limits import Limits
-from nuntwist.base.log_entry import KEY, REMOVE, SET, Op
+from nuntwist.base.log_entry import KEY, REMOVE, SET, LogEntry
 from nuntwist.database.database import Database
 from nuntwist.database.queries import listing
 from nuntwist.database.queries.listing import Listing
@@ -46,7 +46,7 @@ class Model:
 
     def remove(self, key: bytes, durable: bool) -> None:
         self.index += 1
-        op: Op = (None, -1, self.index, self.index, REMOVE, 1, key)
+        op: LogEntry = (None, -1, self.index, self.index, REMOVE, 1, key)
         self.database.store(op)
         if durable:
             self.database.purge(op)

@@ -177,7 +177,7 @@ def test_a_client_that_does_not_read_shows() -> None:
     watcher, writer = node.tcp(), node.tcp()
     watcher.send("use-db d t\nwatch k")
     writer.send("use-db d t")
-    node.node.pipeline.connections.set_paused(watcher.protocol.client, True)
+    node.node.pipeline.connections.set_paused(watcher.protocol.session, True)
     writer.send("set k " + "x" * 1000)
     assert 1000 < figures_of(node)["nuntwist_output_pending_bytes"] < 3000
 

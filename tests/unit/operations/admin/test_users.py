@@ -171,12 +171,12 @@ def test_a_websocket_that_is_signed_out_is_told(node: MemoryNode) -> None:
 
 def test_a_stop_does_not_change_why_somebody_was_sent_away(node: MemoryNode) -> None:
     ana = framed(node)
-    ana.protocol.client.waiting = True
+    ana.protocol.session.waiting = True
     assert change(node, "drop-user ana") == "ok \n"
     node.frames.finish_all()
     assert ana.received_frames() == []
-    ana.protocol.client.waiting = False
-    node.node.pipeline._resume(ana.protocol.client)
+    ana.protocol.session.waiting = False
+    node.node.pipeline._resume(ana.protocol.session)
     assert ana.received_frames() == [(8, b"\x03\xf0signed out")]
 
 

@@ -222,7 +222,7 @@ def test_a_slow_reader_gets_the_last_value(node: MemoryNode) -> None:
     slow.protocol.pauseProducing()
     for number in range(1_000):
         writer.call("set", key="k", value="x" * 1000 + str(number))
-    assert slow.protocol.client.unsent < 100_000
+    assert slow.protocol.session.unsent < 100_000
     slow.protocol.resumeProducing()
     node.settle()
     changes = slow.changes()
@@ -345,7 +345,7 @@ def test_a_login_says_whether_writes_of_its_session_are_known(node: MemoryNode) 
     assert first.call("login", **login)["resumed"] is False
     first.call("set", key="k", value=1, once=1)
     assert node.page().call("login", **login)["resumed"] is True
-    assert first.protocol.client.closed
+    assert first.protocol.session.closed
 
 
 def test_a_first_write_of_a_dropped_session_is_not_repeated(
@@ -391,7 +391,7 @@ def test_a_session_keeps_nothing_of_past_requests(node: MemoryNode) -> None:
     page = node.page("board")
     for _ in range(3 * expiry.SPARE):
         page.call("set", key="k", value=1, ttl_ms=10**9)
-    assert len(page.protocol.client.encoding.answered) < 100
+    assert len(page.protocol.session.encoding.answered) < 100
     assert len(node.node.expiry._heap) <= 2 * expiry.SPARE
 
 

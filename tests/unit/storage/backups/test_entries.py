@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from nuntwist.base.log_entry import CREATE_DATABASE, IN_RESOLUTION, SET, Op
+from nuntwist.base.log_entry import CREATE_DATABASE, IN_RESOLUTION, SET, LogEntry
 from nuntwist.database.database import CONNECTIONS_KEY, MEMBERS_KEY, TOKEN_KEY, Database
 from nuntwist.errors import CommandError
 from nuntwist.storage.backups.entries import (
@@ -84,7 +84,7 @@ def test_what_is_of_another_node_stays_there(key: bytes, left_out: bool) -> None
 
 def test_the_list_of_databases_is_no_entry_of_its_own() -> None:
     by_id = {7: Database(7, b"d", b"none")}
-    created: Op = (b"", 0, 7, 1, CREATE_DATABASE, 0, b"d")
+    created: LogEntry = (b"", 0, 7, 1, CREATE_DATABASE, 0, b"d")
     assert is_listing(created, by_id)
     assert not is_listing((b"", 0, 7, 1, SET, 0, b"other"), by_id)
     assert not is_listing((b"", 0, 8, 1, SET, 0, b"d"), by_id)

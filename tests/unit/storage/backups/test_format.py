@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nuntwist.base.log_entry import KEY, SET, VALUE, VERSION, Op
+from nuntwist.base.log_entry import KEY, SET, VALUE, VERSION, LogEntry
 from nuntwist.database.catalogue import ADMIN_NAME
 from nuntwist.database.database import TOKEN_KEY
 from nuntwist.errors import CorruptData
@@ -36,7 +36,7 @@ MEMBERS = (
     DatabaseHead("clé".encode(), b"arbiter"),
     DatabaseHead(b"e", b"newer"),
 )
-ENTRIES: dict[bytes, list[Op]] = {
+ENTRIES: dict[bytes, list[LogEntry]] = {
     b"shop": [
         (b"hash", 0, 1, 2, SET, 0, TOKEN_KEY),
         (b"", 3, 1 << 60, 1 << 63, SET, 0, b"k"),
@@ -133,7 +133,7 @@ COLUMNS = struct.pack("<I2I2I2q2Q2Q", 2, 1, 2, 3, 0, -2, 7, 10, 11, 20, 21) + b"
 
 
 def test_entries_are_in_the_columns_of_the_reference() -> None:
-    ops: list[Op] = [(b"one", -2, 10, 20, 1, 0, b"a"), (b"", 7, 11, 21, 1, 0, b"bc")]
+    ops: list[LogEntry] = [(b"one", -2, 10, 20, 1, 0, b"a"), (b"", 7, 11, 21, 1, 0, b"bc")]
     assert Writer().entries(ops) == block_of(3, COLUMNS)
     assert list(Reader("x").feed(b"".join([MAGIC, *blocks()[:2], block_of(3, COLUMNS)])))[2] == ops
 
@@ -177,11 +177,11 @@ OPS = st.builds(
 
 
 @given(st.lists(st.lists(OPS, max_size=20), max_size=4), st.integers(1, 300))
-def test_archives_of_any_entries(databases: list[list[Op]], size: int) -> None:
+def test_archives_of_any_entries(databases: list[list[LogEntry]], size: int) -> None:
     members = [DatabaseHead(b"d%d" % number, b"none") for number in range(len(databases))]
     made = b"".join(archive_of(list(zip(members, databases, strict=True)), MADE, "test"))
-    found: dict[bytes, list[Op]] = {}
-    current: list[Op] = []
+    found: dict[bytes, list[LogEntry]] = {}
+    current: list[LogEntry] = []
     for piece in read(made, size):
         if isinstance(piece, DatabaseHead):
             current = found[piece.name] = []
@@ -267,7 +267,7 @@ def test_a_database_without_a_token_is_refused() -> None:
 
 
 @given(st.lists(OPS, max_size=10))
-def test_lines_are_read_again(ops: list[Op]) -> None:
+def test_lines_are_read_again(ops: list[LogEntry]) -> None:
     lines = [f"{line_of(op)}\n".encode() for op in ops]
     assert all(line.count(b"\n") == 1 for line in lines)
     assert list(read_lines(lines)) == ops

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from nuntwist.base.log_entry import Epoch, Op, Position
+from nuntwist.base.log_entry import Epoch, LogEntry, Position
 from nuntwist.errors import CorruptData
 from nuntwist.storage.files import MemoryFiles
 from nuntwist.storage.oplog.inspect import Logged, operations, segment_reports
@@ -22,7 +22,7 @@ FIRST, SECOND = Epoch(1, 0x0123456789ABCDEF), Epoch(2, 0xFEDCBA9876543210)
 STAMP = 1767323045678 << 16
 
 # The numbers of the kinds as they stand in the file: names may change their meaning.
-OPS: list[Op] = [
+OPS: list[LogEntry] = [
     (b"newer scrypt$hash", 0, 1, STAMP, 3, 1, b"shop"),
     (b"scrypt$hash", 0, 2, STAMP + 1, 1, 1, b"$$token"),
     ("värde\n".encode(), 2**40, 3, STAMP + 2, 1, 1, "clé".encode()),
@@ -31,7 +31,7 @@ OPS: list[Op] = [
     (b"", 0, 6, 2**64 - 1, 4, 1, b"shop"),
 ]
 BATCHES = [(FIRST, OPS[:2], 0), (FIRST, OPS[2:3], 2), (SECOND, OPS[3:], 2)]
-WITH_FIELDS: list[Op] = [
+WITH_FIELDS: list[LogEntry] = [
     (b"v", 0, 1, STAMP, 1, 1, b"k"),
     (None, -1, 2, STAMP + 1, 2, 1, b"k"),
     (b"w", 0, 3, STAMP + 2, 1, 1, b"k"),
@@ -46,7 +46,7 @@ def recorded(name: str) -> bytes:
     ("name", "wanted"),
     [("oplog-record-2.seg", OPS), ("oplog-record-2-fields.seg", WITH_FIELDS)],
 )
-def test_a_recorded_log_is_read(name: str, wanted: list[Op]) -> None:
+def test_a_recorded_log_is_read(name: str, wanted: list[LogEntry]) -> None:
     files = MemoryFiles()
     files.contents[NAME] = bytearray(recorded(name))
     log = FileOplog(files, 7)

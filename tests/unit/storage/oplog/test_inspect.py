@@ -10,7 +10,7 @@ from typing import BinaryIO
 
 import pytest
 
-from nuntwist.base.log_entry import Op, Position
+from nuntwist.base.log_entry import LogEntry, Position
 from nuntwist.errors import CorruptData
 from nuntwist.storage.files import MemoryFiles, Stopped, write_all
 from nuntwist.storage.oplog import inspect
@@ -40,7 +40,7 @@ def put(files: MemoryFiles, name: str, data: bytes) -> None:
     handle.sync()
 
 
-def segment(*batches: Sequence[Op]) -> bytes:
+def segment(*batches: Sequence[LogEntry]) -> bytes:
     return SEGMENT_HEAD + b"".join(encode(EPOCH, ORIGIN, ops) for ops in batches)
 
 
@@ -78,7 +78,7 @@ def repaired(files: MemoryFiles) -> Plan:
     return todo
 
 
-def ops_of(files: MemoryFiles, start: int = 1, database: int | None = None) -> list[Op]:
+def ops_of(files: MemoryFiles, start: int = 1, database: int | None = None) -> list[LogEntry]:
     return [one.op for one in operations(files, start, database) if isinstance(one, Logged)]
 
 
@@ -143,7 +143,7 @@ def test_operations_from_anywhere() -> None:
 
 
 def test_operations_of_one_database() -> None:
-    other: Op = (b"v", 0, 2, 1002, 1, 9, b"k")
+    other: LogEntry = (b"v", 0, 2, 1002, 1, 9, b"k")
     files = log_of(segment([op(1), other, op(3)], [op(4)]))
     assert ops_of(files, 1, 9) == [other]
     assert ops_of(files, 2, 7) == [op(3), op(4)]
@@ -153,7 +153,7 @@ def test_operations_of_one_database() -> None:
 def test_operations_before_damage_are_given() -> None:
     files = three()
     files.contents[TWO][-1] ^= 1
-    given: list[Op] = []
+    given: list[LogEntry] = []
     found = operations(files, 3)
     with pytest.raises(CorruptData) as caught:
         given.extend(one.op for one in found if isinstance(one, Logged))

@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nuntwist.base.log_entry import CREATE_DATABASE, DROP_DATABASE, REMOVE, SET, Epoch, Op
+from nuntwist.base.log_entry import CREATE_DATABASE, DROP_DATABASE, REMOVE, SET, Epoch, LogEntry
 from nuntwist.errors import CorruptData
 from nuntwist.storage.oplog import record
 from nuntwist.storage.oplog.record import (
@@ -29,10 +29,10 @@ U64 = st.integers(0, 2**64 - 1)
 
 
 @st.composite
-def batches(draw: st.DrawFn) -> list[Op]:
+def batches(draw: st.DrawFn) -> list[LogEntry]:
     """Operations with dense indexes."""
     first = draw(st.integers(1, 2**62))
-    ops: list[Op] = []
+    ops: list[LogEntry] = []
     for index in range(first, first + draw(st.integers(1, 12))):
         kind = draw(st.sampled_from([SET, REMOVE, CREATE_DATABASE, DROP_DATABASE]))
         value = None if kind == REMOVE else draw(st.binary(max_size=80))
@@ -42,7 +42,7 @@ def batches(draw: st.DrawFn) -> list[Op]:
     return ops
 
 
-def parse(data: bytes) -> tuple[record.Head, list[Op]]:
+def parse(data: bytes) -> tuple[record.Head, list[LogEntry]]:
     """A whole record, checked."""
     ((head, body, _),) = record.records(io.BytesIO(data), "f", len(data))
     return head, decode(head, body, "f", 0)
@@ -74,7 +74,9 @@ def packed(flags: int = 0, kind: int = SET, reserved: int = 0, fields: bytes = b
 
 
 @given(batches(), st.tuples(U64, U64, U64, U64))
-def test_what_is_encoded_is_decoded(ops: list[Op], numbers: tuple[int, int, int, int]) -> None:
+def test_what_is_encoded_is_decoded(
+    ops: list[LogEntry], numbers: tuple[int, int, int, int]
+) -> None:
     number, node, origin, committed = numbers
     head, found = parse(encode(Epoch(number, node), origin, ops, committed))
     assert found == ops
@@ -82,7 +84,7 @@ def test_what_is_encoded_is_decoded(ops: list[Op], numbers: tuple[int, int, int,
     assert (head.epoch, head.node, head.committed) == (Epoch(number, node), origin, committed)
 
 
-GOLDEN_OPS: Sequence[Op] = [
+GOLDEN_OPS: Sequence[LogEntry] = [
     (b"value", 3, 0x0102030405060708, 0x1112131415161718, SET, 0x21, b"key"),
     (None, -1, 0x0102030405060709, 0x1112131415161719, REMOVE, 0x21, b"gone"),
 ]

@@ -8,7 +8,7 @@ from itertools import pairwise
 import pytest
 
 from nuntwist.base.limits import Limits
-from nuntwist.base.log_entry import KEY, SET, Epoch, Op
+from nuntwist.base.log_entry import KEY, SET, Epoch, LogEntry
 from nuntwist.database.database import Database, partition_of
 from nuntwist.interfaces import SnapshotHeader
 from nuntwist.storage.snapshots.snapshotter import BLOCK, partitions_for, write_partitions
@@ -16,7 +16,7 @@ from nuntwist.storage.snapshots.snapshotter import BLOCK, partitions_for, write_
 LIMITS = Limits(partitions=8, one_partition=10)
 
 
-def entry(number: int) -> Op:
+def entry(number: int) -> LogEntry:
     return (b"v", 0, number + 1, 1, SET, 7, b"k%d" % number)
 
 
@@ -27,14 +27,14 @@ class Writer:
     """
 
     def __init__(self) -> None:
-        self.written: list[tuple[int, list[Op]]] = []
+        self.written: list[tuple[int, list[LogEntry]]] = []
 
-    def write(self, partition: int, entries: Sequence[Op]) -> None:
+    def write(self, partition: int, entries: Sequence[LogEntry]) -> None:
         assert entries
         self.written.append((partition, list(entries)))
 
 
-def written_by(entries: list[Op], count: int, changed: set[int] | None = None) -> Writer:
+def written_by(entries: list[LogEntry], count: int, changed: set[int] | None = None) -> Writer:
     writer, database = Writer(), Database(7, b"d", b"none")
     database.load(entries)
     list(write_partitions(writer, database, count, changed))

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from twisted.internet.defer import Deferred, execute
 
 from nuntwist.base.limits import Limits
-from nuntwist.base.log_entry import KEY, VALUE, VERSION, Op
+from nuntwist.base.log_entry import KEY, VALUE, VERSION, LogEntry
 from nuntwist.errors import StorageUnavailable
 from nuntwist.interfaces import ISnapshotWriter, SnapshotHeader
 from nuntwist.storage.files import MemoryFiles
@@ -46,7 +46,7 @@ class Recording(DiskStorage):
         class Writer:
             abort = writer.abort
 
-            def write(self, partition: int, entries: Sequence[Op]) -> None:
+            def write(self, partition: int, entries: Sequence[LogEntry]) -> None:
                 storage.wrote.setdefault(header.database_id, set()).add(partition)
                 assert all(crc32(op[KEY]) % header.partitions == partition for op in entries)
                 write(partition, entries)

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from twisted.logger import LogLevel, capturedLogs, formatEvent
 
-from nuntwist.base.log_entry import KEY, VALUE, Op
+from nuntwist.base.log_entry import KEY, VALUE, LogEntry
 from nuntwist.database.database import MASK
 from nuntwist.database.view import checksum, checksum_steps
 from nuntwist.testing import LineConnection, MemoryNode
@@ -37,8 +37,8 @@ def corrupt(nodes: MemorySet, me: int, key: bytes = b"k", value: bytes | None = 
     if value is None:
         del shard[key]
         return
-    entry: Op = shard[key]
-    shard[key] = (value, *entry[VALUE + 1 : KEY], key)  # type: ignore[assignment]  # of an Op
+    entry: LogEntry = shard[key]
+    shard[key] = (value, *entry[VALUE + 1 : KEY], key)  # type: ignore[assignment]  # of an LogEntry
 
 
 def agreed(nodes: MemorySet, primary: int = 1) -> dict[int, int | None]:

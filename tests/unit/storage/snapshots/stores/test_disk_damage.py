@@ -13,7 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.internet.defer import maybeDeferred
 
-from nuntwist.base.log_entry import SET, Epoch, Op
+from nuntwist.base.log_entry import SET, Epoch, LogEntry
 from nuntwist.errors import CorruptData
 from nuntwist.interfaces import SnapshotHeader
 from nuntwist.storage.files import MemoryFiles
@@ -118,7 +118,7 @@ def test_the_bytes_are_those_of_the_page(monkeypatch: pytest.MonkeyPatch) -> Non
     files = MemoryFiles()
     storage = DiskStorage(files, maybeDeferred, chance=random.Random(1))
     head = SnapshotHeader(7, b"shop", b"newer", 0x1122, Epoch(3, 0xABC), 1, 9, ((8, b"e"),))
-    ops: list[Op] = [
+    ops: list[LogEntry] = [
         (b"value", 3, 0x1121, 0x0102030405060708, SET, 7, b"key"),
         (b"", -2, 0x1120, 0x0102030405060707, SET, 7, b"k"),
     ]
