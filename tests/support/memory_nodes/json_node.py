@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from nuntwist.testing import MemoryNode
+from nuntwist.testing import MemoryNode, PageConnection
 
 
 @pytest.fixture
@@ -20,3 +20,13 @@ def kind(answer: Any) -> str:
     """The kind of an error."""
     found: str = answer["data"]["kind"]
     return found
+
+
+def write(node: MemoryNode, *commands: str) -> None:
+    """Run classic commands as the admin, in the database of the fixture."""
+    node.admin("use-db board tok", "\n".join(commands)).close()
+
+
+def seen(page: PageConnection) -> dict[str, Any]:
+    """Return the values of the changes that a page has received since the last call."""
+    return {one["key"]: one.get("value") for one in page.changes()}

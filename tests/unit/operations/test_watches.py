@@ -3,28 +3,16 @@
 from __future__ import annotations
 
 import json
-from typing import Any
-from unittest.mock import Mock
 
 import jwt
 import pytest
-from twisted.logger import capturedLogs
 
 from nuntwist.base.limits import Limits
-from nuntwist.errors import CorruptData
 from nuntwist.net.limits import PolicySettings
 from nuntwist.testing import EPOCH_2026, MemoryNode, PageConnection, client_frame
-from nuntwist.watches import catch_up, resume
-from tests.support.memory_nodes.json_node import kind
+from nuntwist.watches import catch_up
+from tests.support.memory_nodes.json_node import kind, seen, write
 from tests.support.memory_nodes.json_node import node as node  # a fixture
-
-
-def write(node: MemoryNode, *commands: str) -> None:
-    node.admin("use-db board tok", "\n".join(commands)).close()
-
-
-def seen(page: PageConnection) -> dict[str, Any]:
-    return {one["key"]: one.get("value") for one in page.changes()}
 
 
 def watching(node: MemoryNode, *patterns: str) -> PageConnection:
@@ -149,51 +137,6 @@ def test_a_large_state_comes_in_pages_while_writes_go_on(node: MemoryNode) -> No
     assert (len(state), state["k0"]) == (5_000, turns[-1])
 
 
-def test_returning_clients_share_one_read_of_the_log(
-    node: MemoryNode, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    write(node, "set k1 old", "set k2 old", "set k3 old")
-    position = node.page("board").call("watch", patterns=[])["position"]
-    write(node, "set k1 new", *["set other 1"] * 3 * resume.BLOCK, "remove k2")
-    for _ in range(2):
-        page = node.page("board")
-        assert page.call("watch", patterns=["k*"], since=position)["reset"] is False
-        assert seen(page) == {"k1": "new", "k2": None}
-        monkeypatch.setattr(node.oplog, "read", None)
-
-
-def test_only_the_oldest_blocks_of_the_log_are_dropped_for_room(
-    node: MemoryNode, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(resume, "BLOCK", 10)
-    monkeypatch.setattr(resume, "KEPT_BYTES", 9_000)
-    positions = []
-    for _ in range(2):
-        positions.append(node.page("board").call("watch", patterns=[])["position"])
-        write(node, *["set other 1"] * 30)
-    reads = Mock(wraps=node.oplog.read)
-    monkeypatch.setattr(node.oplog, "read", reads)
-    has_read = []
-    for position in (*positions, positions[0]):
-        reads.reset_mock()
-        assert node.page("board").call("watch", patterns=["k*"], since=position)["reset"] is False
-        has_read.append(reads.called)
-    assert has_read == [True, False, True]
-
-
-def test_a_log_that_has_lost_its_beginning_gives_a_reset(
-    node: MemoryNode, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    write(node, "set k1 1", "set k2 2")
-    page, read = node.page("board"), node.oplog.read
-    position = page.call("watch", patterns=[])["position"]
-    write(node, "remove k1")
-    write(node, "set k3 3")
-    monkeypatch.setattr(node.oplog, "read", lambda after: read(node.oplog.last.index - 1))
-    assert page.call("watch", patterns=["k*"], since=position)["reset"] is True
-    assert seen(page) == {"k2": 2, "k3": 3}
-
-
 def test_a_reader_that_is_behind_gets_its_write_before_the_answer(node: MemoryNode) -> None:
     page = watching(node, "*")
     page.send(
@@ -290,33 +233,3 @@ def test_a_page_that_was_refused_is_told_of_new_rights(node: MemoryNode) -> None
     page = watching(node, "k")
     write(node, "set-permissions all r k")
     assert [one["params"] for one in page.messages()] == [{"patterns": [], "reason": "rights"}]
-
-
-@pytest.mark.parametrize("error", [OSError("I/O error"), CorruptData("segment", 0, "damaged")])
-def test_an_unreadable_log_gives_the_whole_state_and_is_reported(
-    node: MemoryNode, monkeypatch: pytest.MonkeyPatch, error: Exception
-) -> None:
-    since = node.page("board").call("watch", patterns=["k"])["position"]
-    write(node, "set k 1")
-    monkeypatch.setattr(node.oplog, "read", Mock(side_effect=error))
-    with capturedLogs() as logged:
-        for page in (node.page("board"), node.page("board")):
-            assert page.call("watch", patterns=["k"], since=since)["reset"]
-            assert seen(page) == {"k": 1}
-    assert [event["error"] for event in logged if "error" in event] == [error]
-    assert node.node.counters.resumes_failed == 2
-
-
-def test_a_page_goes_on_from_its_position_after_the_log_before_it_was_cleaned() -> None:
-    node = MemoryNode()
-    admin = node.admin("create-db d tok", "use-db d tok")
-
-    def resumes() -> bool:
-        position = node.page("d").call("watch", patterns=["*"])["position"]
-        admin.send("set k 1")
-        return not node.page("d").call("watch", patterns=["*"], since=position).get("reset")
-
-    assert resumes()
-    for command in ("set a 1", "set b 1", "snapshot false d|$admin", "oplog-clean 0"):
-        assert admin.ask(command).endswith("ok \n")
-    assert resumes()

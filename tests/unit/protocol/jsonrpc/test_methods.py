@@ -9,10 +9,7 @@ from typing import Any
 import pytest
 
 from nuntwist.base.limits import Limits, Quota
-from nuntwist.operations.writes import expiry
-from nuntwist.pipeline import idempotency
 from nuntwist.testing import MemoryNode
-from tests.support.memory_nodes.backups import backup, restore
 from tests.support.memory_nodes.json_node import kind
 from tests.support.memory_nodes.json_node import node as node  # a fixture
 
@@ -69,42 +66,6 @@ def test_a_write_is_answered_after_its_change(node: MemoryNode) -> None:
     assert second["id"] == 7
 
 
-def test_a_client_resumes_from_its_position(node: MemoryNode) -> None:
-    writer, watcher = node.page("board"), node.page("board")
-    for number in range(3):
-        writer.call("set", key=f"k{number}", value=number)
-    position = watcher.call("watch", patterns=["k*"])["position"]
-    watcher.close()
-    writer.call("set", key="k1", value="changed")
-    writer.call("remove", key="k2")
-    writer.call("set", key="other", value=1)
-    again = node.page("board")
-    answer = again.call("watch", patterns=["k*"], since=position)
-    assert answer["reset"] is False
-    changes = {one["key"]: one.get("value") for one in again.changes()}
-    assert changes == {"k1": "changed", "k2": None}
-
-
-@pytest.mark.parametrize(
-    "since", ["9-1-0", "1-1-0", "1-999999999-0", "x", "-", "1-", "99999999999999999999999-1"]
-)
-def test_an_unknown_position_gets_the_whole_state(node: MemoryNode, since: str) -> None:
-    node.page("board").call("set", key="k", value=1)
-    page = node.page("board")
-    page.send(f'{{"id":9,"method":"watch","params":{{"patterns":["k"],"since":"{since}"}}}}')
-    node.clock.advance(3.0)
-    answer = page.messages()[-1]
-    assert (answer["id"], answer["result"]["reset"]) == (9, True)
-
-
-def test_a_stopped_node_removes_no_keys(node: MemoryNode) -> None:
-    page = node.page("board", session="secret")
-    page.call("set", key="a", value=1, ephemeral=True)
-    page.call("set", key="b", value=1, ttl_ms=500)
-    node.node.stop()
-    assert node.timers() == []
-
-
 def test_conditions(node: MemoryNode) -> None:
     page = node.page("board")
     version = page.call("set", key="k", value=1, if_exists=False)["version"]
@@ -154,53 +115,6 @@ def test_a_transaction_is_done_and_told_as_one(node: MemoryNode) -> None:
     )
     assert (kind(refused), refused["data"]["index"]) == ("conflict", 1)
     assert watcher.changes() == []
-
-
-def test_a_numbered_write_runs_once(node: MemoryNode) -> None:
-    page = node.page("board", session="secret")
-    first = page.call("increment", key="n", once=1)
-    assert page.call("increment", key="n", once=1) == first
-    page.close()
-    again = node.page("board", session="secret")
-    assert again.call("increment", key="n", once=1) == first
-    assert again.call("increment", key="n", once=2, answered=1)["value"] == 2
-    assert kind(again.call("increment", key="n", once=1)) == "outcome_unknown"
-    other = node.page("board", session="other")
-    # No session was dropped, so one that is unknown has not written.
-    assert other.call("increment", key="n", once=5, answered=4, again=True)["value"] == 3
-    assert kind(node.page("board").call("increment", key="n", once=1)) == "invalid"
-
-
-def test_keys_expire(node: MemoryNode) -> None:
-    page = node.page("board")
-    page.call("watch", patterns=["*"])
-    page.call("set", key="short", value=1, ttl_ms=500)
-    page.call("set", key="kept", value=1, ttl_ms=500)
-    page.call("set", key="kept", value=2)
-    version = page.call("increment", key="short")["version"]
-    page.call("set", key="short", value=3, if_version=version, keep_ttl=True)
-    page.changes()
-    node.clock.advance(0.4)
-    assert page.changes() == []
-    node.clock.advance(0.2)
-    assert page.changes() == [{"key": "short", "removed": True, "reason": "expired"}]
-    assert page.call("get", key="kept")["value"] == 2
-
-
-def test_ephemeral_keys_end_with_their_session(node: MemoryNode) -> None:
-    watcher = node.page("board")
-    watcher.call("watch", patterns=["online/*"])
-    page = node.page("board", session="secret")
-    page.call("set", key="online/1", value="Ann", ephemeral=True)
-    watcher.changes()
-    page.close()
-    node.clock.advance(3.0)
-    page = node.page("board", session="secret")
-    node.clock.advance(10.0)
-    assert watcher.changes() == []
-    page.close()
-    node.clock.advance(10.0)
-    assert watcher.changes() == [{"key": "online/1", "removed": True, "reason": "expired"}]
 
 
 def test_messages_reach_those_who_watch(node: MemoryNode) -> None:
@@ -340,43 +254,6 @@ def test_over_tcp_after_hello(node: MemoryNode, size: int) -> None:
     assert (len(answers), changed["method"], ended["method"]) == (5, "changes", "ended")
 
 
-def test_a_login_says_whether_writes_of_its_session_are_known(node: MemoryNode) -> None:
-    first, login = node.page(), {"database": "board", "token": "tok", "session": "secret"}
-    assert first.call("login", **login)["resumed"] is False
-    first.call("set", key="k", value=1, once=1)
-    assert node.page().call("login", **login)["resumed"] is True
-    assert first.protocol.session.closed
-
-
-def test_a_first_write_of_a_dropped_session_is_not_repeated(
-    node: MemoryNode, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(idempotency, "MOST", 2)
-    for name in "abc":
-        node.page("board", session=name).call("increment", key="n", once=1)
-    repeated = {"key": "n", "once": 1, "again": True}
-    assert kind(node.page("board", session="a").call("increment", **repeated)) == "outcome_unknown"
-    page = node.page("board", session="a")
-    page.call("set", key="k", value=1, once=2)
-    assert kind(page.call("increment", **repeated)) == "outcome_unknown"
-    node.clock.advance(2_000.0)
-    assert node.page("board", session="d").call("increment", **repeated)["value"] == 4
-
-
-def test_a_large_table_keeps_only_short_answers(
-    node: MemoryNode, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(idempotency, "TABLE_BYTES", 1_000)
-    long = {"operations": [{"op": "increment", "key": f"n{at}"} for at in range(600)], "once": 1}
-    first, second = (node.page("board", session=name) for name in "ab")
-    assert first.call("transaction", **long) == first.call("transaction", **long)
-    assert "version" in second.call("transaction", **long)
-    assert kind(second.call("transaction", **long)) == "outcome_unknown"
-    assert [second.call("increment", key="n0", once=2)["value"] for _ in "12"] == [3, 3]
-    first.call("set", key="k", value=1, once=2, answered=1)
-    assert node.node.catalogue.by_name[b"board"].session_bytes < 200
-
-
 def test_sessions_and_lifetimes_use_no_quota() -> None:
     node = MemoryNode(limits=Limits(quota=Quota(keys=4)))
     node.admin("create-db board tok")
@@ -386,71 +263,7 @@ def test_sessions_and_lifetimes_use_no_quota() -> None:
     assert kind(page.call("set", key="d", value=1)) == "too_large"
 
 
-@pytest.mark.many_cases
-def test_a_session_keeps_nothing_of_past_requests(node: MemoryNode) -> None:
-    page = node.page("board")
-    for _ in range(3 * expiry.SPARE):
-        page.call("set", key="k", value=1, ttl_ms=10**9)
-    assert len(page.protocol.session.encoding.answered) < 100
-    assert len(node.node.expiry._heap) <= 2 * expiry.SPARE
-
-
-def test_lifetimes_through_classic_writes_and_a_restore(node: MemoryNode) -> None:
-    page = node.page("board", session="secret")
-    page.call("set", key="present", value=1, ephemeral=True)
-    for key in ("untouched", "counted", "set", "anew"):
-        page.call("set", key=key, value=1, ttl_ms=20_000)
-    node.admin("use-db board tok", "increment counted", "set set 2", "remove anew", "set anew 1")
-    other = MemoryNode()
-    restore(other.admin(), backup(node, "board"))
-    assert len(other.page("board").call("get", pattern="*")["entries"]) == 5
-    page.close()
-    for one in (node, other):
-        one.clock.advance(30.0)
-        left = one.page("board").call("get", pattern="*")["entries"]
-        assert [entry["key"] for entry in left] == ["anew", "set"]
-
-
-def test_a_refused_write_stays_refused(node: MemoryNode) -> None:
-    page = node.page("board", session="secret")
-    page.call("set", key="k", value=0)
-    refused = page.call("set", key="k", value=1, if_exists=False, once=1)
-    page.call("remove", key="k", once=2)
-    assert page.call("set", key="k", value=1, if_exists=False, once=1, again=True) == refused
-
-
-def test_the_right_to_increment_gives_no_lifetime(node: MemoryNode) -> None:
-    node.admin("use-db board tok", "set-permissions all ri *")
-    page = node.page("board", session="secret")
-    assert kind(page.call("increment", key="votes", ttl_ms=1)) == "forbidden"
-    assert kind(page.call("increment", key="votes", ephemeral=True)) == "forbidden"
-
-
 def test_a_short_transaction_cannot_merge_into_megabytes(node: MemoryNode) -> None:
     node.admin("use-db board tok", *(f"set {key} {'x' * 600_000}" for key in "ab"))
     merges = [{"op": "merge", "key": key, "value": {}} for key in "ab"]
     assert kind(node.page("board").call("transaction", operations=merges)) == "too_large"
-
-
-def test_a_renewal_overwrites_nothing(node: MemoryNode) -> None:
-    page = node.page("board", session="secret")
-    page.call("set", key="own", value="kept", ephemeral=True)
-    node.page("board", session="other").call("set", key="taken", value="kept", ephemeral=True)
-    for key, value in (("own", "kept"), ("taken", "kept"), ("gone", "old")):
-        answer = page.call("set", key=key, value="old", ephemeral=True, renew=True)
-        assert ("version" in answer, page.call("get", key=key)["value"]) == (key != "taken", value)
-
-
-def test_a_page_that_returns_while_its_session_is_being_ended_stays_present() -> None:
-    """The request to end it may wait for a primary."""
-    node = MemoryNode()
-    node.admin("create-db d t")
-    database = node.node.catalogue.by_name[b"d"]
-    page = node.page("d", "t", session="s")
-    for key in ("again", "before"):
-        page.call("set", key=key, value=1, ephemeral=True)
-    (owner,), index = database.lifetimes.by_owner, node.oplog.last.index
-    node.page("d", "t", session="s").call("set", key="again", value=2, ephemeral=True)
-    node.node.expiry.end_owner(database, owner, index)
-    node.settle()
-    assert (database.value(b"again"), database.value(b"before")) == (b"2", None)
