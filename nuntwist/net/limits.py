@@ -210,13 +210,13 @@ class BufferMemory:
 
 def _peer_of(connection: Any) -> str:
     """Prefer the session's address; the transport's may be a proxy's."""
-    session = getattr(connection, "client", None)
+    session = getattr(connection, "session", None)
     return peer_name(connection.transport) if session is None else session.peer
 
 
 def _holder(connection: Any) -> Holder:
     """An HTTP request has no session before its body is complete."""
-    session = getattr(connection, "client", None)
+    session = getattr(connection, "session", None)
     return holder_of(session) if session else Holder(VISITOR, address_of(_peer_of(connection)))
 
 
