@@ -1,6 +1,6 @@
 """The command line ``nun-db``.
 
-``main`` reads the options before the subcommand into a `nuntwist.cli.client.RemoteNode`, which
+``main`` reads the options before the subcommand into a `nuntwist.cli.classic_client.RemoteNode`, which
 subcommands get as the object of click's context. A subcommand is a click command in the module that
 does its work. The module is imported when the subcommand is used, because the parts of a node take
 long to load:
@@ -55,16 +55,16 @@ _SUBCOMMANDS: Final = {
     "publish": ("keys:publish", "Send a message to the clients that listen"),
     "exec": ("exec:run_commands", "Run classic commands"),
     "signing-keys": ("exec:signing_keys", "Set the keys of signed tokens"),
-    "backup": ("transfer:backup", "Copy databases of a node into a file"),
-    "restore": ("transfer:restore", "Put a backup into a node, or check it"),
-    "export": ("transfer:export", "Write a database as lines of JSON"),
+    "backup": ("backup:backup", "Copy databases of a node into a file"),
+    "restore": ("backup:restore", "Put a backup into a node, or check it"),
+    "export": ("backup:export", "Write a database as lines of JSON"),
     "import": ("import_data:import_data", "Copy lines or another server into a node"),
     "oplog": ("oplog:oplog", "Read, check or repair the log of a node"),
     "completion": ("completion", "Print the script that completes words in a shell"),
     "help": ("help", "Explain a subcommand"),
 }
 """Where each subcommand is (module:function), and what ``--help`` says of it."""
-_NEED_UNIX: Final = ("start", "transfer", "import_data", "oplog")
+_NEED_UNIX: Final = ("start", "backup", "import_data", "oplog")
 """The modules that use the file handling of a node."""
 _COMPLETE: Final = "_NUN_DB_COMPLETE"
 """The variable by which the script of a shell asks for completions."""
@@ -134,7 +134,7 @@ def nun_db(
     refused user and password. A password given as an option can be seen in the list of processes:
     prefer NUN_PWD.
     """
-    from nuntwist.cli.client import RemoteNode
+    from nuntwist.cli.classic_client import RemoteNode
 
     first, *others = (url.strip(" ") for url in host.split(","))
     context.obj = RemoteNode(

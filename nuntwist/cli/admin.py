@@ -13,7 +13,7 @@ from typing import Any, Final, TypeAlias
 import click
 
 from nuntwist import client
-from nuntwist.cli.client import RemoteNode
+from nuntwist.cli.classic_client import RemoteNode
 from nuntwist.cli.keys import json_value
 from nuntwist.cli.output import (
     CliError,
@@ -26,7 +26,7 @@ from nuntwist.cli.output import (
     size,
     write,
 )
-from nuntwist.cli.session import (
+from nuntwist.cli.python_client import (
     admin,
     client_errors,
     confirm,

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 import click
 
-from nuntwist.cli.client import INVALID, RemoteNode, word
+from nuntwist.cli.classic_client import INVALID, RemoteNode, word
 from nuntwist.cli.output import CliError, complain, interruptible, printable, say
 from nuntwist.errors import CommandError
 from nuntwist.protocol.classic.framing import split_commands
@@ -86,7 +86,7 @@ def _create_with_rules(node: RemoteNode, command: str, name: str, file: str) -> 
     # The other subcommands of this module need neither the client nor the parser.
     from nuntwist.access.rules import parser
     from nuntwist.cli.admin import read_rules
-    from nuntwist.cli.session import admin, client_errors, sentence
+    from nuntwist.cli.python_client import admin, client_errors, sentence
 
     text = read_rules(file)
     try:

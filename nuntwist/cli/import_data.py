@@ -27,11 +27,8 @@ import click
 from nuntwist import __version__
 from nuntwist.access.tokens.secrets import hash_secret
 from nuntwist.base.log_entry import LogEntry
-from nuntwist.cli.client import Refused, RemoteNode, batches, first_line, word
-from nuntwist.cli.exec import STRATEGIES
-from nuntwist.cli.files import STANDARD, file_errors, reading
-from nuntwist.cli.output import CliError, complain, interruptible, progress, shown
-from nuntwist.cli.transfer import (
+from nuntwist.cli.archive_files import STANDARD, file_errors, reading
+from nuntwist.cli.backup import (
     INTERRUPTED,
     chosen_mode,
     databases_option,
@@ -39,6 +36,9 @@ from nuntwist.cli.transfer import (
     merge_option,
     send,
 )
+from nuntwist.cli.classic_client import Refused, RemoteNode, batches, first_line, word
+from nuntwist.cli.exec import STRATEGIES
+from nuntwist.cli.output import CliError, complain, interruptible, progress, shown
 from nuntwist.database.catalogue import ADMIN_NAME
 from nuntwist.database.database import CONNECTIONS_KEY, TOKEN_KEY, is_secret
 from nuntwist.errors import counted

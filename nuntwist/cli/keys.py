@@ -25,7 +25,7 @@ from nuntwist.cli.output import (
     say,
     say_json,
 )
-from nuntwist.cli.session import (
+from nuntwist.cli.python_client import (
     confirm,
     database,
     database_option,

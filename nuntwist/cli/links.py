@@ -15,9 +15,9 @@ import click
 from msgspec import json
 
 from nuntwist import client
-from nuntwist.cli.client import RemoteNode
+from nuntwist.cli.classic_client import RemoteNode
 from nuntwist.cli.output import CliError, counted, printable, say, say_json, say_table
-from nuntwist.cli.session import (
+from nuntwist.cli.python_client import (
     admin,
     client_errors,
     confirm,

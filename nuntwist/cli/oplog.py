@@ -39,7 +39,7 @@ from nuntwist.base.log_entry import (
     Epoch,
     LogEntry,
 )
-from nuntwist.cli.client import RemoteNode, batches, first_line
+from nuntwist.cli.classic_client import RemoteNode, batches, first_line
 from nuntwist.cli.exec import parts_of
 from nuntwist.cli.output import CliError, complain, flush, interruptible, say, shown
 from nuntwist.cluster.full_sync import state_file

@@ -14,8 +14,8 @@ from typing import Any, Final
 from twisted.internet.interfaces import IPushProducer
 from zope.interface import implementer
 
-from nuntwist.net.fast import FastTransport
-from nuntwist.net.limits import ConnectionPolicy
+from nuntwist.net.connection_limits import ConnectionPolicy
+from nuntwist.net.fast_reactor import FastTransport
 from nuntwist.net.timeouts import unsent_bytes
 from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.protocol.classic.encoding import Encoding

@@ -26,8 +26,8 @@ from twisted.python.failure import Failure
 
 from nuntwist.base.addresses import PROXIED, UNIX, peer_name
 from nuntwist.errors import StartError, reason_of
-from nuntwist.net.fast import CountedTransport, FastPort
-from nuntwist.net.limits import ConnectionPolicy
+from nuntwist.net.connection_limits import ConnectionPolicy
+from nuntwist.net.fast_reactor import CountedTransport, FastPort
 from nuntwist.net.proxy import BadHeader, read_header
 from nuntwist.net.tls import ENDPOINT_ERRORS, Certificates, ReloadableContext, TlsTransport
 

@@ -27,8 +27,8 @@ from zope.interface import implementer
 
 from nuntwist.base.addresses import peer_name
 from nuntwist.net.connection import ClientConnection
-from nuntwist.net.fast import FastTransport
-from nuntwist.net.limits import ConnectionPolicy
+from nuntwist.net.connection_limits import ConnectionPolicy
+from nuntwist.net.fast_reactor import FastTransport
 from nuntwist.net.timeouts import below_tls, set_socket_options
 from nuntwist.net.tls import (
     HTTP_REQUESTS,

@@ -51,10 +51,10 @@ from nuntwist.config import NodeConfig
 from nuntwist.errors import CommandError, CorruptData, StartError, counted, damaged_file
 from nuntwist.interfaces import Engine
 from nuntwist.net.clock import ConnectingReactor, MonotonicClock
-from nuntwist.net.fast import fast_loop
+from nuntwist.net.connection_limits import ConnectionPolicy, PolicySettings
+from nuntwist.net.fast_reactor import fast_loop
 from nuntwist.net.http.monitoring import Monitoring
 from nuntwist.net.http.server import HttpResource, HttpSite
-from nuntwist.net.limits import ConnectionPolicy, PolicySettings
 from nuntwist.net.listeners import SPARE, Listeners, share_port
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.timeouts import PING_SECONDS

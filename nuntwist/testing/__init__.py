@@ -34,9 +34,9 @@ from nuntwist.cluster.hard_state import Identity
 from nuntwist.config import NodeConfig
 from nuntwist.interfaces import IOplog, IStorage
 from nuntwist.links import dialer
+from nuntwist.net.connection_limits import ConnectionPolicy, PolicySettings
 from nuntwist.net.http.monitoring import Monitoring
 from nuntwist.net.http.server import HttpResource, HttpSite
-from nuntwist.net.limits import ConnectionPolicy, PolicySettings
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.timeouts import Timeout
 from nuntwist.net.websocket import WebSocketFactory, frame_size

@@ -17,8 +17,8 @@ from nuntwist.base.addresses import (
     parse_peer,
     split_endpoint,
 )
-from nuntwist.cli import client, transfer
-from nuntwist.cli.client import RemoteNode, first_line
+from nuntwist.cli import backup, classic_client
+from nuntwist.cli.classic_client import RemoteNode, first_line
 from nuntwist.cli.exec import is_error, parts_of, quoted
 from nuntwist.cli.import_data import _Copy
 from nuntwist.cli.output import CliError
@@ -93,9 +93,9 @@ def answer(data: bytes) -> None:
     node = RemoteNode("http://x", "", "", None, 1.0)
     for ask in (
         node.databases,
-        lambda: list(transfer._pieces(node, "1")),
-        lambda: transfer._send_pieces(node, "1", b"x"),
-        lambda: transfer._commit(node, "1"),
+        lambda: list(backup._pieces(node, "1")),
+        lambda: backup._send_pieces(node, "1", b"x"),
+        lambda: backup._commit(node, "1"),
         lambda: _Copy(node, "d", "t").read(None),
     ):
         answers = [(200, data)]
@@ -105,5 +105,5 @@ def answer(data: bytes) -> None:
                 raise TimeoutError
             return answers.pop()
 
-        with put(client, exchange=exchange):
+        with put(classic_client, exchange=exchange):
             tried(CliError, ask)

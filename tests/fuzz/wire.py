@@ -18,7 +18,7 @@ from typing import Any
 
 from nuntwist.base.limits import Limits
 from nuntwist.net import websocket
-from nuntwist.net.limits import PolicySettings
+from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.net.websocket import AT_ONCE, frame_size, read_small_frames
 from nuntwist.pipeline import fast_path
 from nuntwist.testing import Connection, MemoryNode

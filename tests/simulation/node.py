@@ -23,7 +23,7 @@ from nuntwist.config import NodeConfig
 from nuntwist.errors import CommandError
 from nuntwist.interfaces import IOplog
 from nuntwist.links.dialer import Dial, no_network
-from nuntwist.net.limits import ConnectionPolicy
+from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.websocket import WebSocketFactory
 from nuntwist.server.node import Node

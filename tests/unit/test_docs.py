@@ -19,7 +19,7 @@ from nuntwist.database.queries.query import MOST_IN_WINDOW
 from nuntwist.errors import CommandError
 from nuntwist.links.exchange import MOST_SITES, SILENCE_SECONDS
 from nuntwist.links.messages import LONGEST_PAGE
-from nuntwist.net.limits import PolicySettings
+from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.operations.admin.links import LONGEST_URLS
 from nuntwist.operations.reads import LONGEST_ANSWER, MOST_LISTED
 from nuntwist.protocol.calls.call import Needs

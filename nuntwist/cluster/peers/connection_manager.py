@@ -49,7 +49,7 @@ from nuntwist.cluster.peers.handshake import (
 )
 from nuntwist.cluster.peers.table import LinkTable
 from nuntwist.errors import reason_of
-from nuntwist.net.limits import LogThrottle
+from nuntwist.net.connection_limits import LogThrottle
 from nuntwist.net.tls import ENDPOINT_ERRORS, VERIFY_FAILED, error_text
 
 _log = Logger()

@@ -29,8 +29,8 @@ from twisted.web.server import Request
 from zope.interface import implementer
 
 from nuntwist.base.addresses import peer_name
-from nuntwist.net.http.request import respond, tags_in
-from nuntwist.net.limits import ConnectionPolicy
+from nuntwist.net.connection_limits import ConnectionPolicy
+from nuntwist.net.http.rest_session import respond, tags_in
 
 INDEX: Final = "index.html"
 WELL_KNOWN: Final = ".well-known"

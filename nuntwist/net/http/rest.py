@@ -23,7 +23,7 @@ from twisted.web.server import Request
 
 from nuntwist.database.json_values import to_json
 from nuntwist.errors import SHOWN, CommandError, ErrorKind
-from nuntwist.net.http.request import (
+from nuntwist.net.http.rest_session import (
     REFUSED,
     EventStream,
     HttpExchange,

@@ -35,6 +35,7 @@ from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.base.addresses import UNIX, peer_name
 from nuntwist.errors import ErrorKind
 from nuntwist.net.connection import LINE_BYTES, RateLimiter
+from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.http.console import (
     CONSOLE,
     MODULES,
@@ -44,10 +45,9 @@ from nuntwist.net.http.console import (
 )
 from nuntwist.net.http.openapi import OPENAPI, OPENAPI_HEADERS, describe
 from nuntwist.net.http.public_dir import PublicFiles
-from nuntwist.net.http.request import Problem, count_client
 from nuntwist.net.http.rest import PREFLIGHT as REST_PREFLIGHT
 from nuntwist.net.http.rest import RestApi
-from nuntwist.net.limits import ConnectionPolicy
+from nuntwist.net.http.rest_session import Problem, count_client
 from nuntwist.net.origins import FOREIGN_HOST, NULL, Origins, sent_origin
 from nuntwist.net.timeouts import unsent_bytes
 from nuntwist.net.tls import NO_TLS, TLS_RECORD, TLS_SPOKEN, switch_protocol

@@ -17,7 +17,7 @@ from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 
-from nuntwist.net.fast import FastTransport
+from nuntwist.net.fast_reactor import FastTransport
 from nuntwist.net.listeners import ListeningReactor
 from nuntwist.sessions.session import takes_nothing
 from nuntwist.testing import MemoryNode

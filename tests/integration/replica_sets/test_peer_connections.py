@@ -35,7 +35,7 @@ from nuntwist.cluster.peers.connection_manager import (
     peer_endpoint,
 )
 from nuntwist.cluster.peers.handshake import Peer
-from nuntwist.net.limits import ConnectionPolicy
+from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.listeners import ListeningReactor
 from nuntwist.net.tcp import TcpFactory, TcpProtocol
 from nuntwist.net.timeouts import LINGER_SECONDS

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from nuntwist.cli import client, main
+from nuntwist.cli import classic_client, main
 from nuntwist.testing import MemoryNode
 
 Server = Callable[[str], "str | tuple[int, str]"]
@@ -40,7 +40,7 @@ class Network:
         self.interrupt = False
 
     def exchange(self, url: Any, tls: object, data: bytes, timeout: float) -> tuple[int, bytes]:
-        """In the place of ``client.exchange``."""
+        """In the place of ``classic_client.exchange``."""
         host, body = url.hostname, data.decode()
         self.bodies.append((host, body))
         if self.broken is not None:
@@ -131,7 +131,7 @@ def run(
     capfdbinary: pytest.CaptureFixture[bytes],
 ) -> Run:
     """Run the command line in an empty directory; times are taken out of what it prints."""
-    monkeypatch.setattr(client, "exchange", net.exchange)
+    monkeypatch.setattr(classic_client, "exchange", net.exchange)
     monkeypatch.chdir(tmp_path)
 
     def begin(*words: str, **environment: str) -> Outcome:

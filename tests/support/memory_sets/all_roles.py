@@ -11,7 +11,7 @@ from typing import Any, Final, cast
 
 from nuntwist.commit.journal import Staleness
 from nuntwist.config import NodeConfig
-from nuntwist.net.limits import ConnectionPolicy
+from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.websocket import WebSocketFactory
 from nuntwist.server.node import Node

@@ -10,7 +10,7 @@ from twisted.logger import LogEvent, globalLogPublisher
 
 from nuntwist.base.limits import Limits
 from nuntwist.config import make_config
-from nuntwist.net.limits import PolicySettings
+from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.net.timeouts import set_socket_options
 from nuntwist.server.service import policy_settings
 from nuntwist.testing import (

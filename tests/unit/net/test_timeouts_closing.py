@@ -12,7 +12,7 @@ from twisted.internet.error import ConnectionLost
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
-from nuntwist.net.limits import PolicySettings
+from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.net.timeouts import CLOSING_SECONDS, EXPIRED_AT_ONCE, Closing, Timeout
 from nuntwist.protocol.calls.call import Operation
 from nuntwist.testing import Connection, HeapClock, MemoryNode, MemoryTransport, client_frame

@@ -8,7 +8,7 @@ import jwt
 import pytest
 
 from nuntwist.base.limits import Limits
-from nuntwist.net.limits import PolicySettings
+from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.testing import EPOCH_2026, MemoryNode, PageConnection, client_frame
 from nuntwist.watches import catch_up
 from tests.support.memory_nodes.json_node import kind, seen, write

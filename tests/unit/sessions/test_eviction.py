@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from nuntwist.base.limits import Limits
-from nuntwist.net.limits import PolicySettings
+from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.sessions.eviction import ADMIN, TOKEN, VISITOR, Holder, victims
 from nuntwist.testing import Connection, MemoryNode, client_frame
 from tests.support.memory_nodes.busy_node import call, visitor_at

@@ -24,7 +24,7 @@ from nuntwist.cluster.peers.connection_manager import MAX_HANDSHAKES, PeerConnec
 from nuntwist.cluster.peers.frames import Idle, encode
 from nuntwist.cluster.peers.handshake import ITSELF, Handshake, Peer
 from nuntwist.cluster.peers.table import LinkTable
-from nuntwist.net.limits import LOG_SECONDS
+from nuntwist.net.connection_limits import LOG_SECONDS
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.testing import Connection, MemoryNode
 

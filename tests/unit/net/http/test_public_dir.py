@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 import pytest
 
-from nuntwist.net.limits import PolicySettings
+from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.testing import Connection, MemoryNode
 from tests.fuzz.target import nothing_fails
 

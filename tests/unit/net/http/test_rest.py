@@ -12,8 +12,8 @@ from twisted.web.http import Request, fromChunk
 from zope.interface import implementer
 
 from nuntwist.interfaces import ICommandProvider
-from nuntwist.net.http.request import HttpExchange
-from nuntwist.net.limits import PolicySettings
+from nuntwist.net.connection_limits import PolicySettings
+from nuntwist.net.http.rest_session import HttpExchange
 from nuntwist.plugins import Command
 from nuntwist.sessions.session import Session
 from nuntwist.testing import UPGRADE, Connection, MemoryNode

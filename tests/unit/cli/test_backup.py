@@ -14,7 +14,7 @@ import pytest
 
 from nuntwist.base.log_entry import REMOVE, SET, Epoch, LogEntry
 from nuntwist.cli import main
-from nuntwist.cli.transfer import AT_ONCE
+from nuntwist.cli.backup import AT_ONCE
 from nuntwist.storage.oplog.record import encode
 from nuntwist.storage.oplog.segment import SEGMENT_HEAD
 from nuntwist.testing import MemoryNode

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.internet.task import Clock
 
-from nuntwist.net.limits import LOG_SECONDS, MOST_REASONS, OTHER_REASONS, LogThrottle
+from nuntwist.net.connection_limits import LOG_SECONDS, MOST_REASONS, OTHER_REASONS, LogThrottle
 
 
 def test_each_reason_is_logged_once_a_minute_with_a_count() -> None:

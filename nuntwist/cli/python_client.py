@@ -12,7 +12,7 @@ import click
 from click.core import ParameterSource
 
 from nuntwist import client
-from nuntwist.cli.client import RemoteNode
+from nuntwist.cli.classic_client import RemoteNode
 from nuntwist.cli.output import CliError, printable, remark
 
 json_option: Final = click.option("--json", "as_json", is_flag=True, help="One JSON object a line")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from nuntwist.net.limits import PolicySettings
+from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.testing import Connection, MemoryNode, client_frame
 
 RATE = 100

@@ -17,8 +17,8 @@ from typing import IO, Final
 import click
 
 from nuntwist.base.log_entry import KEY, LogEntry
-from nuntwist.cli.client import Refused, RemoteNode, batches, word
-from nuntwist.cli.files import S3, STANDARD, reading, writing
+from nuntwist.cli.archive_files import S3, STANDARD, reading, writing
+from nuntwist.cli.classic_client import Refused, RemoteNode, batches, word
 from nuntwist.cli.output import CliError, complain, interruptible, progress, remark, say, shown
 from nuntwist.database.database import CONNECTIONS_KEY, LIFETIME_PREFIX
 from nuntwist.errors import counted

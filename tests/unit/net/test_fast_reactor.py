@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from nuntwist.net import fast
-from nuntwist.net.fast import FastLoop, FastTransport
+from nuntwist.net import fast_reactor
+from nuntwist.net.fast_reactor import FastLoop, FastTransport
 
 PEER, LATECOMER = 5_000, 5_001
 
@@ -29,7 +29,7 @@ def test_a_burst_delays_neither_peers_nor_timers_nor_later_clients(
         return one
 
     # Each read takes a millisecond.
-    monkeypatch.setattr(fast, "monotonic", lambda: len(read) / 1000)
+    monkeypatch.setattr(fast_reactor, "monotonic", lambda: len(read) / 1000)
     reactor = SimpleNamespace(
         _selectables={one: transport(one) for one in [*ready, LATECOMER]},
         _poller=SimpleNamespace(poll=lambda *_: list(ready.items())),

@@ -23,7 +23,7 @@ from nuntwist.base.log_entry import VALUE
 from nuntwist.database.json_values import to_json, version_of
 from nuntwist.errors import Error, ErrorKind
 from nuntwist.net.connection import RateLimiter
-from nuntwist.net.limits import ConnectionPolicy
+from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.timeouts import PING_SECONDS
 from nuntwist.operations.in_process.local_session import LocalSession
 from nuntwist.pipeline.pipeline import Pipeline

@@ -11,7 +11,12 @@ from twisted.internet.task import Clock
 from twisted.logger import LogEvent, globalLogPublisher
 
 from nuntwist.base.metrics import Counters
-from nuntwist.net.limits import LOG_SECONDS, ConnectionLimit, ConnectionPolicy, PolicySettings
+from nuntwist.net.connection_limits import (
+    LOG_SECONDS,
+    ConnectionLimit,
+    ConnectionPolicy,
+    PolicySettings,
+)
 from nuntwist.net.listeners import SPARE, PortFactory
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.testing import MemoryNode, MemoryTransport
