@@ -1,6 +1,6 @@
 """The command line ``nun-db``.
 
-``main`` reads the options before the subcommand into a `nuntwist.cli.classic_client.RemoteNode`, which
+``main`` reads the options before the subcommand into a ``RemoteNode``, which
 subcommands get as the object of click's context. A subcommand is a click command in the module that
 does its work. The module is imported when the subcommand is used, because the parts of a node take
 long to load:

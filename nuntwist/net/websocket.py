@@ -30,7 +30,7 @@ from twisted.python.failure import Failure
 from nuntwist.base.addresses import peer_name
 from nuntwist.net.connection import ClientConnection
 from nuntwist.net.connection_limits import ConnectionPolicy
-from nuntwist.net.http.server import HEAD_TOO_LARGE, plain_response
+from nuntwist.net.http.responses import HEAD_TOO_LARGE, plain_response
 from nuntwist.net.origins import FOREIGN_HOST, Origins, sent_origin
 from nuntwist.net.proxy import headers_in
 from nuntwist.net.timeouts import has_unread_input, set_socket_options

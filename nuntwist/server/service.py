@@ -54,7 +54,8 @@ from nuntwist.net.clock import ConnectingReactor, MonotonicClock
 from nuntwist.net.connection_limits import ConnectionPolicy, PolicySettings
 from nuntwist.net.fast_reactor import fast_loop
 from nuntwist.net.http.monitoring import Monitoring
-from nuntwist.net.http.server import HttpResource, HttpSite
+from nuntwist.net.http.routes import HttpResource
+from nuntwist.net.http.server import HttpSite
 from nuntwist.net.listeners import SPARE, Listeners, share_port
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.timeouts import PING_SECONDS

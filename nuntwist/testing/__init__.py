@@ -36,7 +36,8 @@ from nuntwist.interfaces import IOplog, IStorage
 from nuntwist.links import dialer
 from nuntwist.net.connection_limits import ConnectionPolicy, PolicySettings
 from nuntwist.net.http.monitoring import Monitoring
-from nuntwist.net.http.server import HttpResource, HttpSite
+from nuntwist.net.http.routes import HttpResource
+from nuntwist.net.http.server import HttpSite
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.timeouts import Timeout
 from nuntwist.net.websocket import WebSocketFactory, frame_size

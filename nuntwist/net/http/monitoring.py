@@ -46,7 +46,7 @@ from nuntwist.base.log_entry import stamp_milliseconds
 from nuntwist.base.metrics import BOUNDS, EVENTS
 from nuntwist.commit.replica_set import ReplicaSet
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.net.http.server import PLAIN_TEXT, answer
+from nuntwist.net.http.responses import PLAIN_TEXT, answer
 from nuntwist.net.proxy import TrustedProxies
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.websocket import WebSocketFactory

@@ -30,7 +30,7 @@ from zope.interface import implementer
 
 from nuntwist.base.addresses import peer_name
 from nuntwist.net.connection_limits import ConnectionPolicy
-from nuntwist.net.http.rest_session import respond, tags_in
+from nuntwist.net.http.responses import respond, tags_in
 
 INDEX: Final = "index.html"
 WELL_KNOWN: Final = ".well-known"

@@ -23,15 +23,9 @@ from twisted.web.server import Request
 
 from nuntwist.database.json_values import to_json
 from nuntwist.errors import SHOWN, CommandError, ErrorKind
-from nuntwist.net.http.rest_session import (
-    REFUSED,
-    EventStream,
-    HttpExchange,
-    Problem,
-    count_client,
-    respond,
-    tags_in,
-)
+from nuntwist.net.http.responses import respond, tags_in
+from nuntwist.net.http.rest_session import REFUSED, EventStream, HttpExchange, Problem
+from nuntwist.net.http.server import count_client
 from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.pipeline.registry import Registry
 from nuntwist.protocol.calls.call import Call

@@ -24,6 +24,7 @@ from nuntwist.database.json_values import to_json, version_of
 from nuntwist.errors import Error, ErrorKind
 from nuntwist.net.connection import RateLimiter
 from nuntwist.net.connection_limits import ConnectionPolicy
+from nuntwist.net.http.responses import respond, tags_in
 from nuntwist.net.timeouts import PING_SECONDS
 from nuntwist.operations.in_process.local_session import LocalSession
 from nuntwist.pipeline.pipeline import Pipeline
@@ -37,35 +38,6 @@ REFUSED: Final = b"refused"
 """The name and the id of the event with a final error. The next attempt is answered with 204."""
 RETRY_MS: Final = 2_000
 _ENDED: Final = Error(ErrorKind.UNAVAILABLE, b"the session was ended")
-
-
-def respond(request: Request, status: int, body: bytes = b"", kind: bytes = b"json") -> None:
-    """Answer a request."""
-    request.setResponseCode(status)
-    if body:
-        request.setHeader(b"content-type", b"application/" + kind)
-        request.setHeader(b"content-length", b"%d" % len(body))
-    request.write(b"" if request.method == b"HEAD" else body)
-    request.finish()
-
-
-def count_client(request: Request, behind: str | None) -> bool:
-    """Count a request towards the limit of its address until it ends; False if it is over that.
-
-    :param behind: the address of the client behind a trusted proxy; None if there is none.
-    """
-    channel: Any = request.channel
-    connections = channel.site.policy.connections
-    if not connections.add_client(behind):
-        return False
-    request.notifyFinish().addBoth(lambda _: connections.remove_client(behind))
-    return True
-
-
-def tags_in(request: Request, header: bytes) -> list[bytes]:
-    """The versions in ``If-Match`` or ``If-None-Match``. Some proxies mark them as weak."""
-    text = b",".join(request.requestHeaders.getRawHeaders(header, []))
-    return [one.strip().removeprefix(b"W/").strip(b'"') for one in text.split(b",") if one.strip()]
 
 
 class Problem(Exception):

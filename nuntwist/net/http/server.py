@@ -1,27 +1,17 @@
-"""The HTTP port: commands in the body of a POST, and the console on GET ``/console``.
+"""Twisted's HTTP/1.1 server, with size limits, timeouts and fair scheduling added.
 
-The session (the user, the database) lives for one request. The answer to a POST::
+The head of a connection's first request must arrive within the handshake timeout. A body, and each
+later request, must arrive within the command timeout. A request that is too slow gets 408, and one
+whose body exceeds the limit gets 413; neither is run.
 
-    run ──▶ the commands ──▶ all are answered ──▶ 200
-     │ too many from that address ──▶ 429   │ the answer is too long ──▶ 413
-     └ a page of a refused origin ──▶ 403   └ the client was closed   ──▶ 503
-
-The answer is kept until the end, as its length is sent first.
-
-The head of a first request has the timeout of a handshake. A body, and the next request after an
-answer, have that of a command. A request that is too slow is answered with 408, a body over the
-limit with 413, and nothing of it is run.
-
-Input is given to Twisted's parser in pieces, and one request at a time. When other work goes
-first, or the client does not read its answers, the rest waits, and the connection is not read.
+Twisted's parser receives the input in pieces, one request at a time. While the scheduler prefers
+other work, or the client does not read its responses, the connection is not read.
 """
 
 from __future__ import annotations
 
 import re
-from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from functools import cached_property
+from collections.abc import Iterable
 from io import BytesIO
 from typing import Any, Final
 
@@ -29,202 +19,22 @@ from twisted.internet.protocol import connectionDone
 from twisted.python.failure import Failure
 from twisted.web.http import HTTPChannel
 from twisted.web.resource import Resource
-from twisted.web.server import NOT_DONE_YET, Request, Site
+from twisted.web.server import Request, Site
 
 from nuntwist.access.tokens.login_throttle import address_of
-from nuntwist.base.addresses import UNIX, peer_name
-from nuntwist.errors import ErrorKind
-from nuntwist.net.connection import LINE_BYTES, RateLimiter
+from nuntwist.base.addresses import peer_name
+from nuntwist.net.connection import RateLimiter
 from nuntwist.net.connection_limits import ConnectionPolicy
-from nuntwist.net.http.console import (
-    CONSOLE,
-    MODULES,
-    console_paths,
-    console_response,
-    module_response,
+from nuntwist.net.http.responses import (
+    HEAD_TOO_LARGE,
+    SERVER,
+    plain_response,
 )
-from nuntwist.net.http.openapi import OPENAPI, OPENAPI_HEADERS, describe
-from nuntwist.net.http.public_dir import PublicFiles
-from nuntwist.net.http.rest import PREFLIGHT as REST_PREFLIGHT
-from nuntwist.net.http.rest import RestApi
-from nuntwist.net.http.rest_session import Problem, count_client
-from nuntwist.net.origins import FOREIGN_HOST, NULL, Origins, sent_origin
 from nuntwist.net.timeouts import unsent_bytes
 from nuntwist.net.tls import NO_TLS, TLS_RECORD, TLS_SPOKEN, switch_protocol
 from nuntwist.pipeline.pipeline import Pipeline
-from nuntwist.protocol.classic.encoding import MARKED, first_messages
-from nuntwist.protocol.classic.framing import TOO_LONG, parts_of, split_commands
 from nuntwist.sessions.accounts import Account
 from nuntwist.sessions.session import Session
-
-Headers = Iterable[tuple[bytes, bytes]]
-PLAIN_TEXT: Final = (
-    (b"content-type", b"text/plain; charset=utf-8"),
-    (b"x-content-type-options", b"nosniff"),
-    (b"content-security-policy", b"default-src 'none'; frame-ancestors 'none'"),
-    (b"cache-control", b"no-store"),
-)
-"""The headers of all answers but files. They hold data of clients, so a browser is to treat them
-as text, run nothing and keep nothing."""
-REST_HEADERS: Final = (
-    (b"access-control-expose-headers", b"etag"),
-    (b"cache-control", b"no-cache"),
-    (b"x-content-type-options", b"nosniff"),
-)
-USAGE: Final = b"POST commands, or GET / for a page\n"
-TOO_MANY: Final = b"there are too many requests from your address\n"
-SERVER: Final = b"nuntwist"
-"""The ``Server`` header; without versions."""
-METHODS: Final = b"GET, HEAD, POST"
-"""The methods of the HTTP port."""
-PREFLIGHT: Final = (
-    (b"access-control-allow-methods", METHODS),
-    # Do not allow X-Forwarded-For: a browser on a trusted proxy's machine could forge addresses.
-    (b"access-control-allow-headers", b"content-type"),
-    # Browsers may cache this for two hours. Each request is checked anyway, so a changed list of
-    # origins takes effect at once.
-    (b"access-control-max-age", b"7200"),
-)
-"""What the answer to a preflight allows a page (https://fetch.spec.whatwg.org/#http-cors-protocol).
-
-Credentials are never allowed: the node uses no cookies, and a page has to know the token itself."""
-
-
-def shared_text(request: Request | None, others: Headers = PLAIN_TEXT) -> list[tuple[bytes, bytes]]:
-    """The headers of an answer that the page which has sent the request may read (CORS).
-
-    Use these only for answers to commands and for errors: a page that is not allowed to send
-    commands is answered with an error before anything is run.
-
-    :param request: the request, which may be incomplete; None if nothing of it is known.
-    """
-    headers = [*others, (b"vary", b"origin")]
-    origins = [] if request is None else request.requestHeaders.getRawHeaders(b"origin", [])
-    if len(origins) == 1:
-        headers.append((b"access-control-allow-origin", origins[0]))
-    return headers
-
-
-def plain_response(status: bytes, text: bytes, request: Request | None = None) -> bytes:
-    """An answer to an incomplete or invalid request; the connection is closed after it.
-
-    :param status: the code and the reason phrase.
-    :param request: as for :func:`shared_text`.
-    """
-    headers = (
-        *((b"server", SERVER), (b"connection", b"close")),
-        *shared_text(request),
-        (b"content-length", b"%d" % len(text)),
-    )
-    lines = [b"HTTP/1.1 " + status, *(b"%b: %b" % header for header in headers)]
-    return b"\r\n".join([*lines, b"", text])
-
-
-def answer(request: Request, code: int, text: bytes, headers: Headers = PLAIN_TEXT) -> int:
-    """Answer a request. The answer to HEAD has no body.
-
-    :return: the value that ``render`` must return.
-    """
-    request.setResponseCode(code)
-    for name, value in (*headers, (b"content-length", b"%d" % len(text))):
-        request.setHeader(name, value)
-    request.write(b"" if request.method == b"HEAD" else text)
-    request.finish()
-    return NOT_DONE_YET
-
-
-class CommandRequest:
-    """A POST whose commands are running: the connection of its session.
-
-    :param peer: the address of the client.
-    """
-
-    def __init__(self, request: Request, pipeline: Pipeline, peer: str) -> None:
-        channel: Any = request.channel
-        self._request = request
-        self._pipeline = pipeline
-        self._commands: list[bytes] = []
-        self._output: list[bytes] = []
-        self._parts: deque[bytes] = deque()
-        self._size = 0
-        self._done = self._is_running = False
-        self._session = channel.session = Session(self, MARKED, peer)
-        self._channel, self._held = channel, 0
-        self._limiter: RateLimiter = channel.limiter
-        self._receive = self._limiter.receiver(pipeline)
-        request.notifyFinish().addBoth(self._ended)
-
-    def run(self, body: bytes) -> None:
-        self._pipeline.scheduler.meter(self._session)
-        self._pipeline.connections.connect(self._session)
-        self._parts.extend(parts_of(body))
-        self._held = len(body)
-        self._run_parts()
-
-    def _run_parts(self) -> None:
-        """Give the parts of the body to the pipeline, one by one, until one has to wait."""
-        session, pipeline, parts = self._session, self._pipeline, self._parts
-        limit = self._pipeline.limits.line
-        self._is_running = True
-        pipeline.scheduler.open_turn()
-        while parts and not self._done:
-            lines = [line.strip() for line in split_commands(parts.popleft())]
-            lines = [line if len(line) <= limit else TOO_LONG for line in lines if line]
-            if lines:
-                self._commands.extend(lines)
-                self._hold(LINE_BYTES * len(lines))
-                self._receive(session, (lines, False))
-            is_waiting = session.backlog or session.waiting or pipeline.scheduler.turn_is_over()
-            if self._limiter.is_waiting or (parts and is_waiting):
-                # resume_reading continues when these commands are done.
-                self._is_running = False
-                pipeline.scheduler.enqueue(session)
-                return
-        self._pipeline.connections.finish(session)
-
-    def _hold(self, size: int) -> None:
-        """Count further bytes that stay in memory until the request is answered."""
-        self._held += size
-        if not (self._done or self._channel.is_closing):
-            self._channel.site.policy.input_memory.set_size(self._channel, self._held)
-
-    def _respond(self, code: int, text: bytes) -> None:
-        if not self._done:
-            self._done = True
-            answer(self._request, code, text, shared_text(self._request))
-
-    def _ended(self, _: object) -> None:
-        """Clean up after the answer, which Twisted may have sent, or after a lost connection."""
-        self._done = True
-        self._pipeline.connections.disconnect(self._session)
-
-    # -- the connection of the session ---------------------------------------------------------
-
-    def write(self, data: bytes) -> None:
-        """Keep the answers until all commands have run."""
-        self._size += len(data)
-        if self._size <= self._pipeline.limits.output_limit:
-            self._output.append(data)
-            self._hold(len(data))
-        elif not self._done:
-            self._output.clear()
-            self._session.backlog.clear()
-            limit = self._pipeline.limits.output_limit
-            self._respond(413, b"the answer has over %d bytes: ask for less at once\n" % limit)
-
-    def pause_reading(self) -> None:
-        """Do nothing, because the whole body has been read already."""
-
-    def resume_reading(self) -> None:
-        if not (self._is_running or self._done or self._limiter.is_waiting):
-            self._run_parts()
-
-    def end(self) -> None:
-        self._respond(200, first_messages(b"".join(self._output), self._commands))
-
-    def abort(self, reason: str) -> None:
-        self._respond(503, reason.encode() + b"\n")
-
 
 _FOR_PAGES: Final = re.compile(rb"GET /(?!v1/db/)(?:[^ ?]*/)?v1/ws[ ?]")
 """A WebSocket connection of the JSON dialect, which may come to this port."""
@@ -235,11 +45,20 @@ _PROBE: Final = re.compile(
 PIECE: Final = 2048
 """Bytes given to Twisted's parser at once. It needs about 10 µs for each chunk of a body, and a
 chunk may be as short as six bytes."""
-HEAD_TOO_LARGE: Final = (
-    b"431 Request Header Fields Too Large",
-    b"the head of a request may have at most 16 KiB and 500 headers: send fewer cookies\n",
-)
 TOO_SLOW: Final = (b"408 Request Timeout", b"the request is too slow\n")
+
+
+def count_client(request: Request, behind: str | None) -> bool:
+    """Count a request towards the limit of its address until it ends; False if it is over that.
+
+    :param behind: the address of the client behind a trusted proxy; None if there is none.
+    """
+    channel: Any = request.channel
+    connections = channel.site.policy.connections
+    if not connections.add_client(behind):
+        return False
+    request.notifyFinish().addBoth(lambda _: connections.remove_client(behind))
+    return True
 
 
 class HttpRequest(Request):
@@ -520,138 +339,6 @@ class HttpConnection(HTTPChannel):
         # memory (see nuntwist.base.log_entry).
         self._transferDecoder = None
         self._dataBuffer, self._input, self.session = [], b"", None
-
-
-class HttpResource(Resource):
-    """What the HTTP port serves.
-
-    :param origins: the origins of the pages that may send commands, in lower case; empty if there
-        is no list.
-    :param others: what answers other paths than ``/``.
-    :param public: the directory whose files are served; None for none.
-    :param local_only: whether the node has no credentials, and takes only pages of this machine.
-    """
-
-    isLeaf = True
-
-    def __init__(
-        self,
-        pipeline: Pipeline,
-        origins: Sequence[str] = (),
-        others: Mapping[bytes, Callable[[Request], int]] | None = None,
-        public: str | None = None,
-        local_only: bool = False,
-    ) -> None:
-        super().__init__()
-        self.rest = RestApi(pipeline)
-        self._files = None if public is None else PublicFiles(public)
-        self._pipeline = pipeline
-        self.origins = Origins(origins, local_only)
-        self._others = others or {}
-
-    @cached_property
-    def _description(self) -> bytes:
-        return describe(self._pipeline.dispatcher.registry.methods)
-
-    def render(self, request: Request) -> Any:
-        method, path = request.method, request.path
-        if path in self._others:
-            return self._others[path](request)
-        is_rest = path.startswith(b"/v1/") and path != OPENAPI
-        asked = (request.getHeader(b"host") or b"").decode("latin-1")
-        if not self.origins.admit_host(asked, request.isSecure()):
-            return _refuse_host(request, asked, is_rest)
-        is_preflight = method == b"OPTIONS" and request.getHeader(b"origin") is not None
-        if is_rest or is_preflight or method == b"POST":
-            return self._admit(request, asked, is_rest)
-        if method not in (b"GET", b"HEAD"):
-            request.setHeader(b"allow", METHODS)
-            return _refuse(request, 405, b"this method is not supported: " + USAGE)
-        if path == OPENAPI:
-            return answer(request, 200, self._description, OPENAPI_HEADERS)
-        if path in MODULES:
-            return answer(request, 200, *module_response(path))
-        if path in console_paths():
-            return _send_console(request, path)
-        if path == CONSOLE + b"/":
-            # The page names its files relative to itself, so that a proxy may add a prefix.
-            return answer(request, 308, b"", ((b"location", b".." + CONSOLE),))
-        if self._files is not None:
-            if not count_client(request, _client_of(request)[0]):
-                return _refuse(request, 429, TOO_MANY)
-            if self._files.serve(request):
-                return NOT_DONE_YET
-        if path == b"/":
-            return _send_console(request, CONSOLE)
-        return _refuse(request, 404, b"nothing here: " + USAGE)
-
-    def _admit(self, request: Request, asked: str, is_rest: bool) -> int:
-        """Check the origin of a request for data, and run it; or allow it, in a preflight.
-
-        :param asked: its Host header.
-        """
-        channel: Any = request.channel
-        policy: ConnectionPolicy = channel.site.policy
-        headers = request.requestHeaders
-        behind, peer = _client_of(request)
-        origin = sent_origin(headers.getRawHeaders(b"origin", []))
-        if self.origins.local_only and request.getHeader(b"sec-fetch-site") == b"cross-site":
-            # An <img> or a <script> names no origin, yet its page learns whether it has loaded.
-            origin = origin or NULL
-        admit = self.origins.admit_page if is_rest else self.origins.admit
-        if is_rest:
-            for name, value in (*shared_text(request, ()), *REST_HEADERS):
-                request.setHeader(name, value)
-        if not admit(origin, asked, request.isSecure()):
-            policy.report("pages_refused", f"{peer}, of the origin {origin!s:.100}")
-            if not is_rest:
-                return _refuse(request, 403, b"pages of this origin may not send commands\n")
-            Problem.of(ErrorKind.FORBIDDEN, "this origin is not in NUN_ALLOWED_ORIGINS").send(
-                request
-            )
-            return NOT_DONE_YET
-        if is_rest:
-            if request.method == b"OPTIONS":
-                return answer(request, 204, b"", REST_PREFLIGHT)
-            self.rest.render(request, behind, peer)
-            return NOT_DONE_YET
-        if request.method == b"OPTIONS":
-            return answer(request, 200, b"", (*shared_text(request), *PREFLIGHT))
-        if not count_client(request, behind):
-            return _refuse(request, 429, TOO_MANY)
-        assert request.content is not None
-        body, request.content = request.content.read(), BytesIO()
-        CommandRequest(request, self._pipeline, peer).run(body)
-        return NOT_DONE_YET
-
-
-def _send_console(request: Request, path: bytes) -> int:
-    accepted = (request.getHeader(b"accept-encoding") or b"").replace(b" ", b"").split(b",")
-    return answer(request, 200, *console_response(path, b"gzip" in accepted))
-
-
-def _client_of(request: Request) -> tuple[str | None, str]:
-    """Return the address that a trusted proxy names, or None, and the address for the log."""
-    channel: Any = request.channel
-    # A unix socket has no host.
-    host = getattr(request.getClientAddress(), "host", None)
-    forwarded = request.requestHeaders.getRawHeaders(b"x-forwarded-for", [])
-    behind = channel.site.policy.client_behind(host, forwarded)
-    return behind, behind or host or UNIX
-
-
-def _refuse_host(request: Request, asked: str, is_rest: bool) -> int:
-    channel: Any = request.channel
-    session = f"{_client_of(request)[1]}, for the host {asked:.100}"
-    channel.site.policy.report("pages_refused", session, FOREIGN_HOST)
-    if not is_rest:
-        return _refuse(request, 403, FOREIGN_HOST.encode() + b"\n")
-    Problem.of(ErrorKind.FORBIDDEN, FOREIGN_HOST).send(request)
-    return NOT_DONE_YET
-
-
-def _refuse(request: Request, code: int, text: bytes) -> int:
-    return answer(request, code, text, shared_text(request))
 
 
 class HttpSite(Site):

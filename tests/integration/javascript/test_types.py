@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 import nuntwist
-from nuntwist.net.http.console import module_response
+from nuntwist.net.http.nuntwist_js import module_response
 
 WEB = Path(nuntwist.__file__).parent / "web"
 NPM = shutil.which("npm")

@@ -95,7 +95,7 @@ def test_twistd_finds_the_plugin(programs: Path, tmp_path: Path) -> None:
 
 
 def test_the_installation_has_all_files_of_the_module(programs: Path, tmp_path: Path) -> None:
-    code = "from nuntwist.net.http.console import *; [module_response(one) for one in MODULES]"
+    code = "from nuntwist.net.http.nuntwist_js import *; [module_response(one) for one in MODULES]"
     joined = run(programs / "python", "-c", code, cwd=tmp_path)
     assert joined.returncode == 0, joined.stderr
 

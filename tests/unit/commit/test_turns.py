@@ -12,7 +12,7 @@ from twisted.python.failure import Failure
 
 from nuntwist.base.limits import Limits
 from nuntwist.net import websocket
-from nuntwist.net.http import server as http
+from nuntwist.net.http import classic_commands, routes
 from nuntwist.sessions import subscriptions
 from nuntwist.testing import Connection, MemoryNode, client_frame
 
@@ -181,7 +181,7 @@ def test_long_texts_of_tiny_commands(busy: Busy, command: bytes) -> None:
     text = command * (100_000 // len(command)) + b"ping"
     for module, connect, data in (
         (websocket, frames, client_frame(text)),
-        (http, requests, post(text)),
+        (classic_commands, requests, post(text)),
     ):
         busy.takes(2 * MS, module, "split_commands")
         client = connect(busy)
@@ -190,7 +190,7 @@ def test_long_texts_of_tiny_commands(busy: Busy, command: bytes) -> None:
 
 
 def test_requests_for_the_page(busy: Busy) -> None:
-    busy.takes(MS, http, "console_response")
+    busy.takes(MS, routes, "console_response")
     client = requests(busy)
     assert busy.longest(lambda: client.protocol.dataReceived(GET * 100)) <= LONGEST
     assert client.taken().count(b"HTTP/1.1 200 OK") == busy.count == 100

@@ -8,7 +8,8 @@ import pytest
 from twisted.internet.address import IPv4Address
 from twisted.logger import LogEvent, LogLevel, formatEvent, globalLogPublisher
 
-from nuntwist.net.http.server import HttpResource, HttpSite
+from nuntwist.net.http.routes import HttpResource
+from nuntwist.net.http.server import HttpSite
 from nuntwist.net.origins import Origins
 from nuntwist.net.websocket import WebSocketFactory
 from nuntwist.testing import Connection, MemoryNode, MemoryTransport

@@ -17,7 +17,8 @@ from twisted.python.failure import Failure
 from nuntwist.config import make_config
 from nuntwist.errors import ConfigError
 from nuntwist.net.connection_limits import ConnectionLimit, ConnectionPolicy, PolicySettings
-from nuntwist.net.http.server import HttpResource, HttpSite
+from nuntwist.net.http.routes import HttpResource
+from nuntwist.net.http.server import HttpSite
 from nuntwist.net.listeners import PortFactory
 from nuntwist.net.proxy import (
     LONGEST_HEADER,

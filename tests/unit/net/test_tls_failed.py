@@ -16,7 +16,8 @@ from twisted.protocols.tls import TLSMemoryBIOFactory
 from twisted.python.failure import Failure
 
 from nuntwist.net.connection_limits import LOG_SECONDS, ConnectionPolicy
-from nuntwist.net.http.server import HttpResource, HttpSite
+from nuntwist.net.http.routes import HttpResource
+from nuntwist.net.http.server import HttpSite
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.tls import ReloadableContext, error_text
 from nuntwist.net.websocket import WebSocketFactory

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import gzip
 import re
 
 import pytest
 
-from nuntwist.net.http.console import CONSOLE, console_paths, console_response, module_response
+from nuntwist.net.http.console import CONSOLE, console_paths, console_response
 
 BODY, HEADERS = console_response(CONSOLE)
 ALL_FILES = b"".join(console_response(path)[0] for path in console_paths())
@@ -34,10 +33,6 @@ def test_the_page_names_only_files_that_are_served() -> None:
 
 def test_the_console_never_turns_text_into_markup() -> None:
     assert not re.search(rb"innerHTML|outerHTML|insertAdjacent|document\.write|eval\(", ALL_FILES)
-
-
-def test_the_module_stays_small() -> None:
-    assert len(gzip.compress(module_response(b"/nuntwist.js")[0])) <= 12_800
 
 
 @pytest.mark.parametrize(

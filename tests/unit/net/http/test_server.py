@@ -8,7 +8,8 @@ import re
 import pytest
 
 from nuntwist.base.limits import Limits
-from nuntwist.net.http.server import PLAIN_TEXT, TOO_SLOW, plain_response
+from nuntwist.net.http.responses import PLAIN_TEXT, plain_response
+from nuntwist.net.http.server import TOO_SLOW
 from nuntwist.testing import Connection, LineConnection, MemoryNode
 from tests.support.memory_nodes.faulty import LateOplog
 

@@ -1,0 +1,116 @@
+"""Runs the classic commands in the body of a POST.
+
+The session (its user and its selected database) lasts for one request. The response is buffered
+until all commands have run, because Content-Length is sent first. Its status is 200, 413 if the
+output exceeds the limit, or 503 if the node has aborted the session.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Any
+
+from twisted.web.server import Request
+
+from nuntwist.net.connection import LINE_BYTES, RateLimiter
+from nuntwist.net.http.responses import (
+    answer,
+    cors_headers,
+)
+from nuntwist.pipeline.pipeline import Pipeline
+from nuntwist.protocol.classic.encoding import MARKED, first_messages
+from nuntwist.protocol.classic.framing import TOO_LONG, parts_of, split_commands
+from nuntwist.sessions.session import Session
+
+
+class CommandRequest:
+    """A POST whose commands are running: the connection of its session.
+
+    :param peer: the address of the client.
+    """
+
+    def __init__(self, request: Request, pipeline: Pipeline, peer: str) -> None:
+        channel: Any = request.channel
+        self._request = request
+        self._pipeline = pipeline
+        self._commands: list[bytes] = []
+        self._output: list[bytes] = []
+        self._parts: deque[bytes] = deque()
+        self._size = 0
+        self._done = self._is_running = False
+        self._session = channel.session = Session(self, MARKED, peer)
+        self._channel, self._held = channel, 0
+        self._limiter: RateLimiter = channel.limiter
+        self._receive = self._limiter.receiver(pipeline)
+        request.notifyFinish().addBoth(self._ended)
+
+    def run(self, body: bytes) -> None:
+        self._pipeline.scheduler.meter(self._session)
+        self._pipeline.connections.connect(self._session)
+        self._parts.extend(parts_of(body))
+        self._held = len(body)
+        self._run_parts()
+
+    def _run_parts(self) -> None:
+        """Give the parts of the body to the pipeline, one by one, until one has to wait."""
+        session, pipeline, parts = self._session, self._pipeline, self._parts
+        limit = self._pipeline.limits.line
+        self._is_running = True
+        pipeline.scheduler.open_turn()
+        while parts and not self._done:
+            lines = [line.strip() for line in split_commands(parts.popleft())]
+            lines = [line if len(line) <= limit else TOO_LONG for line in lines if line]
+            if lines:
+                self._commands.extend(lines)
+                self._hold(LINE_BYTES * len(lines))
+                self._receive(session, (lines, False))
+            is_waiting = session.backlog or session.waiting or pipeline.scheduler.turn_is_over()
+            if self._limiter.is_waiting or (parts and is_waiting):
+                # resume_reading continues when these commands are done.
+                self._is_running = False
+                pipeline.scheduler.enqueue(session)
+                return
+        self._pipeline.connections.finish(session)
+
+    def _hold(self, size: int) -> None:
+        """Count further bytes that stay in memory until the request is answered."""
+        self._held += size
+        if not (self._done or self._channel.is_closing):
+            self._channel.site.policy.input_memory.set_size(self._channel, self._held)
+
+    def _respond(self, code: int, text: bytes) -> None:
+        if not self._done:
+            self._done = True
+            answer(self._request, code, text, cors_headers(self._request))
+
+    def _ended(self, _: object) -> None:
+        """Clean up after the answer, which Twisted may have sent, or after a lost connection."""
+        self._done = True
+        self._pipeline.connections.disconnect(self._session)
+
+    # -- the connection of the session ---------------------------------------------------------
+
+    def write(self, data: bytes) -> None:
+        """Keep the answers until all commands have run."""
+        self._size += len(data)
+        if self._size <= self._pipeline.limits.output_limit:
+            self._output.append(data)
+            self._hold(len(data))
+        elif not self._done:
+            self._output.clear()
+            self._session.backlog.clear()
+            limit = self._pipeline.limits.output_limit
+            self._respond(413, b"the answer has over %d bytes: ask for less at once\n" % limit)
+
+    def pause_reading(self) -> None:
+        """Do nothing, because the whole body has been read already."""
+
+    def resume_reading(self) -> None:
+        if not (self._is_running or self._done or self._limiter.is_waiting):
+            self._run_parts()
+
+    def end(self) -> None:
+        self._respond(200, first_messages(b"".join(self._output), self._commands))
+
+    def abort(self, reason: str) -> None:
+        self._respond(503, reason.encode() + b"\n")

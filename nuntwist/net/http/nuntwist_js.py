@@ -1,0 +1,60 @@
+"""Serves the JavaScript client as ``/nuntwist.js``, and its types as ``/nuntwist.d.ts``."""
+
+from __future__ import annotations
+
+import functools
+import re
+from importlib.resources import files
+from typing import Final
+
+from rjsmin import jsmin
+
+from nuntwist.net.http.responses import Headers
+
+MODULES: Final = {
+    b"/nuntwist.js": "text/javascript; charset=utf-8",
+    b"/nuntwist.d.ts": "text/plain; charset=utf-8",
+}
+"""The paths of the module and of its types."""
+
+_IMPORT: Final = re.compile(rb'^import \{[^}]*\} from "\./(\w+)\.js";\n', re.MULTILINE)
+_EXPORT: Final = re.compile(rb"^export (?:\{\};)?", re.MULTILINE)
+
+
+def _joined(template: str) -> bytes:
+    """Join the module and the files that it imports, so that a page needs one request.
+
+    Each file follows those that it imports, and only the module keeps its exports. This relies on
+    plain ``import { name } from "./file.js"`` and on top-level names that differ between the files.
+
+    :param template: the path of a file in ``nuntwist/web``, with ``{}`` for its name.
+    """
+    texts: dict[str, bytes] = {}
+
+    def add(name: str) -> None:
+        text = files("nuntwist.web").joinpath(template.format(name)).read_text("utf-8").encode()
+        for imported in _IMPORT.findall(text):
+            if imported.decode() not in texts:
+                add(imported.decode())
+        texts[name] = _IMPORT.sub(b"", text)
+
+    add("nuntwist")
+    *parts, module = texts.values()
+    return b"".join(_EXPORT.sub(b"", part) for part in parts) + module
+
+
+@functools.cache
+def module_response(path: bytes) -> tuple[bytes, Headers]:
+    """The body and the headers of one of :data:`MODULES`; pages of any origin may load it."""
+    if path.endswith(b".js"):
+        # Comments and white space are half of the size. The type declarations keep the comments.
+        text: bytes = jsmin(_joined("{}.js"))
+    else:
+        text = _joined("types/{}.d.ts")
+    headers = (
+        (b"content-type", MODULES[path].encode()),
+        (b"cache-control", b"no-cache"),
+        (b"access-control-allow-origin", b"*"),
+        (b"cross-origin-resource-policy", b"cross-origin"),
+    )
+    return text, headers

@@ -1,0 +1,191 @@
+"""Routes the requests of the HTTP port by path and method, and checks their host and origin.
+
+A request for data (REST, or classic commands in a POST) gets 403 if it comes from a web page whose
+origin is not allowed, and 429 if its address has too many connections.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from functools import cached_property
+from io import BytesIO
+from typing import Any, Final
+
+from twisted.web.resource import Resource
+from twisted.web.server import NOT_DONE_YET, Request
+
+from nuntwist.base.addresses import UNIX
+from nuntwist.errors import ErrorKind
+from nuntwist.net.connection_limits import ConnectionPolicy
+from nuntwist.net.http.classic_commands import CommandRequest
+from nuntwist.net.http.console import (
+    CONSOLE,
+    console_paths,
+    console_response,
+)
+from nuntwist.net.http.nuntwist_js import MODULES, module_response
+from nuntwist.net.http.openapi import OPENAPI, OPENAPI_HEADERS, describe
+from nuntwist.net.http.public_dir import PublicFiles
+from nuntwist.net.http.responses import (
+    answer,
+    cors_headers,
+)
+from nuntwist.net.http.rest import PREFLIGHT as REST_PREFLIGHT
+from nuntwist.net.http.rest import RestApi
+from nuntwist.net.http.rest_session import Problem
+from nuntwist.net.http.server import count_client
+from nuntwist.net.origins import FOREIGN_HOST, NULL, Origins, sent_origin
+from nuntwist.pipeline.pipeline import Pipeline
+
+REST_HEADERS: Final = (
+    (b"access-control-expose-headers", b"etag"),
+    (b"cache-control", b"no-cache"),
+    (b"x-content-type-options", b"nosniff"),
+)
+USAGE: Final = b"POST commands, or GET / for a page\n"
+TOO_MANY: Final = b"there are too many requests from your address\n"
+METHODS: Final = b"GET, HEAD, POST"
+"""The methods of the HTTP port."""
+PREFLIGHT: Final = (
+    (b"access-control-allow-methods", METHODS),
+    # Do not allow X-Forwarded-For: a browser on a trusted proxy's machine could forge addresses.
+    (b"access-control-allow-headers", b"content-type"),
+    # Browsers may cache this for two hours. Each request is checked anyway, so a changed list of
+    # origins takes effect at once.
+    (b"access-control-max-age", b"7200"),
+)
+"""What the answer to a preflight allows a page (https://fetch.spec.whatwg.org/#http-cors-protocol).
+
+Credentials are never allowed: the node uses no cookies, and a page has to know the token itself."""
+
+
+class HttpResource(Resource):
+    """What the HTTP port serves.
+
+    :param origins: the origins of the pages that may send commands, in lower case; empty if there
+        is no list.
+    :param others: what answers other paths than ``/``.
+    :param public: the directory whose files are served; None for none.
+    :param local_only: whether the node has no credentials, and takes only pages of this machine.
+    """
+
+    isLeaf = True
+
+    def __init__(
+        self,
+        pipeline: Pipeline,
+        origins: Sequence[str] = (),
+        others: Mapping[bytes, Callable[[Request], int]] | None = None,
+        public: str | None = None,
+        local_only: bool = False,
+    ) -> None:
+        super().__init__()
+        self.rest = RestApi(pipeline)
+        self._files = None if public is None else PublicFiles(public)
+        self._pipeline = pipeline
+        self.origins = Origins(origins, local_only)
+        self._others = others or {}
+
+    @cached_property
+    def _description(self) -> bytes:
+        return describe(self._pipeline.dispatcher.registry.methods)
+
+    def render(self, request: Request) -> Any:
+        method, path = request.method, request.path
+        if path in self._others:
+            return self._others[path](request)
+        is_rest = path.startswith(b"/v1/") and path != OPENAPI
+        asked = (request.getHeader(b"host") or b"").decode("latin-1")
+        if not self.origins.admit_host(asked, request.isSecure()):
+            return _refuse_host(request, asked, is_rest)
+        is_preflight = method == b"OPTIONS" and request.getHeader(b"origin") is not None
+        if is_rest or is_preflight or method == b"POST":
+            return self._admit(request, asked, is_rest)
+        if method not in (b"GET", b"HEAD"):
+            request.setHeader(b"allow", METHODS)
+            return _refuse(request, 405, b"this method is not supported: " + USAGE)
+        if path == OPENAPI:
+            return answer(request, 200, self._description, OPENAPI_HEADERS)
+        if path in MODULES:
+            return answer(request, 200, *module_response(path))
+        if path in console_paths():
+            return _send_console(request, path)
+        if path == CONSOLE + b"/":
+            # The page names its files relative to itself, so that a proxy may add a prefix.
+            return answer(request, 308, b"", ((b"location", b".." + CONSOLE),))
+        if self._files is not None:
+            if not count_client(request, _client_of(request)[0]):
+                return _refuse(request, 429, TOO_MANY)
+            if self._files.serve(request):
+                return NOT_DONE_YET
+        if path == b"/":
+            return _send_console(request, CONSOLE)
+        return _refuse(request, 404, b"nothing here: " + USAGE)
+
+    def _admit(self, request: Request, asked: str, is_rest: bool) -> int:
+        """Check the origin of a request for data, and run it; or allow it, in a preflight.
+
+        :param asked: its Host header.
+        """
+        channel: Any = request.channel
+        policy: ConnectionPolicy = channel.site.policy
+        headers = request.requestHeaders
+        behind, peer = _client_of(request)
+        origin = sent_origin(headers.getRawHeaders(b"origin", []))
+        if self.origins.local_only and request.getHeader(b"sec-fetch-site") == b"cross-site":
+            # An <img> or a <script> names no origin, yet its page learns whether it has loaded.
+            origin = origin or NULL
+        admit = self.origins.admit_page if is_rest else self.origins.admit
+        if is_rest:
+            for name, value in (*cors_headers(request, ()), *REST_HEADERS):
+                request.setHeader(name, value)
+        if not admit(origin, asked, request.isSecure()):
+            policy.report("pages_refused", f"{peer}, of the origin {origin!s:.100}")
+            if not is_rest:
+                return _refuse(request, 403, b"pages of this origin may not send commands\n")
+            Problem.of(ErrorKind.FORBIDDEN, "this origin is not in NUN_ALLOWED_ORIGINS").send(
+                request
+            )
+            return NOT_DONE_YET
+        if is_rest:
+            if request.method == b"OPTIONS":
+                return answer(request, 204, b"", REST_PREFLIGHT)
+            self.rest.render(request, behind, peer)
+            return NOT_DONE_YET
+        if request.method == b"OPTIONS":
+            return answer(request, 200, b"", (*cors_headers(request), *PREFLIGHT))
+        if not count_client(request, behind):
+            return _refuse(request, 429, TOO_MANY)
+        assert request.content is not None
+        body, request.content = request.content.read(), BytesIO()
+        CommandRequest(request, self._pipeline, peer).run(body)
+        return NOT_DONE_YET
+
+
+def _send_console(request: Request, path: bytes) -> int:
+    accepted = (request.getHeader(b"accept-encoding") or b"").replace(b" ", b"").split(b",")
+    return answer(request, 200, *console_response(path, b"gzip" in accepted))
+
+
+def _client_of(request: Request) -> tuple[str | None, str]:
+    """Return the address that a trusted proxy names, or None, and the address for the log."""
+    channel: Any = request.channel
+    # A unix socket has no host.
+    host = getattr(request.getClientAddress(), "host", None)
+    forwarded = request.requestHeaders.getRawHeaders(b"x-forwarded-for", [])
+    behind = channel.site.policy.client_behind(host, forwarded)
+    return behind, behind or host or UNIX
+
+
+def _refuse_host(request: Request, asked: str, is_rest: bool) -> int:
+    channel: Any = request.channel
+    session = f"{_client_of(request)[1]}, for the host {asked:.100}"
+    channel.site.policy.report("pages_refused", session, FOREIGN_HOST)
+    if not is_rest:
+        return _refuse(request, 403, FOREIGN_HOST.encode() + b"\n")
+    Problem.of(ErrorKind.FORBIDDEN, FOREIGN_HOST).send(request)
+    return NOT_DONE_YET
+
+
+def _refuse(request: Request, code: int, text: bytes) -> int:
+    return answer(request, code, text, cors_headers(request))

@@ -1,0 +1,11 @@
+"""The JavaScript client as the node serves it."""
+
+from __future__ import annotations
+
+import gzip
+
+from nuntwist.net.http.nuntwist_js import module_response
+
+
+def test_the_module_stays_small() -> None:
+    assert len(gzip.compress(module_response(b"/nuntwist.js")[0])) <= 12_800
