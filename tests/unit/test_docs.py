@@ -119,7 +119,7 @@ def test_the_sessions_are_so(part: int, least: int) -> None:
         # What the page takes for granted.
         node.post("auth admin password; create-db shop shop-token")
         node.post("use-db shop shop-token; set-safe stock 2 12")
-    text = (ROOT / "docs/guide/clients.md").read_text().split("## Users and permission")[part]
+    text = (ROOT / "docs/guide/nundb-clients.md").read_text().split("## Users and permission")[part]
     sessions = re.findall(r"^```session (\w+)\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
     assert len(sessions) > least
     for who, lines in sessions:
@@ -341,7 +341,7 @@ def test_the_architecture_names_every_room() -> None:
 
 def test_python_in_the_documents_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    # What clients.md makes first.
+    # What nundb-clients.md makes first.
     Path("board.secret").write_text("0c6b1f0f6f5b4a0fbd3d0a9b7e3c1d52\n")
     # These need real nodes, so tests in tests/integration run them.
     elsewhere = ROOT / "README.md", ROOT / "docs/guide/python.md", ROOT / "docs/guide/sites.md"

@@ -21,7 +21,7 @@ ROOT = Path(__file__).parents[3]
 README = (ROOT / "README.md").read_text()
 CHROMIUM = shutil.which("chromium")
 PORTS = {"3012": "WebSocket", "3013": "HTTP", "3014": "TCP"}
-CLIENTS = (ROOT / "docs/guide/clients.md").read_text()
+CLIENTS = (ROOT / "docs/guide/nundb-clients.md").read_text()
 SESSION = CLIENTS.partition("## A first session")[2].partition("\n## ")[0]
 
 
@@ -162,7 +162,7 @@ TYPED = [
 
 @pytest.mark.browser
 def test_what_a_user_types_is_stored_as_it_is(node: Process, browser: Any) -> None:
-    """The two lines of docs/guide/clients.md, as a page would use them."""
+    """The two lines of docs/guide/nundb-clients.md, as a page would use them."""
     node.admin("create-db typed t")
     text = CLIENTS.partition("## Text that users type")[2]
     (lines,) = re.findall(r"^```js\n(.*?)^```", text, re.MULTILINE | re.DOTALL)

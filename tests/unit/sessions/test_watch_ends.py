@@ -1,4 +1,4 @@
-"""A watch never ends silently: see "When a watch ends" in docs/guide/clients.md."""
+"""A watch never ends silently: see "When a watch ends" in docs/guide/nundb-clients.md."""
 
 from __future__ import annotations
 
