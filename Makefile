@@ -23,7 +23,7 @@ help:
 	@echo "make fuzz           odd input for every parser (TARGET=archive SECONDS_EACH=3600)"
 	@echo "make demo           a temporary node with a gallery of the examples, and the console"
 	@echo "make demo-sites     two linked sites with a board each, and a button that cuts the link"
-	@echo "make bench          measure beside Redis; make bench-compare REV=v1.0.0"
+	@echo "make bench          measure beside Redis; make bench-compare REV=HEAD~1"
 	@echo "make dist           build the wheel and the npm package into dist/ (needs npm)"
 	@echo "make docs           write the tables of commands, methods and settings into docs/reference"
 	@echo "make picture        take the picture of the README anew (needs chromium)"
@@ -79,7 +79,7 @@ bench: $(VENV)/.bench-installed
 	$(BIN)/python -m benchmarks $(ARGS)
 
 bench-compare: $(VENV)/.bench-installed
-	@test -n "$(REV)" || { echo "say which revision: make bench-compare REV=v1.0.0" >&2; exit 1; }
+	@test -n "$(REV)" || { echo "say which revision: make bench-compare REV=HEAD~1" >&2; exit 1; }
 	$(BIN)/python -m benchmarks compare $(REV) $(ARGS)
 
 # Setuptools would put files of an earlier build into the wheel.

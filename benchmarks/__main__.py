@@ -93,7 +93,7 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     )
     options = parser.parse_args(arguments)
     if options.action == "compare" and not options.revision:
-        parser.error("compare needs a git revision: make bench-compare REV=v1.0.0")
+        parser.error("compare needs a git revision: make bench-compare REV=HEAD~1")
     return options
 
 

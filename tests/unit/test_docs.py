@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pkgutil
 import re
 import tomllib
 from pathlib import Path
@@ -35,7 +36,8 @@ PAGES = sorted(
         *ROOT.glob("*.md"),
         *(ROOT / "docs").rglob("*.md"),
         ROOT / "examples" / "README.md",
-        ROOT / "benchmarks" / "README.md",
+        *(ROOT / "benchmarks").glob("*.md"),
+        ROOT / "tests" / "golden_formats" / "README.md",
     ]
 )
 LINK = re.compile(r"\]\((?!https?:)([^)#\s]+)(?:#[^)]*)?\)")
@@ -56,6 +58,35 @@ def test_links_lead_somewhere(page: Path) -> None:
 def test_files_that_are_named_exist(page: Path) -> None:
     lost = [name for name in FILE.findall(page.read_text()) if not (ROOT / name).exists()]
     assert lost == []
+
+
+SHORT_PATH = re.compile(r"`(\w[\w/]*\.(?:py|js|c))`")
+SOURCE_FILES = [
+    path.as_posix()
+    for folder in ("nuntwist", "tests", "benchmarks")
+    for path in (ROOT / folder).rglob("*.*")
+]
+
+
+@pytest.mark.parametrize(
+    "page", ["docs/architecture.md", "docs/testing.md", "benchmarks/README.md", "CONTRIBUTING.md"]
+)
+def test_files_that_are_named_without_their_folder_exist(page: str) -> None:
+    names = SHORT_PATH.findall((ROOT / page).read_text())
+    lost = [name for name in names if not any(path.endswith(f"/{name}") for path in SOURCE_FILES)]
+    assert lost == []
+
+
+DOTTED_NAME = re.compile(r"(?:`|python -m )((?:nuntwist|tests|benchmarks|examples)(?:\.\w+)+)[` (]")
+NOT_PYTHON = {"nuntwist.js", "nuntwist.v1", "nuntwist.shop", "nuntwist.shop.append"}
+"""A file, the WebSocket subprotocol, and subjects in NATS."""
+
+
+@pages
+def test_modules_and_classes_that_are_named_exist(page: Path) -> None:
+    if page.name != "CHANGELOG.md":  # It also lists the former names.
+        for name in set(DOTTED_NAME.findall(page.read_text())) - NOT_PYTHON:
+            pkgutil.resolve_name(name)
 
 
 @pages
