@@ -82,7 +82,7 @@ class ReadIndex:
         primary = peers.primary
         if primary == peers.me:
             self._ask(lambda index: self._answered(question, index), is_confirmed)
-        elif primary is not None and primary in peers.links:
+        elif primary is not None and primary in peers.connections:
             peers.send(primary, ReadIndexRequest(peers.number, question, is_confirmed))
         else:
             self._answered(question, None)

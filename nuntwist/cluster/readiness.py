@@ -77,8 +77,8 @@ class Readiness:
         self._hold_writes()
         if obstacle is not None and obstacle.is_stalled:
             # Reads and new sessions wait for a connected primary, and not for a missing one.
-            for link in tuple(self._peers.links.values()):
-                link.close()
+            for connection in tuple(self._peers.connections.values()):
+                connection.close()
 
     def primary_changed(self) -> None:
         """Forget what the last primary has reported, and report if this node is the next one."""
@@ -111,8 +111,8 @@ class Readiness:
     def _check(self) -> None:
         obstacle = self._as_primary()
         if obstacle is not None or self._reported is not None:
-            for link in tuple(self._peers.links.values()):
-                link.send(PrimaryTrouble(self._peers.number, obstacle))
+            for connection in tuple(self._peers.connections.values()):
+                connection.send(PrimaryTrouble(self._peers.number, obstacle))
             self._set_reported(obstacle)
 
     def _received(self, node: int, message: PrimaryTrouble) -> None:

@@ -59,7 +59,7 @@ class Replica:
     :ivar committed: the highest commit index that this process has seen in its set.
     """
 
-    _log = Logger()
+    _logger = Logger()
 
     def __init__(
         self,
@@ -294,7 +294,7 @@ class Replica:
         counters = self.counters
         counters.tails_cut += 1
         counters.operations_cut += count
-        self._log.warn(
+        self._logger.warn(
             "{count} operations after {index} were removed from the log, because the primary does"
             " not have them; nun-db oplog dump {file}, in the data directory, shows them, and"
             " nun-db oplog replay {file} writes them again",

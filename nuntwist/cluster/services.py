@@ -77,7 +77,7 @@ class Services:
             parts.replica.journal,
         )
         self._peers, self._journal, self._stalls = peers, journal, pipeline.batches.stalls
-        self._stalls.election_timeout = peers.options.timing.round
+        self._stalls.election_timeout = peers.options.timing.election_timeout
         self.sync_sender = sender = SyncSender(
             catalogue,
             journal,

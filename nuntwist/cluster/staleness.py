@@ -21,11 +21,11 @@ from nuntwist.cluster.peers.table import Peers
 from nuntwist.cluster.replica import Replica
 from nuntwist.commit.journal import Staleness
 
-CUT_OFF_ROUNDS: Final = 3.0
+CUT_OFF_TIMEOUTS: Final = 3.0
 """How long a node stays current without a primary, in election timeouts. A failover takes about
 one, so watchers do not notice it."""
 
-_log = Logger()
+_logger = Logger()
 
 
 class StalenessTracker:
@@ -53,13 +53,13 @@ class StalenessTracker:
         """The state has all that the set is known to have committed."""
         self.stop()
         if self._journal.staleness is Staleness.CUT_OFF:
-            _log.info("this node has caught up with its set, and takes watches again")
+            _logger.info("this node has caught up with its set, and takes watches again")
         self._journal.staleness = Staleness.CURRENT
 
     def primary_lost(self) -> None:
         """The node follows no primary; it is cut off unless it catches up again soon."""
         if self._timer is None and self._journal.staleness is Staleness.CURRENT:
-            seconds = CUT_OFF_ROUNDS * self._peers.options.timing.round
+            seconds = CUT_OFF_TIMEOUTS * self._peers.options.timing.election_timeout
             self._timer = self._peers.clock.callLater(seconds, self.cut_off)
 
     def cut_off(self) -> None:
@@ -67,7 +67,7 @@ class StalenessTracker:
         self.stop()
         if self._journal.staleness is Staleness.CURRENT:
             self._journal.staleness = Staleness.CUT_OFF
-            _log.warn(
+            _logger.warn(
                 "this node gets no changes from a primary, so its pages are told to use another"
                 " node; single reads go on. Check the other nodes and the network"
             )

@@ -51,7 +51,7 @@ class DeletedFiles:
     files: Files
     directory: str
 
-    _log = Logger()
+    _logger = Logger()
 
     def __post_init__(self) -> None:
         self._checks = 0
@@ -107,7 +107,7 @@ class DeletedFiles:
     def _refuse(self, why: str) -> None:
         # Every client that writes is told this reason, so it names no path.
         self.oplog.refuse("files of this node were deleted or replaced; see its log")
-        self._log.critical(
+        self._logger.critical(
             "{why}, so writes are refused; reads and watches go on. Only this process still has all"
             " of its data: save it with `nun-db backup FILE` before you stop the node",
             why=why,

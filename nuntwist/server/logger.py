@@ -199,7 +199,7 @@ class AuditFile:
     :raise OSError: if the file cannot be opened.
     """
 
-    _log = Logger()
+    _logger = Logger()
 
     def __init__(self, path: str, seconds: Callable[[], float], source: object = None) -> None:
         self._path, self._seconds, self._source = path, seconds, source
@@ -224,7 +224,7 @@ class AuditFile:
         self.writer.write(render_json(event))
         if self.writer.lost > self._told and self._seconds() >= self._again:
             self._told, self._again = self.writer.lost, self._seconds() + AUDIT_AGAIN_SECONDS
-            self._log.error(
+            self._logger.error(
                 "the audit cannot be written to {path}: {why}; {lost} events are lost so far",
                 path=self._path,
                 why=self.writer.reason,

@@ -92,7 +92,7 @@ class Node:
     :ivar arbitration: sends conflicts to arbiters.
     """
 
-    _log = Logger()
+    _logger = Logger()
     replica_set: ReplicaSet
     workers: Callable[[], Sequence[WorkerView]] = tuple
 
@@ -333,7 +333,7 @@ class Node:
         self.journal.epoch = epoch
         self.stamps.scatter(epoch.origin)
         self.info.role = "Primary"
-        self._log.info(
+        self._logger.info(
             "this node is primary in epoch {number} at index {index}",
             number=epoch.number,
             index=self.journal.index,

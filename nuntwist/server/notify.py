@@ -16,7 +16,7 @@ VARIABLE: Final = "NOTIFY_SOCKET"
 READY: Final = b"READY=1"
 STOPPING: Final = b"STOPPING=1"
 
-_log = Logger()
+_logger = Logger()
 
 
 def notify(state: bytes, environment: Mapping[str, str]) -> None:
@@ -35,7 +35,7 @@ def notify(state: bytes, environment: Mapping[str, str]) -> None:
             manager.setblocking(False)
             manager.sendto(state, address)
     except OSError as error:
-        _log.warn(
+        _logger.warn(
             "{state} could not be sent to systemd, which may stop this service: {error}",
             state=state.decode(),
             error=str(error),

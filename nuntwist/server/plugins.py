@@ -14,7 +14,7 @@ from nuntwist.errors import StartError
 from nuntwist.interfaces import IChangeListener, ICommandProvider, IWriteValidator
 from nuntwist.plugins import Command
 
-_log = Logger()
+_logger = Logger()
 INTERFACES: Final = (ICommandProvider, IWriteValidator, IChangeListener)
 _PATTERN: Final = re.compile(r"\*|[^\s*$][^\s*]*\*?")
 
@@ -61,7 +61,7 @@ def check_plugins(plugins: Sequence[Any]) -> None:
         if "patterns" in needed:
             _check_keys(plugin, about)
         _check_functions(plugin, about)
-        _log.info("the plugin {name} is on", name=plugin.name)
+        _logger.info("the plugin {name} is on", name=plugin.name)
 
 
 def _check_functions(plugin: Any, about: str) -> None:

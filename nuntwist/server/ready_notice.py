@@ -28,7 +28,7 @@ class ReadyNotice:
     :param not_serving: as :meth:`nuntwist.commit.replica_set.ReplicaSet.not_serving`.
     :param notify: sends a state to the service manager.
     :param clock: IReactorTime.
-    :param log: the logger of the node's service.
+    :param logger: the logger of the node's service.
     """
 
     def __init__(
@@ -36,9 +36,10 @@ class ReadyNotice:
         not_serving: Callable[[], str | None],
         notify: Callable[[bytes], None],
         clock: Any,
-        log: Logger,
+        logger: Logger,
     ) -> None:
-        self._not_serving, self._notify, self._clock, self._log = not_serving, notify, clock, log
+        self._not_serving, self._notify, self._clock = not_serving, notify, clock
+        self._logger = logger
         self._deadline = 0.0
         self._is_late = False
         self._checks = LoopingCall(self._check)
@@ -50,7 +51,9 @@ class ReadyNotice:
         self._checks.start(CHECK_SECONDS, now=False)
         self._check()
         if self._checks.running:
-            self._log.info("nuntwist {version} has started, and joins its set", version=__version__)
+            self._logger.info(
+                "nuntwist {version} has started, and joins its set", version=__version__
+            )
 
     def stop(self) -> None:
         """Announce nothing more."""
@@ -61,11 +64,11 @@ class ReadyNotice:
         why = self._not_serving()
         if why is None:
             self.stop()
-            self._log.info("nuntwist {version} is ready", version=__version__)
+            self._logger.info("nuntwist {version} is ready", version=__version__)
             self._notify(b"STATUS=" if self._is_late else READY)
         elif not self._is_late and self._clock.seconds() >= self._deadline:
             self._is_late = True
-            self._log.warn(
+            self._logger.warn(
                 "this node has not joined its set within {seconds:g} s, and keeps trying; check the"
                 " other nodes with nun-db status: {why}",
                 seconds=JOIN_SECONDS,

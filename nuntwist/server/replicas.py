@@ -18,7 +18,7 @@ from nuntwist.cluster.full_sync.exchange import StateSwap
 from nuntwist.cluster.full_sync.install import Installer
 from nuntwist.cluster.hard_state import Identity
 from nuntwist.cluster.peers.connection import PeerHandler, PeerProtocol
-from nuntwist.cluster.peers.connection_manager import PeerConnections, peer_endpoint
+from nuntwist.cluster.peers.connection_manager import ConnectionManager, peer_endpoint
 from nuntwist.cluster.peers.handshake import Peer, peer_key
 from nuntwist.cluster.peers.table import CHECK_SECONDS, Peers, SetOptions, Timing
 from nuntwist.cluster.replica import Replica
@@ -127,8 +127,8 @@ class Replicas(ABC):
         not belong to the set that it has found.
     """
 
-    _log = Logger()
-    _connections: PeerConnections
+    _logger = Logger()
+    _manager: ConnectionManager
     accept_peer: Callable[[], PeerProtocol | None] | None = None
     accept_worker: Callable[[], PeerProtocol | None] | None = None
     worker_key = b""
@@ -152,11 +152,11 @@ class Replicas(ABC):
         """
         options, clock = peers.options, peers.clock
         self._peers = peers
-        self._connections = PeerConnections(
+        self._manager = ConnectionManager(
             Peer(peers.me, options.address, run),
             options.key,
             handler,
-            peers.links,
+            peers.connections,
             self._world.endpoint,
             clock,
             self._world.chance,
@@ -165,8 +165,8 @@ class Replicas(ABC):
             LoginThrottle(self._node.limits.failed_logins, clock.seconds),
         )
         # A node alone refuses peers: a set that lists it by mistake would replace its data.
-        self.accept_peer = None if options.is_alone else self._connections.accept
-        self.accept_worker = self._connections.accept if options.has_workers else None
+        self.accept_peer = None if options.is_alone else self._manager.accept
+        self.accept_worker = self._manager.accept if options.has_workers else None
         self.worker_key = options.key if options.has_workers else b""
 
     @property
@@ -205,7 +205,7 @@ class Replicas(ABC):
         try:
             self._identity.save(clean=True, reached=self._parts.replica.durable)
         except OSError as error:
-            self._log.warn(
+            self._logger.warn(
                 "the orderly stop could not be recorded in the data directory: {error}",
                 error=str(error),
             )
@@ -259,22 +259,22 @@ class BullyReplicas(Replicas):
 
     def connect(self) -> None:
         member = self.member
-        self._connections.set_addresses(() if member.withdrawn else member.discovery.addresses())
+        self._manager.set_addresses(() if member.withdrawn else member.discovery.addresses())
 
-    def unlinked_peer(self) -> str | None:
-        """Name a node that accepts connections but is not linked, and say why; None for none."""
-        return self._connections.unlinked_peer()
+    def unconnected_peer(self) -> str | None:
+        """Name a node that accepts connections but is not connected, and say why; None for none."""
+        return self._manager.unconnected_peer()
 
     def is_alias(self, address: str) -> bool:
         """Whether an address is a second name of this node or of a connected one."""
-        return self._connections.is_listed(address)
+        return self._manager.is_listed(address)
 
     def hand_over(self) -> Deferred[None]:
         return self.member.hand_over.run()
 
     def stop(self) -> Deferred[None]:
         self.member.stop()
-        return self._connections.stop()
+        return self._manager.stop()
 
 
 class SharedLogReplicas(Replicas):
@@ -310,8 +310,8 @@ class SharedLogReplicas(Replicas):
             SetSecret(config.peer_secret, config.previous_cluster_secret.encode(), world.log_n),
             reactor,
             world.chance,
-            lambda addresses: self._connections.set_addresses(addresses),
-            lambda address: self._connections.is_refused(address),
+            lambda addresses: self._manager.set_addresses(addresses),
+            lambda address: self._manager.is_refused(address),
         )
         node.replica_set = SharedLogStatus(member)
         self.expelled = member.expelled
@@ -337,7 +337,7 @@ class SharedLogReplicas(Replicas):
 
     def stop(self) -> Deferred[None]:
         self.member.stop()
-        return self._connections.stop()
+        return self._manager.stop()
 
 
 def _set_options(config: NodeConfig, node: Node, world: World, is_alone: bool) -> SetOptions:

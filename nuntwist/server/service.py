@@ -117,7 +117,7 @@ class NodeService(Service):
     :ivar node: the node, after the start.
     """
 
-    _log = Logger()
+    _logger = Logger()
     node: Node
     _closing: contextlib.ExitStack
     _replicas: Replicas
@@ -173,7 +173,7 @@ class NodeService(Service):
 
     def _warn_of_settings(self, warnings: Iterable[str]) -> None:
         for warning in warnings:
-            self._log.warn("{warning}", warning=warning)
+            self._logger.warn("{warning}", warning=warning)
 
     def _allowed_connections(self) -> int:
         """The configured limit of connections, or fewer if the process cannot serve so many."""
@@ -195,7 +195,7 @@ class NodeService(Service):
                 "Twisted's select reactor can watch",
                 "another reactor (twistd --reactor)",
             )
-        self._log.info(
+        self._logger.info(
             "{reason} {allowed} files, so {fitting} connections are allowed and not {most}"
             " (NUN_MAX_CONNECTIONS); {remedy} allows them",
             reason=reason,
@@ -281,7 +281,7 @@ class NodeService(Service):
         """The log could not be written: end at once, because only a restart finds out what is on
         the disk.
         """
-        self._log.critical(
+        self._logger.critical(
             "the log could not be written, so this process ends; no client was told that a write"
             " succeeded which the log does not have. Check the disk, then start the node again:"
             " {reason}",
@@ -319,11 +319,11 @@ class NodeService(Service):
         catalogue = self.node.catalogue
         databases = [d for d in catalogue.by_id.values() if d is not catalogue.admin]
         if not databases and not self._oplog.last.index:
-            self._log.info("there are no databases in {where} yet", where=self.config.dbs_dir)
+            self._logger.info("there are no databases in {where} yet", where=self.config.dbs_dir)
             return
         # Count keys only. Reading the entries is slow, and there are no tombstones after a start.
         keys = sum(key[:2] != b"$$" for one in databases for shard in one.shards for key in shard)
-        self._log.info(
+        self._logger.info(
             "recovered {databases} with {keys} from {where} in {seconds:.2f} s, {replayed} of the"
             " log replayed",
             databases=counted(len(databases), "database"),
@@ -357,7 +357,7 @@ class NodeService(Service):
     def _open_engine(self) -> Engine:
         engine = open_engine(self.config.oplog_url, self.config.set_name, self._reactor)
         self._closing.callback(engine.close)
-        self._log.info(
+        self._logger.info(
             "the log of the set {name} is in {engine}",
             name=self.config.set_name,
             engine=engine.description,
@@ -420,7 +420,7 @@ class NodeService(Service):
                 port = listeners.listen(endpoint, factory, variable, spare, what == "TCP", handed)
                 if what in ("WebSocket", "HTTP"):
                     self._shared_ports.append(port)
-                self._log.info(
+                self._logger.info(
                     "listening for {what} on {address}", what=what, address=listening_name(port)
                 )
                 number = getattr(port.getHost(), "port", None)
@@ -429,7 +429,7 @@ class NodeService(Service):
                         origins.own_ports.add(number)
                     is_local = listening_name(port).startswith(("127.0.0.1:", "0.0.0.0:"))
                     if is_local and endpoint.startswith("tcp"):
-                        self._log.info("open http://127.0.0.1:{port}/", port=number)
+                        self._logger.info("open http://127.0.0.1:{port}/", port=number)
 
     def _plan_workers(self) -> None:
         config, node = self.config, self.node
@@ -496,7 +496,7 @@ class NodeService(Service):
         if self._workers is not None:
             self._reactor.callWhenRunning(self._workers.start)
         self._ready_notice = ReadyNotice(
-            node.replica_set.not_serving, self._notify, self._clock, self._log
+            node.replica_set.not_serving, self._notify, self._clock, self._logger
         )
         self._reactor.callWhenRunning(self._ready)
         self._reactor.callWhenRunning(self._replicas.expelled.addCallback, self._expelled)
@@ -514,7 +514,7 @@ class NodeService(Service):
     def _expelled(self, sentence: str) -> Deferred[None]:
         """Stop, because the set has another secret. The start cannot find that out itself: the
         engine is read only while the reactor runs."""
-        self._log.critical("{sentence}", sentence=sentence)
+        self._logger.critical("{sentence}", sentence=sentence)
         return self.stopService()
 
     def reload_certificates(self) -> None:
@@ -562,7 +562,7 @@ class NodeService(Service):
             yield self._last_snapshot()
         if self._oplog.failed is None:
             self._replicas.record_stopped()
-        self._log.info("stopped")
+        self._logger.info("stopped")
 
     def _last_snapshot(self) -> Deferred[None]:
         return self.node.snapshots.take_changed()
@@ -576,7 +576,7 @@ class NodeService(Service):
         while (counters.connections or self._policy.closing) and time.monotonic() < until:
             yield deferLater(self._clock, 0.01)
         if counters.connections:
-            self._log.warn(
+            self._logger.warn(
                 "{count} clients did not read their last answers within {seconds} s",
                 count=counters.connections,
                 seconds=GRACE_SECONDS,
@@ -623,10 +623,10 @@ class NodeProgram(NodeService):
     def _stop_reactor(self, name: str) -> None:
         if self._stopping:
             # The reactor runs until the stop is complete, and cannot be stopped twice.
-            self._log.info("already stopping, {name} changes nothing", name=name)
+            self._logger.info("already stopping, {name} changes nothing", name=name)
             return
         self._stopping = True
-        self._log.info("stopping on {name}", name=name)
+        self._logger.info("stopping on {name}", name=name)
         if self._reactor.running:
             self._reactor.stop()
 

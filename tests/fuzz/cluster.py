@@ -58,13 +58,13 @@ class _Seen:
     def __init__(self) -> None:
         self.told: list[object] = []
 
-    def linked(self, link: PeerProtocol) -> None:
-        self.told.append(link.peer)
+    def connected(self, connection: PeerProtocol) -> None:
+        self.told.append(connection.peer)
 
-    def received(self, link: PeerProtocol, message: Message) -> None:
+    def received(self, connection: PeerProtocol, message: Message) -> None:
         self.told.append(encode(message))
 
-    def unlinked(self, link: PeerProtocol) -> None:
+    def disconnected(self, connection: PeerProtocol) -> None:
         self.told.append("gone")
 
 
@@ -80,7 +80,7 @@ def link(data: bytes) -> None:
         for pieces in ways_to_cut(data):
             with nothing_fails():
                 seen, clock, transport = _Seen(), HeapClock(), MemoryTransport()
-                ignore = (lambda link, why: None), (lambda link: None)
+                ignore = (lambda connection, why: None), (lambda connection: None)
                 protocol = PeerProtocol(_side(accepts), seen, clock, 0.1, 0.5, *ignore)  # type: ignore[arg-type]
                 protocol.makeConnection(transport)
                 for piece in pieces:

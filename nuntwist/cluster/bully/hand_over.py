@@ -25,7 +25,7 @@ FAILOVER_SECONDS: Final = 1.0
 CHECK_SECONDS: Final = 0.01
 """How often the progress is checked."""
 
-_log = Logger()
+_logger = Logger()
 
 
 class HandOver:
@@ -63,7 +63,7 @@ class HandOver:
             yield deferLater(peers.clock, CHECK_SECONDS)
         if primary.leads:
             _, missing = primary.successor() or (0, voter.last.index)
-            _log.warn(
+            _logger.warn(
                 "no other node became primary within {seconds:g} s; the last {missing} operations"
                 " are only on this node until it is started again",
                 seconds=HAND_OVER_SECONDS,
@@ -83,7 +83,7 @@ class HandOver:
         if self._refused_since is None:
             self._refused_since = now
         if found is not None and (not found[1] or now >= self._refused_since + FAILOVER_SECONDS):
-            _log.error(
+            _logger.error(
                 "the log refuses writes, so the node at {address} is asked to become primary; the"
                 " last {missing} operations are only on this node",
                 address=peers.names(found[0]),

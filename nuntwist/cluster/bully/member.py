@@ -1,9 +1,9 @@
 """One node of a Bully set: its parts, and the order in which they are told of each event.
 
 ======================  ==========================================================================
-``linked``              a connection is established: say ``Hello``
+``connected``              a connection is established: say ``Hello``
 ``received``            a message goes to the part that has registered its class
-``unlinked``            a connection is lost, with all that was in flight
+``disconnected``            a connection is lost, with all that was in flight
 ``_check_election``     the election names another primary: end one role, begin the next
 ``_change_set``         the node joins another set
 ``update``              after each of these, and on a timer: each part does what is due
@@ -34,7 +34,7 @@ from nuntwist.cluster.bully.status import ClusterStatus
 from nuntwist.cluster.bully.waiting_messages import WaitingMessages
 from nuntwist.cluster.hard_state import Identity
 from nuntwist.cluster.peers.handshake import Peer
-from nuntwist.cluster.peers.table import Link, SetOptions
+from nuntwist.cluster.peers.table import PeerConnection, SetOptions
 from nuntwist.cluster.services import Parts, Services
 from nuntwist.interfaces import IElectionKind
 
@@ -42,7 +42,7 @@ _CHANCE_BITS: Final = 20
 """Random bits of a run id, below the time of the start: two processes may start in the same
 millisecond."""
 
-_log = Logger()
+_logger = Logger()
 
 
 class Member:
@@ -126,7 +126,7 @@ class Member:
         self.replica.stand_by(None)
         self.voter.election.start()
         if self.running and not self.peers.is_alone:
-            self._loop.start(self.peers.options.timing.round / 4)
+            self._loop.start(self.peers.options.timing.election_timeout / 4)
 
     def stop(self) -> None:
         """Stop taking part in the set. The connections stay open; their owner closes them."""
@@ -142,7 +142,7 @@ class Member:
 
     def _fail(self, error: OSError) -> None:
         self._leave(error.strerror or str(error))
-        _log.critical(
+        _logger.critical(
             "the epoch cannot be written to disk, so this node has left its replica set. Repair the"
             " disk and restart the node: {error}",
             error=self.peers.failed,
@@ -156,9 +156,9 @@ class Member:
             " directory is a copy. Stop this node, move its data directory away and start it again;"
             " then it joins as a new member"
         )
-        _log.critical("{why}", why=self.peers.failed)
-        for link in list(self.peers.links.values()):
-            link.close()
+        _logger.critical("{why}", why=self.peers.failed)
+        for connection in list(self.peers.connections.values()):
+            connection.close()
         self.discovery.connector.connect()
 
     def _leave(self, why: str) -> None:
@@ -234,36 +234,36 @@ class Member:
 
     # -- connections -------------------------------------------------------------------------
 
-    def linked(self, link: Link) -> None:
+    def connected(self, connection: PeerConnection) -> None:
         """A connection to another node is established."""
-        peer, me, links = link.peer, self.peers.me, self.peers.links
+        peer, me, connections = connection.peer, self.peers.me, self.peers.connections
         assert peer is not None
         if peer.node == me and not self.withdrawn:
             if peer.run < self.run:
                 self._withdraw(peer)
             else:
-                links.refuse(peer, self.peers.options.address)
-        if self.withdrawn or peer.node == me or links.stays(peer.node, link):
-            link.close()
+                connections.refuse(peer, self.peers.options.address)
+        if self.withdrawn or peer.node == me or connections.stays(peer.node, connection):
+            connection.close()
             return
-        before = links.get(peer.node)
+        before = connections.get(peer.node)
         if before is not None:
             # The old connection may report its end later; its state must not count until then.
             self._forget(peer.node)
             before.close()
-        links[peer.node] = link
-        link.send(self.discovery.hello())
+        connections[peer.node] = connection
+        connection.send(self.discovery.hello())
         self.update()
 
-    def unlinked(self, link: Link) -> None:
+    def disconnected(self, connection: PeerConnection) -> None:
         """A connection is closed."""
-        node = self.peers.links.node_of(link)
+        node = self.peers.connections.node_of(connection)
         if node is not None:
             self._forget(node)
             self.update()
 
     def _forget(self, node: int) -> None:
-        del self.peers.links[node]
+        del self.peers.connections[node]
         hello = self.peers.hellos.pop(node, None)
         if self.running:
             self._lost(node)
@@ -278,15 +278,15 @@ class Member:
 
     def _lost(self, node: int) -> None:
         """Forget a node that is disconnected, or no longer belongs to this set."""
-        self.secondary.unlinked(node)
+        self.secondary.disconnected(node)
         self.services.lost(node)
-        self.primary.unlinked(node)
-        self.discovery.unlinked()
+        self.primary.disconnected(node)
+        self.discovery.disconnected()
 
-    def received(self, link: Link, message: Any) -> None:
+    def received(self, connection: PeerConnection, message: Any) -> None:
         """Handle a message from another node."""
         peers = self.peers
-        node = peers.links.node_of(link)
+        node = peers.connections.node_of(connection)
         if node is None or not self.running:
             return
         if isinstance(message, Hello):

@@ -103,7 +103,7 @@ class ClusterStatus:
             epoch=hello.position.epoch.number,
             plugins=hello.plugins,
         )
-        found = [mine, *map(self._other, {*peers.members, *peers.links} - {peers.me})]
+        found = [mine, *map(self._other, {*peers.members, *peers.connections} - {peers.me})]
         if not hello.formed:
             # A formed set lists its members only.
             known = {replica.address for replica in found}
@@ -116,7 +116,11 @@ class ClusterStatus:
 
     def _other(self, node: int) -> ReplicaView:
         peers = self.voter.peers
-        hello, link, progress = peers.hellos.get(node), peers.links.get(node), peers.progress[node]
+        hello, connection, progress = (
+            peers.hellos.get(node),
+            peers.connections.get(node),
+            peers.progress[node],
+        )
         index = durable = lag = epoch = None
         stream = progress.stream
         role = "StartingUp" if hello is None else _role(hello)
@@ -135,12 +139,12 @@ class ClusterStatus:
             peers.address_of(node),
             role,
             is_self=False,
-            connected=link is not None,
+            connected=connection is not None,
             member=node in peers.members,
             index=index,
             durable=durable,
             lag=lag,
-            heard=None if link is None else peers.clock.seconds() - link.heard,
+            heard=None if connection is None else peers.clock.seconds() - connection.heard,
             epoch=epoch,
             agreed=progress.agreed,
             differs=self.primary.leads and progress.differs,
@@ -220,7 +224,7 @@ class ClusterStatus:
         while self.primary.leads:
             if address in (*peers.membership.members.values(), *peers.learners.values()):
                 return
-            node = peers.links.at(address)
+            node = peers.connections.at(address)
             if node in peers.readers:
                 self.discovery.invited.discard(address)
                 self.discovery.connector.connect()

@@ -24,14 +24,14 @@ AGAIN_SECONDS: Final = 600.0
 class WaitingMessages:
     """Logs what one node is waiting for."""
 
-    _log = Logger()
+    _logger = Logger()
 
     def __init__(self, voter: Voter, secondary: Secondary, discovery: Discovery) -> None:
         self._voter = voter
         self._peers = voter.peers
         self._secondary = secondary
         self._discovery = discovery
-        self._delay = DELAY * max(1.0, voter.peers.options.timing.round)
+        self._delay = DELAY * max(1.0, voter.peers.options.timing.election_timeout)
         self._since: float | None = None
         self._told_at: float | None = None
 
@@ -42,7 +42,7 @@ class WaitingMessages:
         if reason is None:
             if self._told_at is not None and peers.primary is not None:
                 primary = peers.names(peers.primary)
-                self._log.info("the primary is {primary}: writes are taken", primary=primary)
+                self._logger.info("the primary is {primary}: writes are taken", primary=primary)
             self._since = self._told_at = None
             return
         self._since = now if self._since is None else self._since
@@ -51,7 +51,7 @@ class WaitingMessages:
             self._told_at = now
             is_down = peers.is_member and peers.primary is None
             level = LogLevel.error if is_down else LogLevel.warn
-            self._log.emit(level, "{reason}", reason=reason)
+            self._logger.emit(level, "{reason}", reason=reason)
 
     def reason(self) -> str | None:
         """What the node waits for; None if it does not wait, or that is logged elsewhere."""
@@ -72,7 +72,7 @@ class WaitingMessages:
         if peers.options.is_reader:
             return (
                 "this reader knows no primary, so writes are refused. Reached: "
-                f"{peers.names(*peers.links)}. See with nun-db status whether the nodes in"
+                f"{peers.names(*peers.connections)}. See with nun-db status whether the nodes in"
                 " NUN_REPLICATE_ADDR have one. If their set was restored or made anew, stop this"
                 " reader, remove its data directory and start it again"
             )
@@ -93,18 +93,18 @@ class WaitingMessages:
                 " start them, or check NUN_REPLICATE_ADDR. If all of them are lost for good, stop"
                 " this node, move its data directory away and start it again"
             )
-        unlinked = self._discovery.connector.unlinked_peer()
-        if unlinked is not None:
+        unconnected = self._discovery.connector.unconnected_peer()
+        if unconnected is not None:
             return (
                 "this node is in no replica set, and begins none while another address in"
-                f" NUN_REPLICATE_ADDR accepts connections: {unlinked}"
+                f" NUN_REPLICATE_ADDR accepts connections: {unconnected}"
             )
         if options.fixed is not None and not self._voter.election.eligible:
             return (
                 f"this node waits for {in_short(options.fixed)}, which alone may be primary"
                 " (NUN_ELECTION): start that node, or name another one on all nodes"
             )
-        reached = 1 + len(peers.links) - len(peers.readers)
+        reached = 1 + len(peers.connections) - len(peers.readers)
         if options.quorum == "majority" and reached <= options.size // 2:
             return (
                 f"there is no replica set yet, and this node reaches {reached} of {options.size}"
@@ -112,8 +112,8 @@ class WaitingMessages:
                 " Start the others, or check their addresses in NUN_REPLICATE_ADDR"
             )
         return (
-            f"there is no replica set yet, and this node waits for {peers.names(*peers.links)} to"
-            " begin one: restart that node if it does not"
+            f"there is no replica set yet, and this node waits for"
+            f" {peers.names(*peers.connections)} to begin one: restart that node if it does not"
         )
 
     def _of_joining(self) -> str:

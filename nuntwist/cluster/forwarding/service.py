@@ -15,13 +15,13 @@ from typing import Any, Final
 from nuntwist.cluster.forwarding.executor import Executor
 from nuntwist.cluster.forwarding.forwarder import Forwarder, Items
 from nuntwist.cluster.forwarding.requests import Forward, Outcome, RequestCipher
-from nuntwist.cluster.peers.table import Link, Peers
+from nuntwist.cluster.peers.table import PeerConnection, Peers
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.errors import Error, ErrorKind, storage_unavailable
 from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.protocol.calls.results import WriteResult
 
-WAIT_ROUNDS: Final = 1.0
+WAIT_TIMEOUTS: Final = 1.0
 """How long a write waits for a primary, in election timeouts."""
 NO_PART: Final = Error(
     ErrorKind.UNAVAILABLE, b"this node takes no part in its replica set: its log says why"
@@ -54,7 +54,7 @@ class ForwardingService:
             pipeline.scheduler,
             pipeline.limits,
         )
-        clock, wait = peers.clock, WAIT_ROUNDS * peers.options.timing.round
+        clock, wait = peers.clock, WAIT_TIMEOUTS * peers.options.timing.election_timeout
         self.forwarder = Forwarder(pipeline, clock.callLater, clock.seconds, wait, self._obstacle)
         peers.handlers[Forward] = self._received
         peers.handlers[Outcome] = self._answered
@@ -103,13 +103,13 @@ class ForwardingService:
     def _received(self, sender: int, message: Forward) -> None:
         """Run a request in its turn, so that heartbeats and clients do not wait. Each node has at
         most ``OPEN_REQUESTS`` in the queue."""
-        link = self._peers.links.get(sender)
-        self._scheduler.run_soon(None, partial(self._run, sender, link, message))
+        connection = self._peers.connections.get(sender)
+        self._scheduler.run_soon(None, partial(self._run, sender, connection, message))
 
-    def _run(self, sender: int, link: Link | None, message: Forward) -> None:
+    def _run(self, sender: int, connection: PeerConnection | None, message: Forward) -> None:
         peers, number = self._peers, message.number
         # The requests of a lost connection are sent again over the next one.
-        is_current = link is peers.links.get(sender) and number == peers.number
+        is_current = connection is peers.connections.get(sender) and number == peers.number
         if peers.in_sync_with != peers.me or not is_current:
             return
 
@@ -123,7 +123,7 @@ class ForwardingService:
         request = self._cipher.decrypt(message)
         if request is None:
             # It is sent again over the next connection.
-            peers.links[sender].close()
+            peers.connections[sender].close()
         else:
             self._executor.run(peers.address_of(sender), request, answer)
 

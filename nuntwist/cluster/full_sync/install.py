@@ -31,7 +31,7 @@ from nuntwist.errors import StorageUnavailable
 from nuntwist.storage.files import Files, InThread
 from nuntwist.storage.snapshots.snapshotter import Snapshotter
 
-_log = Logger()
+_logger = Logger()
 
 
 class Installer:
@@ -96,7 +96,7 @@ class Installer:
         if lost and common is not None:
             counters.tails_cut += 1
             counters.operations_cut += lost
-        _log.info(
+        _logger.info(
             "full sync installed, up to operation {index}; {told} watched keys had another value"
             " before",
             index=position.index,
@@ -124,7 +124,7 @@ class Installer:
                 # No record ends there, or an earlier attempt has left a shorter file.
                 reason = str(error)
                 continue
-            _log.warn(
+            _logger.warn(
                 "the full sync replaces {count} operations after {index} that other nodes may not"
                 " have; nun-db oplog dump {file}, in the data directory, shows them, and nun-db"
                 " oplog replay {file} writes them again",
@@ -148,7 +148,7 @@ class Installer:
             with suppress(FileNotFoundError):
                 self._files.remove(NAME)
         except OSError as error:
-            _log.error(
+            _logger.error(
                 "the file {name} cannot be removed, so the log keeps growing; check the data"
                 " directory: {error}",
                 name=NAME,

@@ -46,7 +46,7 @@ class SyncReceiver:
     :ivar is_wanted: whether this node needs a full sync that is not installed yet.
     """
 
-    _log = Logger()
+    _logger = Logger()
 
     def __init__(
         self,
@@ -134,7 +134,7 @@ class SyncReceiver:
         if self.is_wanted:
             self._forget()
             self._staged = self._installer.stage(message)
-            self._log.info(
+            self._logger.info(
                 "full sync from the primary has started, up to operation {index}",
                 index=message.position.index,
             )
@@ -155,7 +155,7 @@ class SyncReceiver:
         reason.trap(StorageUnavailable, OSError)
         if staged is self._staged:
             self._forget()
-            self._log.error(
+            self._logger.error(
                 "the full sync could not be installed; next attempt in {seconds:g} s. The disk"
                 " needs room for a copy of all data: {error}",
                 seconds=RETRY_SECONDS,

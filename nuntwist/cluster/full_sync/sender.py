@@ -34,7 +34,7 @@ from nuntwist.storage.backups.backup import Backup
 
 PIECE: Final = 64 << 10
 """Bytes that are sent at once: a millisecond of work at either end."""
-WINDOW: Final = 2 << 20
+FLOW_LIMIT: Final = 2 << 20
 """Bytes that are in flight to one secondary."""
 TIMEOUT: Final = 60.0
 """Seconds for which a secondary may be silent. It has as long to install the state and to follow
@@ -94,7 +94,7 @@ class SyncSender:
         commit may need the very node that waits for the state.
     """
 
-    _log = Logger()
+    _logger = Logger()
 
     def __init__(
         self,
@@ -154,7 +154,7 @@ class SyncSender:
         if self._transfers.get(node) is transfer:
             self._send(node, begin)
         while self._transfers.get(node) is transfer and not transfer.all_sent:
-            if transfer.in_flight >= WINDOW:
+            if transfer.in_flight >= FLOW_LIMIT:
                 transfer.room = Deferred()
                 yield transfer.room
                 continue
@@ -183,7 +183,7 @@ class SyncSender:
         """
         journal, limits = self._journal, self._limits
         if self._transfers and journal.oplog.size > LONG_LOG * limits.replay:
-            self._log.warn(
+            self._logger.warn(
                 "full syncs to {count} nodes begin again, because the log grew too long meanwhile:"
                 " raise NUN_MAX_OP_LOG_SIZE",
                 count=len(self._transfers),

@@ -61,19 +61,19 @@ SILENT: Final = "it does not answer"
 CLOSED: Final = "the connection was closed"
 """The reason given when the other side has closed the connection."""
 _IDLE = encode(Idle())
-_log = Logger()
+_logger = Logger()
 
 
 class PeerHandler(Interface):
     """Uses the connections to other nodes."""
 
-    def linked(self, link: PeerProtocol) -> None:
-        """A handshake has succeeded; ``link.peer`` is the other node."""
+    def connected(self, connection: PeerProtocol) -> None:
+        """A handshake has succeeded; ``connection.peer`` is the other node."""
 
-    def received(self, link: PeerProtocol, message: Message) -> None:
+    def received(self, connection: PeerProtocol, message: Message) -> None:
         """A message has come."""
 
-    def unlinked(self, link: PeerProtocol) -> None:
+    def disconnected(self, connection: PeerProtocol) -> None:
         """A link is gone."""
 
 
@@ -150,7 +150,7 @@ class PeerProtocol(Protocol):
             self._settle(f"{CLOSED}{more}")
         if self.peer is not None:
             self.peer = None
-            self.handler.unlinked(self)
+            self.handler.disconnected(self)
         self.gone(self)
 
     # -- the handshake -----------------------------------------------------------------------
@@ -193,7 +193,7 @@ class PeerProtocol(Protocol):
             self.peer = handshake.peer
             self._sent_at = self.clock.seconds()
             self._settle(None)
-            self.handler.linked(self)
+            self.handler.connected(self)
 
     def _settle(self, why: str | None) -> None:
         if not self._is_settled:
@@ -251,7 +251,7 @@ class PeerProtocol(Protocol):
             # Close gracefully, so that the other side receives the reason.
             self.close()
             return
-        _log.warn(
+        _logger.warn(
             "closed the connection to the node {peer}: {why}",
             peer=in_short(self.peer.address),
             why=why,

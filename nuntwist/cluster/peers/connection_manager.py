@@ -47,12 +47,12 @@ from nuntwist.cluster.peers.handshake import (
     Handshake,
     Peer,
 )
-from nuntwist.cluster.peers.table import LinkTable
+from nuntwist.cluster.peers.table import ConnectionTable
 from nuntwist.errors import reason_of
 from nuntwist.net.connection_limits import LogThrottle
 from nuntwist.net.tls import ENDPOINT_ERRORS, VERIFY_FAILED, error_text
 
-_log = Logger()
+_logger = Logger()
 
 FIRST_DELAY: Final = 0.1
 """Seconds until a failed connection is tried again, the first time."""
@@ -121,9 +121,9 @@ class _Address:
 
     :ivar node: the id of the node that answered there last.
     :ivar attempt: fires when the connection is made; None when none is being made.
-    :ivar link: the connection; None if there is none.
-    :ivar unlinked: why there is no link, while the address accepts connections; only a failed
-        attempt to connect shows that it accepts none.
+    :ivar connection: the connection; None if there is none.
+    :ivar why_not_connected: why there is no link, while the address accepts connections; only a
+        failed attempt to connect shows that it accepts none.
     :ivar refusal: why one of the two nodes has refused the other in the last attempt.
     :ivar logged: the reasons that were logged since the node was reached last.
     """
@@ -131,13 +131,13 @@ class _Address:
     name: str
     node: int | None = None
     attempt: Deferred[Any] | None = None
-    link: PeerProtocol | None = None
-    unlinked: str | None = None
+    connection: PeerProtocol | None = None
+    why_not_connected: str | None = None
     refusal: str | None = None
     logged: set[str] = field(default_factory=set)
     failures: int = 0
     tried_at: float = 0.0
-    linked_at: float | None = None
+    established_at: float | None = None
     next_at: float = 0.0
 
     @property
@@ -146,7 +146,7 @@ class _Address:
 
 
 def _log_refused(count: int, peer: str, why: str) -> None:
-    _log.warn(
+    _logger.warn(
         "refused the connection of the node {peer}: {why}{remedy}{more}",
         peer=peer,
         why=why,
@@ -156,13 +156,13 @@ def _log_refused(count: int, peer: str, why: str) -> None:
 
 
 @dataclass(eq=False)
-class PeerConnections:
+class ConnectionManager:
     """All connections to other nodes.
 
     :ivar me: describes this node for the handshake.
     :ivar key: see :func:`nuntwist.cluster.peers.handshake.peer_key`.
     :ivar handler: is told of links and their messages.
-    :ivar links: the nodes that are linked.
+    :ivar connections: the nodes that are linked.
     :ivar endpoint_for: gives an IStreamClientEndpoint for an address, or raises ValueError.
     :ivar clock: IReactorTime.
     :ivar chance: random numbers for nonces and delays; a real node takes them from the system.
@@ -173,7 +173,7 @@ class PeerConnections:
     me: Peer
     key: bytes
     handler: PeerHandler
-    links: LinkTable
+    connections: ConnectionTable
     endpoint_for: Callable[[str], IStreamClientEndpoint]
     clock: Any
     chance: random.Random
@@ -196,7 +196,7 @@ class PeerConnections:
         settled: Callable[[PeerProtocol, str | None], object],
         gone: Callable[[PeerProtocol], object],
     ) -> PeerProtocol:
-        link = PeerProtocol(
+        connection = PeerProtocol(
             Handshake(self.me, self.key, self.chance, connecting),
             self.handler,
             self.clock,
@@ -206,8 +206,8 @@ class PeerConnections:
             gone,
             self.secrets,
         )
-        self._open[link] = None
-        return link
+        self._open[connection] = None
+        return connection
 
     def stop(self) -> Deferred[None]:
         """Accept no more connections, make none, and close all.
@@ -221,8 +221,8 @@ class PeerConnections:
         if self._next_check is not None:
             self._next_check.cancel()
             self._next_check = None
-        for link in tuple(self._open):
-            link.close()
+        for connection in tuple(self._open):
+            connection.close()
         self._fire_if_stopped()
         return stopped
 
@@ -240,18 +240,18 @@ class PeerConnections:
             return None
         if len(self._handshakes) >= MAX_HANDSHAKES:
             next(iter(self._handshakes)).drop("too many handshakes have begun")
-        link = self._make(False, self._accepted, self._gone)
-        self._handshakes[link] = None
-        return link
+        connection = self._make(False, self._accepted, self._gone)
+        self._handshakes[connection] = None
+        return connection
 
-    def _accepted(self, link: PeerProtocol, why: str | None) -> None:
-        del self._handshakes[link]
-        if why is not None and not why.startswith(CLOSED) and link.refusal != ITSELF:
+    def _accepted(self, connection: PeerProtocol, why: str | None) -> None:
+        del self._handshakes[connection]
+        if why is not None and not why.startswith(CLOSED) and connection.refusal != ITSELF:
             # Throttle these lines, because any client can cause them.
-            self._throttle.add(peer_name(link.transport), why)
+            self._throttle.add(peer_name(connection.transport), why)
 
-    def _gone(self, link: PeerProtocol) -> None:
-        del self._open[link]
+    def _gone(self, connection: PeerProtocol) -> None:
+        del self._open[connection]
         self._fire_if_stopped()
 
     # -- connections that this node makes ----------------------------------------------------
@@ -263,8 +263,8 @@ class PeerConnections:
             address = self._addresses.pop(name)
             if address.attempt is not None:
                 address.attempt.cancel()
-            if address.link is not None:
-                address.link.close()
+            if address.connection is not None:
+                address.connection.close()
         for name in addresses:
             self._addresses.setdefault(name, _Address(name))
         if self._next_check is None:
@@ -274,7 +274,7 @@ class PeerConnections:
         """Whether an address was found to be another one of a node that is linked, or of this node
         itself."""
         address = self._addresses.get(name)
-        return address is not None and (address.is_own or self._is_linked(address))
+        return address is not None and (address.is_own or self._is_connected(address))
 
     def is_refused(self, name: str) -> bool:
         """Whether another node runs at an address, and one of the two has refused the last
@@ -282,32 +282,32 @@ class PeerConnections:
         address = self._addresses.get(name)
         return address is not None and address.refusal is not None and not address.is_own
 
-    def unlinked_peer(self) -> str | None:
+    def unconnected_peer(self) -> str | None:
         """An address that accepts connections although there is no link with its node.
 
         :return: a sentence for the log that names one such address and the reason; None if there
             is no such address.
         """
         for name, address in sorted(self._addresses.items()):
-            why = address.unlinked
-            if why is not None and not address.is_own and not self._is_linked(address):
+            why = address.why_not_connected
+            if why is not None and not address.is_own and not self._is_connected(address):
                 return f"{in_short(name)} ({why}{remedy_for(why)})"
         return None
 
-    def _is_linked(self, address: _Address) -> bool:
+    def _is_connected(self, address: _Address) -> bool:
         if address.node is None:
-            address.node = self.links.at(address.name)
-        return address.node is not None and address.node in self.links
+            address.node = self.connections.at(address.name)
+        return address.node is not None and address.node in self.connections
 
     def _check(self) -> None:
         """Connect to the addresses that have no link, and are due."""
         self._next_check = self.clock.callLater(CHECK_SECONDS, self._check)
         now = self.clock.seconds()
         for address in tuple(self._addresses.values()):
-            if self._is_linked(address):
+            if self._is_connected(address):
                 address.failures, address.next_at = 0, now
                 self._reached(address)
-            elif now >= address.next_at and address.attempt is None and address.link is None:
+            elif now >= address.next_at and address.attempt is None and address.connection is None:
                 self._connect(address)
 
     def _connect(self, address: _Address) -> None:
@@ -327,58 +327,62 @@ class PeerConnections:
 
     def _build(self, address: _Address, _: object) -> PeerProtocol:
         settled, lost = partial(self._settled, address), partial(self._lost, address)
-        address.link = link = self._make(True, settled, lost)
-        if address.unlinked is None:
-            address.unlinked = SILENT
-        if self._is_linked(address):
+        address.connection = connection = self._make(True, settled, lost)
+        if address.why_not_connected is None:
+            address.why_not_connected = SILENT
+        if self._is_connected(address):
             # The other node was faster, perhaps by seconds. Of two links one is closed, and that
             # might be the one in use.
-            self.clock.callLater(0, link.close)
-        return link
+            self.clock.callLater(0, connection.close)
+        return connection
 
     def _attempted(self, reason: PeerProtocol | Failure, address: _Address) -> None:
         address.attempt = None
         if not isinstance(reason, Failure):
             return
         address.refusal = None
-        if address.unlinked != SILENT or not reason.check(error.TimeoutError):
+        if address.why_not_connected != SILENT or not reason.check(error.TimeoutError):
             # A process that hangs accepts connections only until its queue of them is full.
-            address.unlinked = None
+            address.why_not_connected = None
         if reason.check(error.ConnectionRefusedError):
             self._failed(address, "the connection was refused")
         else:
             self._failed(address, error_text(reason))
 
-    def _settled(self, address: _Address, link: PeerProtocol, why: str | None) -> None:
-        address.refusal = link.refusal
-        if link.peer is not None:
-            address.node, address.linked_at = link.peer.node, self.clock.seconds()
-            address.unlinked = "the link was closed"
+    def _settled(self, address: _Address, connection: PeerProtocol, why: str | None) -> None:
+        address.refusal = connection.refusal
+        if connection.peer is not None:
+            address.node, address.established_at = connection.peer.node, self.clock.seconds()
+            address.why_not_connected = "the connection was closed"
             self._reached(address)
         else:
-            address.unlinked = why if link.accepted else None
+            address.why_not_connected = why if connection.accepted else None
             self._failed(address, why or "")
 
-    def _lost(self, address: _Address, link: PeerProtocol) -> None:
-        address.link, linked_at, address.linked_at = None, address.linked_at, None
-        if linked_at is not None:
-            if self.clock.seconds() - linked_at < LASTING_SECONDS:
+    def _lost(self, address: _Address, connection: PeerProtocol) -> None:
+        address.connection, established_at, address.established_at = (
+            None,
+            address.established_at,
+            None,
+        )
+        if established_at is not None:
+            if self.clock.seconds() - established_at < LASTING_SECONDS:
                 self._delay(address)
             else:
                 address.failures, address.next_at = 0, 0.0
-        self._gone(link)
+        self._gone(connection)
 
     def _failed(self, address: _Address, why: str) -> None:
         """There is no link; log why, once."""
         self._delay(address)
-        is_expected = self._is_linked(address) or address.name not in self._addresses
+        is_expected = self._is_connected(address) or address.name not in self._addresses
         if is_expected or why in address.logged or len(address.logged) >= MOST_REASONS:
             return
         address.logged.add(why)
         if address.is_own:
-            _log.info("{address} is this node's own address", address=in_short(address.name))
+            _logger.info("{address} is this node's own address", address=in_short(address.name))
             return
-        _log.warn(
+        _logger.warn(
             "the node at {address} cannot be reached, and this node keeps trying: {why}{remedy}",
             address=in_short(address.name),
             why=why.rstrip("."),
@@ -398,5 +402,5 @@ class PeerConnections:
 
     def _reached(self, address: _Address) -> None:
         if address.logged:
-            _log.info("the node at {address} is reached again", address=in_short(address.name))
+            _logger.info("the node at {address} is reached again", address=in_short(address.name))
         address.logged.clear()

@@ -28,7 +28,7 @@ COPY_SECONDS: Final = 5.0
 """A process that is refused for this many seconds is a copy, not a restarted node."""
 
 
-class Link(Protocol):
+class PeerConnection(Protocol):
     """A connection to another node.
 
     :ivar heard: when the last data came, in seconds of the clock.
@@ -45,14 +45,14 @@ class Link(Protocol):
         """Close the connection."""
 
 
-class LinkTable(dict[int, Link]):
+class ConnectionTable(dict[int, PeerConnection]):
     """The connections, by the id of the other node.
 
     :param me: the id of this node.
     :param seconds: monotonic time, in seconds.
     """
 
-    _log = Logger()
+    _logger = Logger()
 
     def __init__(self, me: int, seconds: Callable[[], float]) -> None:
         super().__init__()
@@ -61,17 +61,17 @@ class LinkTable(dict[int, Link]):
         # The last refused process of each node id, and since when it is refused.
         self._refused: dict[int, tuple[int, float]] = {}
 
-    def stays(self, node: int, link: Link) -> bool:
+    def stays(self, node: int, connection: PeerConnection) -> bool:
         """Whether the existing connection to a node remains, and a new one must be closed."""
         before = self.get(node)
-        if before is None or before.peer is None or link.peer is None:
+        if before is None or before.peer is None or connection.peer is None:
             return False
-        if before.peer.run != link.peer.run:
-            is_first = before.peer.run < link.peer.run
+        if before.peer.run != connection.peer.run:
+            is_first = before.peer.run < connection.peer.run
             if is_first:
-                self.refuse(link.peer, before.peer.address, COPY_SECONDS)
+                self.refuse(connection.peer, before.peer.address, COPY_SECONDS)
             return is_first
-        return before.connecting != link.connecting and before.connecting == (self._me < node)
+        return before.connecting != connection.connecting and before.connecting == (self._me < node)
 
     def refuse(self, copy: Peer, first: str, seconds: float = 0.0) -> None:
         """Log once that a process uses the id of another one.
@@ -85,7 +85,7 @@ class LinkTable(dict[int, Link]):
         is_due = now >= since + seconds
         self._refused[copy.node] = copy.run, float("inf") if is_due else since
         if is_due:
-            self._log.error(
+            self._logger.error(
                 "node id {node:016x} is in use by {first}, and {second} uses it, too: its data"
                 " directory is a copy, so it is refused. Stop the node at {second}, move its data"
                 " directory away and start it again; then it joins as a new member",
@@ -94,14 +94,14 @@ class LinkTable(dict[int, Link]):
                 second=in_short(copy.address),
             )
 
-    def node_of(self, link: Link) -> int | None:
+    def node_of(self, connection: PeerConnection) -> int | None:
         """The node at the other end of a connection; None if the connection was replaced."""
-        return next((node for node, held in self.items() if held is link), None)
+        return next((node for node, held in self.items() if held is connection), None)
 
     def at(self, address: str) -> int | None:
         """The id of the node that announces an address; None if there is none."""
-        for node, link in self.items():
-            if link.peer is not None and link.peer.address == address:
+        for node, connection in self.items():
+            if connection.peer is not None and connection.peer.address == address:
                 return node
         return None
 
@@ -109,7 +109,8 @@ class LinkTable(dict[int, Link]):
 class Timing:
     """Times of an election, in seconds.
 
-    :param round: how long one round of questions or votes may take, five round trips or more.
+    :param election_timeout: how long one round of questions or votes may take, five round trips or
+        more.
     :ivar beat: the time between two heartbeats.
     :ivar suspicion: silence after which a secondary may vote for another node. It waits for 1 to 2
         times that before it stands itself.
@@ -118,12 +119,12 @@ class Timing:
     :ivar compare: how long a winner waits to hear where the other logs end.
     """
 
-    def __init__(self, round: float = 1.0) -> None:
-        self.round = round
-        self.beat = 0.1 * round
-        self.suspicion = 0.5 * round
-        self.lease = 0.4 * round
-        self.compare = 0.2 * round
+    def __init__(self, election_timeout: float = 1.0) -> None:
+        self.election_timeout = election_timeout
+        self.beat = 0.1 * election_timeout
+        self.suspicion = 0.5 * election_timeout
+        self.lease = 0.4 * election_timeout
+        self.compare = 0.2 * election_timeout
 
 
 @dataclass(frozen=True, slots=True)
@@ -169,7 +170,7 @@ class Peers:
     :param clock: IReactorTime.
     :param on_in_sync: called when ``in_sync_with`` has changed.
     :ivar is_followed: whether other processes may copy the log of this node.
-    :ivar links: the connections, by node id.
+    :ivar connections: the connections, by node id.
     :ivar handlers: functions that take the sender and a message, by the class of the message.
     :ivar number: the current epoch.
     :ivar primary: the id of its primary; None if there is none.
@@ -186,7 +187,7 @@ class Peers:
         self.clock = clock
         self.is_alone = options.is_alone
         self.is_followed = options.has_workers or not options.is_alone
-        self.links = LinkTable(me, clock.seconds)
+        self.connections = ConnectionTable(me, clock.seconds)
         self.handlers: dict[type, Callable[[int, Any], None]] = {}
         self.number = 0
         self.primary: int | None = None
@@ -200,17 +201,17 @@ class Peers:
 
     def send(self, node: int, message: Any) -> None:
         """Send a message to a node; it is dropped if there is no connection."""
-        link = self.links.get(node)
-        if link is not None:
-            link.send(message)
+        connection = self.connections.get(node)
+        if connection is not None:
+            connection.send(message)
 
     def address_of(self, node: int) -> str:
         """The address of a node; its id if the address is not known."""
         if node == self.me:
             return self.options.address
-        link = self.links.get(node)
-        if link is not None and link.peer is not None:
-            return link.peer.address
+        connection = self.connections.get(node)
+        if connection is not None and connection.peer is not None:
+            return connection.peer.address
         return f"{node:016x}"
 
     def names(self, *nodes: int) -> str:

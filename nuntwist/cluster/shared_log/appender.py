@@ -127,12 +127,12 @@ class Appender:
         if self.has_work:
             is_primary = await self._append()
         else:
-            page = await self._log.read(follower.number, 1)
-            if page.last < follower.number:
+            result = await self._log.read(follower.number, 1)
+            if result.last < follower.number:
                 raise EngineUnavailable(
-                    f"it ends at entry {page.last}, before this node's last one"
+                    f"it ends at entry {result.last}, before this node's last one"
                 )
-            is_primary, follower.known = page.last == follower.number, page.last
+            is_primary, follower.known = result.last == follower.number, result.last
         self.heard_at = self._clock.seconds()
         return is_primary
 

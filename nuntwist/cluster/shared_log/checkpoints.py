@@ -34,7 +34,7 @@ SLICE: Final = 64 << 10
 """Bytes of an archive that are made or loaded in one turn: about a millisecond of work."""
 EPOCHS: Final = 64
 """How many epochs a checkpoint lists. They must fit into an entry beside its data."""
-_log = Logger()
+_logger = Logger()
 
 
 class Span(NamedTuple):
@@ -139,7 +139,7 @@ class Checkpoints:
             backup.close()
         if done is not None:
             self._newest = done
-            _log.info(
+            _logger.info(
                 "a checkpoint of {size:,} bytes is in the engine, up to operation {index}",
                 size=done.size,
                 index=done.position.index,
@@ -237,9 +237,9 @@ class Checkpoints:
                 self._scheduler.work(staged.discard())
 
     async def _part(self, number: int) -> Part:
-        page = await self._log.read(number - 1, 1)
-        is_there = page.entries and page.entries[0][0] == number
-        part = decode(page.entries[0][1], Part) if is_there else None
+        result = await self._log.read(number - 1, 1)
+        is_there = result.entries and result.entries[0][0] == number
+        part = decode(result.entries[0][1], Part) if is_there else None
         if part is None:
             raise EngineUnavailable(f"its entry {number} of checkpoints is missing or damaged")
         return part

@@ -17,7 +17,7 @@ from nuntwist.commit.replica_set import Obstacle
 
 MOST_REASONS: Final = 16
 """How many different reasons are logged during one outage."""
-_log = Logger()
+_logger = Logger()
 
 
 class EngineHealth:
@@ -53,7 +53,7 @@ class EngineHealth:
         # An engine is away before it comes back empty, so the first reason is not the whole story.
         if why not in self._reasons and len(self._reasons) < MOST_REASONS:
             self._reasons.add(why)
-            _log.warn(
+            _logger.warn(
                 "the engine ({engine}) is not available, and this node keeps trying: {why}",
                 engine=self._description,
                 why=why,
@@ -64,7 +64,7 @@ class EngineHealth:
         """The engine will not store the entry after the one with the number ``last``."""
         if self._refusal is None:
             self._counters.engine_failures += 1
-            _log.error(
+            _logger.error(
                 "the engine ({engine}) refuses writes. Give it room, raise its limits or make it"
                 " writable; nothing has to be restarted: {why}",
                 engine=self._description,
@@ -76,8 +76,8 @@ class EngineHealth:
         """The engine has answered, and this node has its entries up to the number ``last``."""
         if self.away is not None:
             self.away = None
-            _log.info("the engine answers again")
+            _logger.info("the engine answers again")
         # An entry of any node shows that the engine stores entries again.
         if self._refusal is not None and last > self._refused_after:
             self._refusal = None
-            _log.info("the engine takes writes again")
+            _logger.info("the engine takes writes again")

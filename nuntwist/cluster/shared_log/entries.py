@@ -125,20 +125,20 @@ class TimedLog:
             # An engine may check its limits before the end of the log, and so hide a claim.
             failure = refusal
         # An earlier attempt may have put it there.
-        page = await self.read(after, 1)
-        if not page.entries:
+        result = await self.read(after, 1)
+        if not result.entries:
             raise failure
-        return page.entries[0] == (after + 1, data)
+        return result.entries[0] == (after + 1, data)
 
     async def last(self) -> tuple[int, bytes] | None:
         """Return the newest entry with its number; None if the log has never had one."""
         number = (await self.read(2**62, 1)).last
         if not number:
             return None
-        page = await self.read(number - 1, 1)
-        if not page.entries:
+        result = await self.read(number - 1, 1)
+        if not result.entries:
             raise EngineUnavailable(f"it does not show its entry {number}")
-        return page.entries[0]
+        return result.entries[0]
 
 
 def _too_late(failure: Failure) -> Failure:

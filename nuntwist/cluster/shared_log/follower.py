@@ -27,11 +27,11 @@ from nuntwist.cluster.shared_log.secret import SetSecret
 from nuntwist.errors import CorruptData, EngineUnavailable, NeedsFullSync
 from nuntwist.storage.oplog.record import split
 
-PAGE: Final = 256
+READ_ENTRIES: Final = 256
 """Entries that are read at once."""
 HOLE_READS: Final = 3
 """Reads that must lack an entry before it counts as a hole; another replica may have it."""
-_log = Logger()
+_logger = Logger()
 
 
 class Follower:
@@ -137,17 +137,17 @@ class Follower:
             await self._read_on()
 
     async def _read_on(self) -> None:
-        page = await self._log.read(self.number, PAGE)
-        if page.last < self.number:
-            raise self._shortfall(page.last)
-        self.known = max(self.known, page.last)
-        for number, data in page.entries:
+        result = await self._log.read(self.number, READ_ENTRIES)
+        if result.last < self.number:
+            raise self._shortfall(result.last)
+        self.known = max(self.known, result.last)
+        for number, data in result.entries:
             if not self._take(number, data):
                 return
-        if not page.entries and self.known > self.number:
+        if not result.entries and self.known > self.number:
             # A replica of the engine lags, or the engine has lost the entry that it told of.
-            self.known = page.last
-            if page.last > self.number:
+            self.known = result.last
+            if result.last > self.number:
                 raise EngineUnavailable(f"it does not show its entry {self.number + 1}")
 
     async def verify(self) -> bool:
@@ -159,14 +159,14 @@ class Follower:
         if not self._is_in_doubt or not self.number:
             self._is_in_doubt = False
             return True
-        page = await self._log.read(self.number - 1, 1)
-        if not page.entries:
-            raise self._shortfall(page.last)
-        number, data = page.entries[0]
+        result = await self._log.read(self.number - 1, 1)
+        if not result.entries:
+            raise self._shortfall(result.last)
+        number, data = result.entries[0]
         is_there = number == self.number and decode(data, Entry) is not None
         if is_there and checksum_of(data) != self._checksum:
             raise Contradiction(f"its entry {number} is another one than before")
-        self._is_in_doubt, self.known = False, page.last
+        self._is_in_doubt, self.known = False, result.last
         return is_there
 
     def _shortfall(self, last: int) -> EngineUnavailable:
@@ -215,8 +215,8 @@ class Follower:
 
     async def _complete_entry(self, first: int, last: int) -> tuple[int, Entry, bytes] | None:
         """Find the first entry in a range that completes a batch."""
-        while (page := await self._log.read(first - 1, 1)).entries:
-            number, data = page.entries[0]
+        while (result := await self._log.read(first - 1, 1)).entries:
+            number, data = result.entries[0]
             entry = decode(data, Entry)
             if number > last:
                 return None

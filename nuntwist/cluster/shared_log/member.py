@@ -32,14 +32,14 @@ from nuntwist.cluster.full_sync.messages import SyncBegin, SyncData, SyncNeeded
 from nuntwist.cluster.full_sync.receiver import SyncReceiver
 from nuntwist.cluster.hard_state import Identity
 from nuntwist.cluster.peers.frames import Message
-from nuntwist.cluster.peers.table import Link, Peers, SetOptions
+from nuntwist.cluster.peers.table import PeerConnection, Peers, SetOptions
 from nuntwist.cluster.services import Parts, Services
 from nuntwist.cluster.shared_log.appender import Appender
 from nuntwist.cluster.shared_log.checkpoints import Checkpoints
 from nuntwist.cluster.shared_log.engine_health import EngineHealth
 from nuntwist.cluster.shared_log.entries import Claimant, Contradiction, TimedLog, encode
 from nuntwist.cluster.shared_log.follower import Follower
-from nuntwist.cluster.shared_log.partitions import SILENT_ROUNDS, Heartbeats, Takeover
+from nuntwist.cluster.shared_log.partitions import SILENT_TIMEOUTS, Heartbeats, Takeover
 from nuntwist.cluster.shared_log.secret import OtherSecret, SetSecret
 from nuntwist.commit.journal import Staleness
 from nuntwist.commit.replica_set import Obstacle
@@ -67,12 +67,12 @@ TROUBLE_SECONDS: Final = 5.0
 """The pause after a checkpoint, or the disk of this node, has failed."""
 DRAIN_SECONDS: Final = 3.0
 """How long a primary that stops waits for its last appends, and for another node to claim."""
-LAG_ROUNDS: Final = 3.0
+LAG_TIMEOUTS: Final = 3.0
 """For how many election timeouts a follower may be behind the engine, and still be in sync."""
 IN_FLIGHT_MS: Final = 500
 """How long a new session of a worker waits for the appends that are under way."""
 TRANSITIONS: Final = 100
-_log = Logger()
+_logger = Logger()
 
 
 class Standing(Message):
@@ -122,7 +122,11 @@ class SharedLogMember:
         self._is_refused = is_refused
         self.identity, self.replica, self.is_reader = identity, parts.replica, options.is_reader
         self._parts, self._engine, self._dial = parts, engine, dial
-        self._clock, self._chance, self._round = clock, chance, options.timing.round
+        self._clock, self._chance, self._election_timeout = (
+            clock,
+            chance,
+            options.timing.election_timeout,
+        )
         self.peers = peers = Peers(identity.new_id(), options, clock, self._in_sync_changed)
         self._me = Claimant(peers.me, options.address)
         self._entries = log = TimedLog(engine.entries, clock)
@@ -154,8 +158,8 @@ class SharedLogMember:
         self._told = Standing(0, 0, False, self.is_reader, 0, options.plugins)
         self._resigned = self._heard_number = self._last_followed = 0
         self._has_claimed = self._has_twin = False
-        self._takeover = Takeover(self._round, clock.seconds, chance)
-        self._heartbeats = Heartbeats(self._round, clock.seconds)
+        self._takeover = Takeover(self._election_timeout, clock.seconds, chance)
+        self._heartbeats = Heartbeats(self._election_timeout, clock.seconds)
         self._told_at = self._not_before = clock.seconds()
         self._at_end_at = self._polled_at = -math.inf
         self._ticks = LoopingCall(self._tick)
@@ -169,7 +173,7 @@ class SharedLogMember:
         self.services.staleness.start()
         self.replica.stand_by(None)
         self._engine.entries.follow(self._told_of)
-        self._ticks.start(self._round / 10, now=False)
+        self._ticks.start(self._election_timeout / 10, now=False)
         for work in (self._run(), self._write_checkpoints()):
             self._tasks.append(Deferred.fromCoroutine(work).addErrback(self._crashed))
 
@@ -189,7 +193,7 @@ class SharedLogMember:
 
     def _leave(self, why: str) -> None:
         self.peers.failed = why
-        _log.critical("this node has left its set, and keeps its data: {why}", why=why)
+        _logger.critical("this node has left its set, and keeps its data: {why}", why=why)
         self.stop()
         self.replica.stand_by(None)
         self.services.staleness.cut_off()
@@ -197,7 +201,7 @@ class SharedLogMember:
 
     def _crashed(self, failure: Failure) -> None:
         if self.running:
-            _log.failure("unexpected error in the shared log", failure=failure)
+            _logger.failure("unexpected error in the shared log", failure=failure)
             self._leave("an unexpected error has occurred; start the node again")
 
     def hand_over(self, for_good: bool) -> Deferred[None]:
@@ -350,7 +354,7 @@ class SharedLogMember:
     def _disk_fails(self, why: str) -> None:
         self.follower.start_again()
         if self._disk_trouble is None:
-            _log.error(
+            _logger.error(
                 "this node cannot store the log of its set; it tries again every second. If the"
                 " disk is full or has failed, free space or repair it: {why}",
                 why=why,
@@ -419,7 +423,7 @@ class SharedLogMember:
 
     def _resign(self, why: str) -> None:
         self._resigned = self.own_epoch() or 0
-        self._not_before = self._clock.seconds() + self._round * self.has_successor
+        self._not_before = self._clock.seconds() + self._election_timeout * self.has_successor
         self._end_epoch(why)
         self._update()
 
@@ -436,7 +440,7 @@ class SharedLogMember:
     def _record(self, line: str) -> None:
         seconds = stamp_milliseconds(self.replica.journal.stamps.wall()) / 1000.0
         self.transitions.append(f"{seconds:.3f} {line}")
-        _log.info("election: {line}", line=line)
+        _logger.info("election: {line}", line=line)
 
     async def _write_checkpoints(self) -> None:
         has_failed = False
@@ -451,14 +455,16 @@ class SharedLogMember:
             except EngineUnavailable as error:
                 self.replica.counters.checkpoints_failed += 1
                 if not has_failed:
-                    _log.warn(
+                    _logger.warn(
                         "a checkpoint has failed, so the log in the engine grows until one"
                         " succeeds; check the engine's disk and limits: {why}",
                         why=str(error),
                     )
                 has_failed = True
             if self.running:
-                await deferLater(self._clock, TROUBLE_SECONDS if has_failed else self._round)
+                await deferLater(
+                    self._clock, TROUBLE_SECONDS if has_failed else self._election_timeout
+                )
 
     # -- getting another state -----------------------------------------------------------------
 
@@ -474,14 +480,14 @@ class SharedLogMember:
         is_starting = self.replica.journal.staleness is Staleness.STARTING
         is_alone = peers.primary is None and self._is_primary_gone()
         if (is_starting or is_alone) and self._checkpoints.can_help:
-            _log.info("this node loads a checkpoint: {why}", why=self.follower.lacks)
+            _logger.info("this node loads a checkpoint: {why}", why=self.follower.lacks)
             # The checkpoint may be older than what clients have seen.
             staleness.start()
             self._close_watchers()
             await self._checkpoints.load()
             self._synced()
         elif peers.primary is not None:
-            _log.warn("this node needs a full sync: {why}", why=self.follower.lacks)
+            _logger.warn("this node needs a full sync: {why}", why=self.follower.lacks)
             self.full_sync.follow(peers.number)
             self.full_sync.wanted(self.follower.common)
         elif is_alone:
@@ -511,8 +517,8 @@ class SharedLogMember:
             try:
                 self.full_sync.received(message)
             except CorruptData as error:
-                _log.error("damaged data from the primary: {error}", error=str(error))
-                self.peers.links[node].close()
+                _logger.error("damaged data from the primary: {error}", error=str(error))
+                self.peers.connections[node].close()
 
     # -- the primary, as this node knows it ----------------------------------------------------
 
@@ -531,9 +537,11 @@ class SharedLogMember:
     def _heard(self) -> set[str]:
         """Return the short addresses of the other nodes that this node hears from. A node counts
         once with all its workers."""
-        since = self._clock.seconds() - SILENT_ROUNDS * self._round
-        links = self.peers.links.values()
-        heard = {node_address(one.peer.address) for one in links if one.peer and one.heard >= since}
+        since = self._clock.seconds() - SILENT_TIMEOUTS * self._election_timeout
+        connections = self.peers.connections.values()
+        heard = {
+            node_address(one.peer.address) for one in connections if one.peer and one.heard >= since
+        }
         return heard - {node_address(self._me.address)}
 
     def _report_reach(self, appender: Appender) -> None:
@@ -551,7 +559,7 @@ class SharedLogMember:
             self._heard_number = self.follower.known
             takeover.entry_appeared()
         if peers.primary is not None:
-            takeover.heard_over_connection(peers.links[peers.primary].heard)
+            takeover.heard_over_connection(peers.connections[peers.primary].heard)
         if newest is not None and newest.claimant != self._me:
             takeover.observe(newest.epoch, newest.reach, peers.primary is not None)
             if self._has_claimed or not self._is_own(newest.claimant):
@@ -575,7 +583,7 @@ class SharedLogMember:
         if addresses != self._addresses:
             self._addresses = addresses
             self._dial(sorted(addresses))
-        if self._standing_differs() or now >= self._told_at + self._round:
+        if self._standing_differs() or now >= self._told_at + self._election_timeout:
             self._tell_standing()
 
     def _check_for_twin(self, claimant: Claimant) -> None:
@@ -583,7 +591,7 @@ class SharedLogMember:
         process."""
         if self._has_claimed and claimant != self._me and not self._has_twin:
             self._has_twin = True
-            _log.error(
+            _logger.error(
                 "another node also has the address {address}, so the two cannot connect, and only"
                 " one takes writes: give each node its own NUN_EXTERNAL_ADDR",
                 address=in_short(claimant.address),
@@ -612,7 +620,7 @@ class SharedLogMember:
     def _update_in_sync(self) -> None:
         """A follower is in sync if it has the first entry of its primary, and keeps up."""
         peers, follower = self.peers, self.follower
-        keeps_up = self._clock.seconds() < self._at_end_at + LAG_ROUNDS * self._round
+        keeps_up = self._clock.seconds() < self._at_end_at + LAG_TIMEOUTS * self._election_timeout
         # During a failover of the engine nothing is committed, so no node is behind.
         standing = self.standings.get(peers.primary or 0)
         keeps_up |= standing is not None and standing.index <= follower.end.index
@@ -658,8 +666,8 @@ class SharedLogMember:
             number, index, self._may_lead, self.is_reader, self._resigned, plugins
         )
         self._told_at = self._clock.seconds()
-        for link in tuple(self.peers.links.values()):
-            link.send(self._told)
+        for connection in tuple(self.peers.connections.values()):
+            connection.send(self._told)
 
     def _standing_received(self, node: int, standing: Standing) -> None:
         self.standings[node] = standing
@@ -667,36 +675,39 @@ class SharedLogMember:
             self._heartbeats.note_candidate(self.peers.address_of(node))
         self.lags[node] = max(0, self.replica.journal.committed - standing.index)
 
-    def linked(self, link: Link) -> None:
+    def connected(self, connection: PeerConnection) -> None:
         """A connection to another node is established."""
-        links = self.peers.links
-        assert link.peer is not None
-        if links.stays(link.peer.node, link):
-            link.close()
+        connections = self.peers.connections
+        assert connection.peer is not None
+        if connections.stays(connection.peer.node, connection):
+            connection.close()
             return
-        before = links.get(link.peer.node)
+        before = connections.get(connection.peer.node)
         if before is not None:
-            self.unlinked(before)
+            self.disconnected(before)
             before.close()
-        links[link.peer.node] = link
-        link.send(self._told)
+        connections[connection.peer.node] = connection
+        connection.send(self._told)
 
-    def unlinked(self, link: Link) -> None:
+    def disconnected(self, connection: PeerConnection) -> None:
         """A connection is closed."""
-        node = self.peers.links.node_of(link)
+        node = self.peers.connections.node_of(connection)
         if node is None:
             return
         standing, newest = self.standings.pop(node, None), self.follower.newest
         if standing is not None and newest is not None and standing.resigned == newest.epoch:
             self._takeover.stop_waiting()
-        del self.peers.links[node]
+        del self.peers.connections[node]
         self.lags.pop(node, None)
         self.services.lost(node)
         self._update()
 
-    def received(self, link: Link, message: Message) -> None:
+    def received(self, connection: PeerConnection, message: Message) -> None:
         """Handle a message from another node."""
-        node, handler = self.peers.links.node_of(link), self.peers.handlers.get(type(message))
+        node, handler = (
+            self.peers.connections.node_of(connection),
+            self.peers.handlers.get(type(message)),
+        )
         if node is None or handler is None or not self.running:
             return
         handler(node, message)

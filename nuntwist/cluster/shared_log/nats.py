@@ -42,7 +42,7 @@ Json = dict[str, Any]
 OLDEST_SERVER: Final = (2, 12)
 NEEDED_PAYLOAD: Final = LARGEST_ENTRY + 1024
 """The largest entry with its headers, in bytes."""
-PAGE_BYTES: Final = 1 << 20
+READ_BYTES: Final = 1 << 20
 UNTOLD_ENTRIES: Final = 64
 """How many new entries may wait for the reactor. Older ones are dropped; the node reads them."""
 
@@ -445,7 +445,7 @@ class _Stream:
         self, client: Client, first: int, limit: int
     ) -> list[tuple[int, bytes]]:
         """Read entries without a gap by a batched direct get."""
-        wanted = {"seq": first, "batch": limit, "max_bytes": PAGE_BYTES}
+        wanted = {"seq": first, "batch": limit, "max_bytes": READ_BYTES}
         entries: list[tuple[int, bytes]] = []
         inbox = await client.subscribe(client.new_inbox())
         try:

@@ -23,22 +23,22 @@ from typing import Final
 
 from nuntwist.base.addresses import node_address
 
-SILENT_ROUNDS: Final = 0.5
+SILENT_TIMEOUTS: Final = 0.5
 """After how many election timeouts of silence a node no longer counts for the reach."""
-FIRST_HEARTBEAT_ROUNDS: Final = 0.5
-LAST_HEARTBEAT_ROUNDS: Final = 8.0
+FIRST_HEARTBEAT_TIMEOUTS: Final = 0.5
+LAST_HEARTBEAT_TIMEOUTS: Final = 8.0
 HEARTBEAT_GROWTH: Final = 1.5
 """The shortest and the longest interval of heartbeats, in election timeouts, and its growth."""
-MOST_PATIENCE_ROUNDS: Final = 2 * LAST_HEARTBEAT_ROUNDS
+MOST_PATIENCE_TIMEOUTS: Final = 2 * LAST_HEARTBEAT_TIMEOUTS
 """The longest silence that a node tolerates of a primary which it cannot reach."""
-MINORITY_ROUNDS: Final = 3.0
+MINORITY_TIMEOUTS: Final = 3.0
 """How long a primary may reach only a minority. The followers of a new one connect in this time."""
 GAP_STARTS: Final = (4.0, 6.0, 8.0, 10.0)
-GAP_ROUNDS: Final = 0.25
+GAP_TIMEOUTS: Final = 0.25
 """When a primary of a minority pauses its appends after its reach has changed, and for how long, in
 election timeouts. A claim is accepted only if no entry was appended since the claimant last read
 the log, which may never be so while a busy primary appends without a pause."""
-SETTLED_ROUNDS: Final = 10.0
+SETTLED_TIMEOUTS: Final = 10.0
 """After how many election timeouts a smaller reach is taken for the new size of the set."""
 MOST_CANDIDATES: Final = 64
 """How many addresses of other nodes that may lead are remembered."""
@@ -67,7 +67,7 @@ class Takeover:
     @property
     def _patience(self) -> float:
         """The seconds of silence after which the primary counts as dead."""
-        longest = MOST_PATIENCE_ROUNDS * self._timeout
+        longest = MOST_PATIENCE_TIMEOUTS * self._timeout
         return min(max(self._timeout, 2 * self._unreachable_for), longest)
 
     def entry_appeared(self) -> None:
@@ -87,14 +87,14 @@ class Takeover:
 
     def stop_waiting(self) -> None:
         """The primary has given up its role."""
-        self._heard_at = self._seconds() - 2 * MOST_PATIENCE_ROUNDS * self._timeout
+        self._heard_at = self._seconds() - 2 * MOST_PATIENCE_TIMEOUTS * self._timeout
 
     def observe(self, epoch: int, reach: int, is_connected: bool) -> None:
         """Note the newest entry of another node, and whether that node is connected."""
         now = self._seconds()
         if (epoch, reach, is_connected) != self._situation:
             self._situation, self._since = (epoch, reach, is_connected), now
-        is_settled = is_connected and now >= self._since + SETTLED_ROUNDS * self._timeout
+        is_settled = is_connected and now >= self._since + SETTLED_TIMEOUTS * self._timeout
         self.full_reach = reach if is_settled else max(self.full_reach, reach)
         half = (self.full_reach - 1) / 2
         self._least_reach = half if is_connected else max(self._least_reach, min(reach, half))
@@ -124,7 +124,7 @@ class Takeover:
 
     def _is_cut_off_below(self, least_reach: float) -> bool:
         _, reach, is_connected = self._situation
-        has_lasted = self._seconds() >= self._since + MINORITY_ROUNDS * self._timeout
+        has_lasted = self._seconds() >= self._since + MINORITY_TIMEOUTS * self._timeout
         return has_lasted and not is_connected and reach < least_reach
 
 
@@ -163,11 +163,11 @@ class Heartbeats:
         self._misses_candidate = not heard.issuperset(map(node_address, self._candidates))
         if has_changed or epoch != self._epoch:
             self._epoch, self._reach, self._changed_at = epoch, len(heard), now
-            self._interval = FIRST_HEARTBEAT_ROUNDS * self._timeout
+            self._interval = FIRST_HEARTBEAT_TIMEOUTS * self._timeout
             return has_changed
         if not self._misses_candidate or now < appended_at + self._interval:
             return False
-        longest = LAST_HEARTBEAT_ROUNDS * self._timeout
+        longest = LAST_HEARTBEAT_TIMEOUTS * self._timeout
         self._interval = min(self._interval * HEARTBEAT_GROWTH, longest)
         return True
 
@@ -178,6 +178,6 @@ class Heartbeats:
         """
         if not self._misses_candidate or 2 * self._reach + 1 >= full_reach:
             return 0.0
-        rounds = (self._seconds() - self._changed_at) / self._timeout
-        left = (start + GAP_ROUNDS - rounds for start in GAP_STARTS if start <= rounds)
+        timeouts = (self._seconds() - self._changed_at) / self._timeout
+        left = (start + GAP_TIMEOUTS - timeouts for start in GAP_STARTS if start <= timeouts)
         return max([0.0, *left]) * self._timeout

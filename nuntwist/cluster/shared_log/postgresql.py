@@ -40,7 +40,7 @@ from nuntwist.interfaces import Engine, ISharedLog, ISharedLogKind, LogPage
 
 _T = TypeVar("_T")
 
-PAGE_BYTES: Final = 1 << 20
+READ_BYTES: Final = 1 << 20
 """A page ends with the entry that reaches this size."""
 CONNECT_SECONDS: Final = 2
 """How long each host of the URL is tried, unless the URL has ``connect_timeout``."""
@@ -58,7 +58,7 @@ ASYNCHRONOUS: Final = (
     "{engine} has only an asynchronous standby, which may lack answered writes. Do not promote it"
     " for this set; name it in synchronous_standby_names first."
 )
-_log = Logger()
+_logger = Logger()
 _REFUSALS: Final = ("25006", "42501", "53100", "54", "23", "P0")
 """The beginnings of the SQLSTATEs of an append that a working server refuses: it is read-only, the
 role lacks a privilege, the disk is full, or a limit, a constraint or a trigger objects."""
@@ -115,7 +115,7 @@ SELECT last, confirmed, number, data FROM nuntwist_heads head LEFT JOIN LATERAL 
     FROM nuntwist_entries
     WHERE log = head.log AND number > %(after)s::bigint AND number <= head.confirmed
     ORDER BY number LIMIT %(limit)s::bigint
-) page ON before < {PAGE_BYTES} WHERE log = %(log)s ORDER BY number
+) batch ON before < {READ_BYTES} WHERE log = %(log)s ORDER BY number
 """
 _TRIM: Final = "DELETE FROM nuntwist_entries WHERE log = %(log)s AND number < %(before)s::bigint"
 
@@ -469,7 +469,7 @@ class PostgresKind:
                 log.close()
 
         def warn() -> None:
-            _log.warn(ASYNCHRONOUS, engine=description)
+            _logger.warn(ASYNCHRONOUS, engine=description)
 
         try:
             # Both logs are on the same server, so one of them warns.

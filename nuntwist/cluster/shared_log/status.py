@@ -70,7 +70,7 @@ class SharedLogStatus:
             member=not standing.is_reader,
             index=standing.index,
             lag=self.member.lags[node] if leads else None,
-            heard=peers.clock.seconds() - peers.links[node].heard,
+            heard=peers.clock.seconds() - peers.connections[node].heard,
             epoch=None if epoch is None else epoch.number,
             plugins=standing.plugins,
         )

@@ -27,7 +27,7 @@ START_SECONDS: Final = 0.05
 """The time between two comparisons while a worker starts."""
 SERVING_SECONDS: Final = 0.25
 """The time between two comparisons while it serves."""
-_log = Logger()
+_logger = Logger()
 
 
 class LogSummary(NamedTuple):
@@ -131,7 +131,7 @@ class SameHistory:
                 goal = None
             if is_other and not has_warned:
                 has_warned = True
-                _log.warn(
+                _logger.warn(
                     "this worker has found another history than its main process has, so it takes"
                     " no clients; nun-db status shows the problem of the main process"
                 )
@@ -142,5 +142,5 @@ class SameHistory:
             self._leave()
 
     def _leave(self) -> None:
-        _log.error("this worker no longer has the same history as its main process, so it ends")
+        _logger.error("this worker no longer has the same history as its main process, so it ends")
         self._end()

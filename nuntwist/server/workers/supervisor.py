@@ -45,7 +45,7 @@ SILENT_SECONDS: Final = 10.0
 START_SECONDS: Final = 60.0
 """The same for the first check, which waits for its imports and for the engine."""
 
-_log = Logger()
+_logger = Logger()
 
 
 @dataclass(frozen=True, slots=True)
@@ -171,7 +171,7 @@ class WorkerProcess(ProcessProtocol):
             self._timer = self._clock.callLater(TICK_SECONDS, self._check)
 
     def _kill_silent(self) -> None:
-        _log.error(
+        _logger.error(
             "worker {worker} has not answered for {seconds:g} s, and is killed",
             worker=self.number,
             seconds=self._watchdog.silence,
@@ -181,7 +181,7 @@ class WorkerProcess(ProcessProtocol):
     def _ready(self) -> None:
         # The last check may have found it still catching up.
         self._takes_clients, self._obstacle = self._is_running, None
-        _log.info(
+        _logger.info(
             "worker {worker} takes clients, as process {pid}",
             worker=self.number,
             pid=self.transport.pid,
@@ -199,7 +199,7 @@ class WorkerProcess(ProcessProtocol):
             text = f"{event['message']} {event.get('traceback', '')}".rstrip()
         except (ValueError, KeyError, TypeError):
             # Python itself has written this line, or a plugin has printed it.
-            level, logger, text = LogLevel.error, _log, line
+            level, logger, text = LogLevel.error, _logger, line
         logger.emit(level, "worker {worker}: {text}", worker=self.number, text=text)
 
     def processEnded(self, reason: Failure) -> None:
@@ -217,7 +217,7 @@ class WorkerProcess(ProcessProtocol):
         self.restarts += 1
         has_lasted = self._clock.seconds() - self._started_at >= LONGEST_DELAY
         self._delay = min(max(FIRST_DELAY, 0.0 if has_lasted else 2 * self._delay), LONGEST_DELAY)
-        _log.error(
+        _logger.error(
             "worker {worker} {what}, and is started again in {seconds:g} s; the other processes"
             " take its clients",
             worker=self.number,

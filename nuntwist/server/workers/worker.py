@@ -75,21 +75,21 @@ class WorkerService(NodeService):
         Deferred.fromCoroutine(history.run()).addErrback(self._comparison_failed)
 
     def _comparison_failed(self, failure: Failure) -> None:
-        self._log.failure("this worker cannot compare its log, so it ends", failure=failure)
+        self._logger.failure("this worker cannot compare its log, so it ends", failure=failure)
         exit_with_failure()
 
     def _expelled(self, sentence: str) -> Deferred[None]:
-        self._log.critical("{sentence}", sentence=sentence)
+        self._logger.critical("{sentence}", sentence=sentence)
         exit_with_failure()
 
     def _checked(self) -> str | None:
         """Answer a check of the main process with the reason why writes fail here, if any."""
         if self._replicas.has_left:
             # The main process keeps the data, and a new worker starts from an empty directory.
-            self._log.error("this worker has left its set, so it ends")
+            self._logger.error("this worker has left its set, so it ends")
             exit_with_failure()
         if self._channel.is_silent and self.running:
-            self._log.warn("the main process answers again")
+            self._logger.warn("the main process answers again")
             self._channel.is_silent = self._monitoring.is_main_silent = False
             self.node.replica_set.impose(None)
         self._watchdog.expect(SILENT_SECONDS)
@@ -99,7 +99,7 @@ class WorkerService(NodeService):
     def _main_is_silent(self) -> None:
         if not self.running:
             return
-        self._log.warn(
+        self._logger.warn(
             "the main process has not answered for {seconds:g} s, so /healthz and /readyz fail;"
             " restart the node if that lasts",
             seconds=SILENT_SECONDS,

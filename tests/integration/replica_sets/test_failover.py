@@ -30,7 +30,7 @@ DATABASES = {"most": "none", "none": "none", "newer": "newer"}
 """Their strategies; ``most`` is written with concern ``majority``."""
 PATIENT = (
     "from nuntwist.server import replicas; replicas.TIMEOUT_MS *= 30;"
-    " from nuntwist.cluster.forwarding import service; service.WAIT_ROUNDS *= 30"
+    " from nuntwist.cluster.forwarding import service; service.WAIT_TIMEOUTS *= 30"
 )
 """For nodes that answer nothing but ``ok``, however long an election takes."""
 DOCUMENTED = ("error no primary", "error not primary", "error outcome unknown")

@@ -13,7 +13,7 @@ from tests.support.processes.namespaces import FarNodes, why_not
 from tests.support.processes.steady import steadily
 
 REACHED_AGAIN = 2.5
-"""Seconds from the end of a partition until all are linked, at most (see
+"""Seconds from the end of a partition until all are connected, at most (see
 ``nuntwist.cluster.peers.connection_manager``). On a quiet machine it is some 0.5 s on average, and
 little more than 1 s at worst."""
 PARTED = 1.6
@@ -58,15 +58,15 @@ def written(client: Lines, key: str, value: str) -> bool:
 def heal(nodes: FarNodes) -> None:
     """End the partition, and see that all find each other soon and are alike then."""
 
-    def linked() -> bool:
+    def connected() -> bool:
         states = [nodes.state(place) for place in range(3)]
         return all(replica["connected"] for state in states for replica in state["replicas"])
 
     nodes.network.heal()
     began = time.monotonic()
-    wait_until(linked, "connections between all", 10.0)
+    wait_until(connected, "connections between all", 10.0)
     took = time.monotonic() - began
-    print(f"all were linked {took:.2f} s after the end of the partition")
+    print(f"all were connected {took:.2f} s after the end of the partition")
     assert took < REACHED_AGAIN
     nodes.wait_until_formed()
     nodes.wait_until_equal()

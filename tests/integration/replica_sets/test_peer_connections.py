@@ -31,7 +31,7 @@ from nuntwist.cluster.peers.connection import CLOSING_SECONDS, QUIET_SHARE, Peer
 from nuntwist.cluster.peers.connection_manager import (
     LASTING_SECONDS,
     LONGEST_DELAY,
-    PeerConnections,
+    ConnectionManager,
     peer_endpoint,
 )
 from nuntwist.cluster.peers.handshake import Peer
@@ -101,7 +101,7 @@ def until(condition: Callable[[], object], what: str, limit: float = LIMIT) -> S
 def stays(look: Callable[[], object], seconds: float = 1.0) -> Steps:
     """Assert that something is the same for some time in which this process goes on.
 
-    Where it is held up, that is a silence for links, and they are made again at once or soon.
+    Where it is held up, that is a silence for connections, and they are made again at once or soon.
     """
     calm = 0
     for _ in range(20):
@@ -120,17 +120,17 @@ def stays(look: Callable[[], object], seconds: float = 1.0) -> Steps:
 
 
 class Links:
-    """The links of a place, as those of a member."""
+    """The connections of a place, as those of a member."""
 
     def __init__(self, place: Place) -> None:
         self.place = place
 
     def __contains__(self, node: object) -> bool:
-        return node in self.place.links
+        return node in self.place.connections
 
     def at(self, address: str) -> int | None:
-        links = self.place.links.items()
-        return next((node for node, link in links if at(link, address)), None)
+        connections = self.place.connections.items()
+        return next((node for node, connection in connections if at(connection, address)), None)
 
 
 class Place:
@@ -145,11 +145,11 @@ class Place:
     ) -> None:
         self.asks = asks
         self.number, self.address = number, "-"
-        self.links: dict[int, PeerProtocol] = {}
+        self.connections: dict[int, PeerProtocol] = {}
         self.made = 0
         self.messages: list[object] = []
         self.node = MemoryNode()
-        self.peering = PeerConnections(
+        self.peering = ConnectionManager(
             Peer(number, self.address),
             *(key, self, Links(self), lambda address: peer_endpoint(reactor, address, 1)),
             *(reactor, random.Random(number), BEAT, SILENCE),
@@ -177,32 +177,32 @@ class Place:
 
     # As a member does it.
 
-    def linked(self, link: PeerProtocol) -> None:
-        assert link.peer is not None
+    def connected(self, connection: PeerProtocol) -> None:
+        assert connection.peer is not None
         self.made += 1
-        before = self.links.get(link.peer.node)
-        mine = self.number < link.peer.node
+        before = self.connections.get(connection.peer.node)
+        mine = self.number < connection.peer.node
         if (
             before is not None
-            and before.connecting != link.connecting
+            and before.connecting != connection.connecting
             and before.connecting == mine
         ):
-            link.close()
+            connection.close()
             return
-        self.links[link.peer.node] = link
+        self.connections[connection.peer.node] = connection
         if before is not None:
             before.close()
 
-    def received(self, link: PeerProtocol, message: object) -> None:
+    def received(self, connection: PeerProtocol, message: object) -> None:
         self.messages.append(message)
 
-    def unlinked(self, link: PeerProtocol) -> None:
-        for node in [node for node, held in self.links.items() if held is link]:
-            del self.links[node]
+    def disconnected(self, connection: PeerProtocol) -> None:
+        for node in [node for node, held in self.connections.items() if held is connection]:
+            del self.connections[node]
 
 
-def at(link: PeerProtocol, address: str) -> bool:
-    return link.peer is not None and link.peer.address == address
+def at(connection: PeerProtocol, address: str) -> bool:
+    return connection.peer is not None and connection.peer.address == address
 
 
 _calls_before: set[Any] = set()
@@ -263,18 +263,18 @@ def close_all(places: list[Place]) -> Steps:
 
 
 @pytest_twisted.inlineCallbacks
-def test_nodes_find_each_other_and_keep_one_link_a_pair(logged: list[LogEvent]) -> Steps:
+def test_nodes_find_each_other_and_keep_one_connection_a_pair(logged: list[LogEvent]) -> Steps:
     places = yield opened(3)
     addresses = [place.address for place in places]
     for place in places:
         place.peering.set_addresses(addresses)
-    yield until(lambda: all(len(place.links) == 2 for place in places), "links of all")
+    yield until(lambda: all(len(place.connections) == 2 for place in places), "connections of all")
     yield deferLater(reactor, 0.5)
     # Nothing is made again and again, and what is there stays.
-    yield stays(lambda: [(dict(place.links), place.made) for place in places])
+    yield stays(lambda: [(dict(place.connections), place.made) for place in places])
     for place in places:
-        for link in place.links.values():
-            link.send(Vote(place.number))
+        for connection in place.connections.values():
+            connection.send(Vote(place.number))
     yield until(lambda: all(len(place.messages) == 2 for place in places), "messages")
     # A node is no client.
     assert all(place.node.node.counters.connections == 0 for place in places)
@@ -284,7 +284,7 @@ def test_nodes_find_each_other_and_keep_one_link_a_pair(logged: list[LogEvent]) 
 
 
 @pytest_twisted.inlineCallbacks
-def test_nothing_of_the_client_is_left_on_a_link() -> Steps:
+def test_nothing_of_the_client_is_left_on_a_connection() -> Steps:
     places = yield opened(2)
     accepting = places[1]
     clients = []
@@ -297,12 +297,12 @@ def test_nothing_of_the_client_is_left_on_a_link() -> Steps:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(TcpProtocol, "_hand_over", seen)
         places[0].peering.set_addresses([accepting.address])
-        yield until(lambda: places[0].links and accepting.links, "a link")
+        yield until(lambda: places[0].connections and accepting.connections, "a connection")
     (client,) = clients
-    link = accepting.links[1]
-    assert link.transport.protocol is link
+    connection = accepting.connections[1]
+    assert connection.transport.protocol is connection
     # A transport lends its socket again when it has sent all; not to who is gone.
-    link.send(Append(1, Position(Epoch(1, 1), 1), 0, b"x" * 8_000_000))
+    connection.send(Append(1, Position(Epoch(1, 1), 1), 0, b"x" * 8_000_000))
     yield until(lambda: places[0].messages, "what was sent")
     assert client.closed
     assert client.send is takes_nothing
@@ -321,7 +321,7 @@ def test_what_twisted_cannot_use_is_no_address(address: str) -> None:
 
 @pytest.fixture
 def switched() -> Iterator[tuple[list[Place], Switch]]:
-    """Two places whose links go through a switch."""
+    """Two places whose connections go through a switch."""
     places: list[Place] = pytest_twisted.blockon(opened(2))
     switch = Switch([place.where[1] for place in places])
     for at, place in enumerate(places):
@@ -340,20 +340,22 @@ def test_a_partition_is_noticed_and_its_end_too(
     places, switch = switched
     for place, other in (places, places[::-1]):
         place.peering.set_addresses([other.address])
-    yield until(lambda: all(place.links for place in places), "a link")
+    yield until(lambda: all(place.connections for place in places), "a connection")
     yield deferLater(reactor, LASTING_SECONDS)
     switch.cut |= ways
     yield until(
-        lambda: not any(place.links for place in places), "the cut to be noticed", SILENCE + 0.3
+        lambda: not any(place.connections for place in places),
+        "the cut to be noticed",
+        SILENCE + 0.3,
     )
     yield deferLater(reactor, 1.5)
-    assert not any(place.links for place in places)
+    assert not any(place.connections for place in places)
     switch.heal()
     longest = QUIET_SHARE * SILENCE + LONGEST_DELAY + 0.3
-    yield until(lambda: all(place.links for place in places), "a link again", longest)
+    yield until(lambda: all(place.connections for place in places), "a connection again", longest)
     yield deferLater(reactor, 0.5)
     yield stays(lambda: [place.made for place in places])
-    yield until(lambda: all(place.links for place in places), "links")
+    yield until(lambda: all(place.connections for place in places), "connections")
 
 
 # -- clients on the same port ------------------------------------------------------------------
@@ -430,7 +432,7 @@ def tls_place(number: int, certificate: Path) -> Steps:
 
 
 @pytest_twisted.inlineCallbacks
-def test_links_over_tls(certificate: Path) -> Steps:
+def test_connections_over_tls(certificate: Path) -> Steps:
     first = yield tls_place(1, certificate)
     second = yield tls_place(2, certificate)
     # Twisted reads every .pem there for one that may sign.
@@ -438,14 +440,14 @@ def test_links_over_tls(certificate: Path) -> Steps:
     trusted.mkdir(exist_ok=True)
     (trusted / "ca.pem").write_bytes((certificate / "cert.pem").read_bytes())
     first.peering.set_addresses([f"tls:{second.address}:trustRoots={trusted}"])
-    yield until(lambda: first.links and second.links, "a link")
+    yield until(lambda: first.connections and second.connections, "a connection")
     records = Append(1, Position(Epoch(1, 1), 1), 0, b"x" * 3_000_000)
-    first.links[2].send(records)
-    second.links[1].send(records)
+    first.connections[2].send(records)
+    second.connections[1].send(records)
     yield until(lambda: first.messages and second.messages, "what was sent")
     assert first.messages == second.messages == [records]
     yield stays(lambda: (first.made, second.made))
-    yield until(lambda: first.links and second.links, "a link")
+    yield until(lambda: first.connections and second.connections, "a connection")
     watch = Watch()
     for place in (first, second):
         yield place.close()
@@ -463,7 +465,7 @@ def test_a_certificate_that_is_not_trusted_is_told(
     first.peering.set_addresses([f"tls:{second.address}"])
     yield until(lambda: reasons(logged), "a line in the log")
     assert "certificate verify failed" in reasons(logged)[0]
-    assert first.links == {}
+    assert first.connections == {}
     yield close_all([first, second])
 
 
@@ -531,14 +533,14 @@ def refusals(events: list[LogEvent]) -> list[str]:
 
 
 @pytest_twisted.inlineCallbacks
-def test_a_node_with_a_certificate_is_linked(
+def test_a_node_with_a_certificate_is_connected(
     authorities: Authorities, logged: list[LogEvent]
 ) -> Steps:
     first, second = Place(1), (yield authorities.listen(2))
     yield first.listen()
     files = authorities.own.issue(authorities.place / "first")
     first.peering.set_addresses([authorities.address(second, files)])
-    yield until(lambda: first.links and second.links, "a link")
+    yield until(lambda: first.connections and second.connections, "a connection")
     assert refusals(logged) == []
     # A client needs none.
     plain = _connect(second)
@@ -571,7 +573,7 @@ def test_a_node_without_one_is_refused_and_both_tell(
     first.peering.set_addresses([address])
     yield until(lambda: any(reasons(logged)) and refusals(logged), "lines in the log of both")
     (why,) = [one for one in reasons(logged) if one]
-    assert first.links == second.links == {}
+    assert first.connections == second.connections == {}
     if kind == "of another authority":
         assert refusals(logged)[0].startswith("a certificate that cannot be used: ")
         assert "unknown ca" in why
@@ -584,7 +586,7 @@ def test_a_node_without_one_is_refused_and_both_tell(
 
 
 @pytest_twisted.inlineCallbacks
-def test_a_link_reads_its_certificate_anew(
+def test_a_connection_reads_its_certificate_anew(
     authorities: Authorities, logged: list[LogEvent]
 ) -> Steps:
     """A wrong one is replaced while the node runs."""
@@ -595,12 +597,12 @@ def test_a_link_reads_its_certificate_anew(
     first.peering.set_addresses([authorities.address(second, files)])
     yield until(lambda: refusals(logged), "a refusal")
     authorities.own.issue(where)
-    yield until(lambda: first.links and second.links, "a link")
+    yield until(lambda: first.connections and second.connections, "a connection")
     files[1].write_bytes(b"rubbish")
-    first.links[2].drop("to be made again")
+    first.connections[2].drop("to be made again")
     yield until(lambda: any("cannot be used" in why for why in reasons(logged)), "a line")
     authorities.own.issue(where)
-    yield until(lambda: first.links and second.links, "a link")
+    yield until(lambda: first.connections and second.connections, "a connection")
     yield close_all([first, second])
 
 

@@ -26,7 +26,7 @@ from nuntwist.cluster.full_sync.messages import (
     SyncRequest,
 )
 from nuntwist.cluster.full_sync.receiver import SyncReceiver
-from nuntwist.cluster.full_sync.sender import WINDOW, SyncSender
+from nuntwist.cluster.full_sync.sender import FLOW_LIMIT, SyncSender
 from nuntwist.cluster.full_sync.state_file import NAME
 from nuntwist.cluster.log import SetLog
 from nuntwist.cluster.peers.frames import FrameReader, Message, encode
@@ -71,10 +71,10 @@ def trim(node: MemoryNode) -> None:
     node.node.pipeline.journal.log.covered(node.node.snapshots.covered(), 0)
 
 
-def small_pieces(monkeypatch: pytest.MonkeyPatch, window: int = WINDOW) -> None:
+def small_pieces(monkeypatch: pytest.MonkeyPatch, flow_limit: int = FLOW_LIMIT) -> None:
     """Let a full sync of a few hundred entries come in dozens of pieces."""
     monkeypatch.setattr("nuntwist.cluster.full_sync.sender.PIECE", 4 << 10)
-    monkeypatch.setattr("nuntwist.cluster.full_sync.sender.WINDOW", window)
+    monkeypatch.setattr("nuntwist.cluster.full_sync.sender.FLOW_LIMIT", flow_limit)
 
 
 def swap_of(node: MemoryNode) -> StateSwap:
@@ -121,8 +121,8 @@ class FullSyncPair:
         self.files = MemoryFiles()
         self.primary = MemoryNode(clock=self.clock)
         self.admin = self.primary.admin()
-        self.link = 0
-        self.linked = False
+        self.connection = 0
+        self.connected = False
         self.messages = 0
         self.cut_at: int | None = None
         self.seen: list[Message] = []
@@ -195,12 +195,12 @@ class FullSyncPair:
     def _to_primary(self, message: object) -> None:
         self._send(message, False)
 
-    # -- the link ----------------------------------------------------------------------------
+    # -- the connection ----------------------------------------------------------------------
 
     def connect(self) -> None:
         """There is a connection: the secondary says what it has."""
-        self.link += 1
-        self.linked = True
+        self.connection += 1
+        self.connected = True
         self.readers = FrameReader(), FrameReader()
         self.outgoing = LogSender(
             self.primary.oplog,
@@ -216,18 +216,18 @@ class FullSyncPair:
 
     def disconnect(self) -> None:
         """It is gone, with all that was on its way."""
-        self.link += 1
-        self.linked = False
+        self.connection += 1
+        self.connected = False
         self.outgoing = None
         self.sender.end(2)
 
     def _send(self, message: object, to_secondary: bool) -> None:
-        if self.linked:
-            data = encode(message)  # type: ignore[arg-type]  # as a link of nodes does it
-            self.clock.callLater(self.delay, self._arrive, self.link, data, to_secondary)
+        if self.connected:
+            data = encode(message)  # type: ignore[arg-type]  # as a connection of nodes does it
+            self.clock.callLater(self.delay, self._arrive, self.connection, data, to_secondary)
 
-    def _arrive(self, link: int, data: bytes, to_secondary: bool) -> None:
-        if link != self.link:
+    def _arrive(self, connection: int, data: bytes, to_secondary: bool) -> None:
+        if connection != self.connection:
             return
         for message in self.readers[to_secondary].feed(data):
             self.messages += 1

@@ -75,7 +75,7 @@ class Inviter:
     def connect(self) -> None:
         self.nodes.reach(self.me)
 
-    def unlinked_peer(self) -> str | None:
+    def unconnected_peer(self) -> str | None:
         return None
 
     def is_alias(self, address: str) -> bool:
@@ -217,8 +217,8 @@ class MemorySet:
                 self.clock,
                 self.timing.beat,
                 2 * self.timing.suspicion,
-                lambda link, why: None,
-                lambda link: None,
+                lambda connection, why: None,
+                lambda connection: None,
             )
         for pipe in pipes:
             assert pipe.protocol is not None
@@ -267,7 +267,7 @@ class MemorySet:
         self.cut.clear()
         for one in self.ids:
             for other in self.ids:
-                if one < other and other not in self.members[one].peers.links:
+                if one < other and other not in self.members[one].peers.connections:
                     self.connect(one, other)
 
     def kill(self, node: int) -> None:

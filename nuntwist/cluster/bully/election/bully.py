@@ -86,7 +86,7 @@ class Bully:
     :ivar number: the number of the epoch that it serves or follows; 0 if there was none.
     :ivar primary: the id of the primary, which may be this node; None if there is none.
     :ivar due: when :meth:`tick` must be called next.
-    :ivar linked: the members with a connection.
+    :ivar connected: the members with a connection.
     :ivar learners: nodes that hear of the primary, but have no vote yet.
     :ivar incomplete: the members whose log may be incomplete. Their votes count only if all members
         vote.
@@ -111,7 +111,7 @@ class Bully:
     ) -> None:
         self.me = me
         self.members = frozenset(members)
-        self.linked: set[int] = set()
+        self.connected: set[int] = set()
         self.learners: set[int] = set()
         self.incomplete: set[int] = set()
         self._may_be_primary = may_be_primary
@@ -138,7 +138,7 @@ class Bully:
         self._positions = LogPositions()
         self._lease = Lease(timing.lease)
         self._survives = survives
-        self.due = now if at_once else now + timing.round
+        self.due = now if at_once else now + timing.election_timeout
 
     # -- what others may ask -----------------------------------------------------------------
 
@@ -190,7 +190,7 @@ class Bully:
         elif self.state is State.PRIMARY:
             self._send_heartbeats(now)
         elif not self._may_win() and self.state is State.STARTING:
-            self.due = now + self._timing.round
+            self.due = now + self._timing.election_timeout
         elif self._survives and self.state in _ALONE and not self._tally.refused:
             self._fire(_ALONE[self.state], now)
         else:
@@ -210,12 +210,12 @@ class Bully:
         if self.members == {self.me}:
             self.due = now
 
-    def link(self, node: int, up: bool, now: float) -> None:
+    def connection_changed(self, node: int, up: bool, now: float) -> None:
         """A connection to a member was established or closed."""
         if up:
-            self.linked.add(node)
+            self.connected.add(node)
             return
-        self.linked.discard(node)
+        self.connected.discard(node)
         if self.state is State.ELECTED:
             self._compare(now)
 
@@ -409,14 +409,14 @@ class Bully:
                 self._insists = True
                 self._call(release.number, now)
             elif release.successor:
-                self.due = now + self._timing.round
+                self.due = now + self._timing.election_timeout
             else:
                 self.due = now + self._timing.beat * self._chance.uniform(0.0, 2.0)
 
     # -- being the primary -------------------------------------------------------------------
 
     def _compare(self, now: float) -> None:
-        if self._positions.has(node for node in self._others() if node in self.linked):
+        if self._positions.has(node for node in self._others() if node in self.connected):
             self._fire(Event.COMPARED, now)
 
     def _send_heartbeats(self, now: float) -> None:
@@ -479,10 +479,10 @@ class Bully:
 
         :return: the event that follows at once; None if there is none.
         """
-        self.due = now + self._timing.round
+        self.due = now + self._timing.election_timeout
         if self.state is State.STARTING:
             shortest, longest = _WAITS.get(event, (0.1, 1.0))
-            wait = self._timing.round * self._chance.uniform(shortest, longest)
+            wait = self._timing.election_timeout * self._chance.uniform(shortest, longest)
             # Without other members there is nothing to wait for.
             self.due = now if self.members == {self.me} else now + wait
         elif self.state is State.CHECKING:
@@ -502,7 +502,7 @@ class Bully:
             self._lease, self._won = Lease(self._timing.lease), now
             self.due = now + self._timing.compare
             self._send_to_set(Victory(self.number, now))
-            return Event.COMPARED if not self.linked & self.members else None
+            return Event.COMPARED if not self.connected & self.members else None
         elif self.state is State.PRIMARY:
             self.due = now
         return None

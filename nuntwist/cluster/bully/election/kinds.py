@@ -36,7 +36,7 @@ class BullyElection:
     :param may_be_primary: whether the node at an address may be primary.
     """
 
-    _log = Logger()
+    _logger = Logger()
 
     def __init__(self, voter: Voter, may_be_primary: Callable[[str], bool]) -> None:
         members, options = voter.peers.members, voter.peers.options
@@ -129,8 +129,8 @@ class BullyElection:
         if voter.peers.members != machine.members:
             machine.reconfigure(voter.peers.members, now)
         connected = voter.peers.connected
-        for node in connected ^ machine.linked:
-            machine.link(node, node in connected, now)
+        for node in connected ^ machine.connected:
+            machine.connection_changed(node, node in connected, now)
 
     def _run(self) -> None:
         """Execute all effects, and set the timer."""

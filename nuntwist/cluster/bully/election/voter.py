@@ -18,7 +18,7 @@ from nuntwist.interfaces import IElection, IElectionEvents, IOplog
 TRANSITIONS: Final = 100
 """How many lines ``debug elections`` shows."""
 
-_log = Logger()
+_logger = Logger()
 
 
 @dataclass(eq=False)
@@ -101,4 +101,4 @@ class Voter:
         """Log a change of the election, also for ``debug elections``."""
         now = self.started / 1000.0 + self.peers.clock.seconds() - self._began
         self.transitions.append(f"{now:.3f} {line}")
-        _log.emit(level, "election: {line}", line=line)
+        _logger.emit(level, "election: {line}", line=line)

@@ -14,8 +14,8 @@ the set disappears before the node has taken over any of its state, the node ret
 
 Among several nodes without a set, the one with the most complete log creates it, then the one that
 was started first; the others join. None is created while a configured address accepts connections
-but has no link with this node: that process hangs or refuses it, and may belong to a set. A member
-that has lost its log and snapshots waits for the set that it was in.
+but has no connection with this node: that process hangs or refuses it, and may belong to a set. A
+member that has lost its log and snapshots waits for the set that it was in.
 
 A reader finds its set and the list of members in the same way, but is never added. Its ``Hello``
 has no part in the choice between sets.
@@ -53,8 +53,8 @@ class Connector(Protocol):
     def connect(self) -> None:
         """Connect to :meth:`Discovery.addresses`, which may have changed."""
 
-    def unlinked_peer(self) -> str | None:
-        """Name a node that accepts connections but is not linked, and say why; None for none."""
+    def unconnected_peer(self) -> str | None:
+        """Name a node that accepts connections but is not connected, and say why; None for none."""
 
     def is_alias(self, address: str) -> bool:
         """Whether an address is a second name of this node or of a connected one, as
@@ -68,7 +68,7 @@ class Discovery:
     :ivar invited: addresses that an operator has asked to join.
     """
 
-    _log = Logger()
+    _logger = Logger()
 
     def __init__(
         self,
@@ -93,7 +93,9 @@ class Discovery:
         self._refused = 0
         self._plugins: dict[int, tuple[str, ...]] = {}
         waits = not peers.set_id and peers.options.others
-        self._due = peers.clock.seconds() + (peers.options.timing.round if waits else 0.0)
+        self._due = peers.clock.seconds() + (
+            peers.options.timing.election_timeout if waits else 0.0
+        )
         peers.handlers[JoinRequest] = self._join_requested
         peers.handlers[MemberList] = self._member_list_received
         peers.handlers[Invitation] = self._invited
@@ -129,8 +131,8 @@ class Discovery:
         fields = self._hello_fields()
         if fields != self._sent_fields:
             self._sent_fields = fields
-            for link in self._peers.links.values():
-                link.send(self.hello())
+            for connection in self._peers.connections.values():
+                connection.send(self.hello())
 
     def _change_set(self, membership: Membership, since: int, is_logged: bool) -> None:
         self._peers.membership, self._peers.is_logged, self._since = membership, is_logged, since
@@ -143,7 +145,7 @@ class Discovery:
         when one is added."""
         mine = self._peers.options.plugins
         if hello.plugins not in (mine, self._plugins.get(node)):
-            self._log.warn(
+            self._logger.warn(
                 "the node at {address} has other plugins ({theirs}) than this one ({mine}), so a"
                 " failover changes which writes are taken; give all nodes the same NUN_PLUGINS",
                 address=self._peers.names(node),
@@ -172,7 +174,7 @@ class Discovery:
             self._join(node, hello)
         elif is_given_up is None and node not in self._foreign:
             self._foreign.add(node)
-            self._log.error(
+            self._logger.error(
                 "the node at {address} belongs to another replica set, so its messages are ignored."
                 " To make it join this one, stop it, move its data directory away, and start it"
                 " again",
@@ -192,7 +194,7 @@ class Discovery:
         keeps = self._voter.identity.hard_state.own_data
         if keeps and hello.set_id != self._refused:
             self._refused = hello.set_id
-            self._log.error(
+            self._logger.error(
                 "the replica set of {address} would replace the databases of this node, so it does"
                 " not join, and its clients see other data. To keep this data, stop the other"
                 " nodes, move their data directories away and start them again (NUN_ELECTION must"
@@ -201,12 +203,12 @@ class Discovery:
             )
         return keeps
 
-    def unlinked(self) -> None:
+    def disconnected(self) -> None:
         """Return to the previous set if the set that this node wanted to join has disappeared."""
         peers = self._peers
         joins = peers.set_id and not peers.is_logged and peers.me not in peers.members
         if joins and not peers.connected - peers.readers:
-            self._due = peers.clock.seconds() + peers.options.timing.round
+            self._due = peers.clock.seconds() + peers.options.timing.election_timeout
             self._change_set(decode_members(self._seen_members), self._voter.started, True)
 
     def _join(self, node: int, hello: Hello) -> None:
@@ -216,7 +218,7 @@ class Discovery:
         self._voter.save(own_data=False)
         if peers.failed is not None:
             return
-        self._log.info(
+        self._logger.info(
             "this node joins the replica set {set_id:016x}{loss}",
             set_id=hello.set_id,
             loss="; its data is replaced, and what its log still has is kept in a file"
@@ -245,7 +247,7 @@ class Discovery:
         # A member that asks has lost its log, and with it the list of members.
         is_new = changes is not None and node not in changes.membership.members
         if is_new and node not in peers.readers and not peers.progress[node].learns:
-            self._log.info("the node at {address} is joining", address=peers.names(node))
+            self._logger.info("the node at {address} is joining", address=peers.names(node))
             peers.progress[node].learns = True
             self.connector.connect()
 
@@ -288,7 +290,7 @@ class Discovery:
         if peers.is_member:
             self._voter.save(left=0)
         elif was_member and is_later:
-            self._log.warn("this node was removed from its replica set")
+            self._logger.warn("this node was removed from its replica set")
             self._voter.save(left=peers.set_id, formed=0)
 
     def _committed(self) -> None:
@@ -299,7 +301,7 @@ class Discovery:
             self._changed_at = 0
             if self._voter.identity.hard_state.formed != peers.set_id:
                 self._voter.save(formed=peers.set_id, own_data=False)
-                self._log.info(
+                self._logger.info(
                     "the replica set {set_id:016x} is formed: {members}",
                     set_id=peers.set_id,
                     members=", ".join(sorted(map(in_short, peers.membership.members.values()))),
@@ -313,11 +315,11 @@ class Discovery:
             if peers.primary is None or not (peers.is_member or peers.options.is_reader):
                 self._ask()
             return
-        self._due = now + peers.options.timing.round
+        self._due = now + peers.options.timing.election_timeout
         is_new = not self._voter.identity.hard_state.formed
-        if is_new and self._is_first() and self.connector.unlinked_peer() is None:
+        if is_new and self._is_first() and self.connector.unconnected_peer() is None:
             members = Membership(self._voter.identity.new_id(), {peers.me: peers.options.address})
-            self._log.info(
+            self._logger.info(
                 "no replica set was found: this node creates the set {set_id:016x}",
                 set_id=members.set_id,
             )

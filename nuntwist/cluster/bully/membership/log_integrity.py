@@ -35,7 +35,7 @@ class LogIntegrity:
         set.
     """
 
-    _log = Logger()
+    _logger = Logger()
 
     def __init__(self, identity: Identity, replica: Replica, save: Callable[..., None]) -> None:
         self._identity = identity
@@ -50,13 +50,13 @@ class LogIntegrity:
         """
         hard_state, last = self._identity.hard_state, self._replica.last.index
         if self._identity.copied and hard_state.formed:
-            self._log.warn(
+            self._logger.warn(
                 "the data directory of this node was copied or restored since it ran last. The node"
                 " does not vote or count for a majority until its primary has sent it all entries"
             )
         lost = self._replica.members is None or last < hard_state.reached
         if hard_state.formed and lost and not hard_state.incomplete:
-            self._log.error(
+            self._logger.error(
                 "the log of this node ends at {last}, but as a member of the replica set"
                 " {set_id:016x} it had all entries up to {reached}. The node does not vote or count"
                 " for a majority until its primary has sent it these entries again",
@@ -77,7 +77,7 @@ class LogIntegrity:
         last = self._replica.last
         if last >= position or self._identity.hard_state.incomplete:
             return
-        self._log.error(
+        self._logger.error(
             "the log of this node ends at {last}, but the node had acknowledged all entries up to"
             " {had}: its data directory was probably restored from an old backup. The node does not"
             " vote or count for a majority until its primary has sent it these entries again. To"

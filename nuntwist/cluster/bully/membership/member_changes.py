@@ -23,7 +23,7 @@ from nuntwist.base.addresses import in_short
 from nuntwist.cluster.bully.membership.members import MOST_MEMBERS, Membership
 from nuntwist.errors import NO_LONGER_PRIMARY, CommandError
 
-_log = Logger()
+_logger = Logger()
 
 
 class MemberChanges:
@@ -68,7 +68,7 @@ class MemberChanges:
             self.leaving.pop(node).callback(None)
         change = self._choose(ready, following)
         if change is not None:
-            _log.info(
+            _logger.info(
                 "the members of the replica set will be {members}",
                 members=", ".join(sorted(map(in_short, change.members.values()))),
             )

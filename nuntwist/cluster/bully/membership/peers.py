@@ -75,5 +75,7 @@ class BullyPeers(Peers):
         return (self.members | self.readers) - {self.me}
 
     def address_of(self, node: int) -> str:
-        is_known = node == self.me or node in self.links or node not in self.membership.members
+        is_known = (
+            node == self.me or node in self.connections or node not in self.membership.members
+        )
         return super().address_of(node) if is_known else self.membership.members[node]

@@ -27,7 +27,7 @@ from nuntwist.cluster.bully.replication.sender import LogSender, Progress
 from nuntwist.cluster.replica import Replica
 from nuntwist.errors import StorageUnavailable
 
-_log = Logger()
+_logger = Logger()
 
 
 def commit_index(durable: Collection[int], begins: int) -> int:
@@ -92,7 +92,7 @@ class Primary:
             self._begins = replica.lead(epoch, peers.is_alone and not needs_entry)
         except StorageUnavailable as error:
             # The others would wait for this primary, so another one must be elected.
-            _log.error("this node cannot lead: {error}", error=str(error))
+            _logger.error("this node cannot lead: {error}", error=str(error))
             replica.stand_by(None)
             self._voter.election.step_down()
             return
@@ -113,7 +113,7 @@ class Primary:
         peers = self._peers
         reached = len({*peers.connected, peers.me} & peers.members)
         if peers.options.quorum == "none" and reached <= len(peers.members) // 2:
-            _log.critical(
+            _logger.critical(
                 "this node becomes primary without a majority (NUN_ELECTION_QUORUM=none): it"
                 " reaches {reached} of {members} members. If the other members still run, there are"
                 " two primaries, and the writes of one are lost when they reconnect. Remove"
@@ -178,7 +178,7 @@ class Primary:
         stream.start_from(summary)
 
     def _lacks(self, node: int) -> None:
-        _log.info(
+        _logger.info(
             "the log no longer has the entries that the node at {address} needs: full sync",
             address=self._peers.names(node),
         )
@@ -224,7 +224,7 @@ class Primary:
 
     # -- nodes come and go -------------------------------------------------------------------
 
-    def unlinked(self, node: int) -> None:
+    def disconnected(self, node: int) -> None:
         """A node is disconnected, or has left the set."""
         progress = self._peers.progress[node]
         self._end_stream(progress)
@@ -240,7 +240,7 @@ class Primary:
         progress.incomplete, had = not hello.complete, progress.acknowledged
         if hello.complete and had is not None and hello.position < had:
             progress.incomplete = True
-            _log.error(
+            _logger.error(
                 "the log of the node at {address} ends at {last}, but the node had acknowledged all"
                 " entries up to {had}: its data directory was probably restored from an old backup."
                 " It does not vote or count for a majority until it has these entries again",

@@ -33,7 +33,7 @@ RETRY_SECONDS: Final = 1.0
 """Seconds between attempts to follow the primary while the log here refuses records."""
 _NEVER: Final = float("inf")
 
-_log = Logger()
+_logger = Logger()
 
 
 class Secondary:
@@ -82,7 +82,7 @@ class Secondary:
         if self._peers.primary == self._peers.me:
             self.trouble = None
 
-    def unlinked(self, node: int) -> None:
+    def disconnected(self, node: int) -> None:
         """A node is disconnected. If it is the primary, the next connection gets a new stream."""
         if node == self._peers.primary:
             self._pause(0.0)
@@ -111,7 +111,7 @@ class Secondary:
         self._request_full_sync(self._replica.last.index, "requested by the command full-sync")
 
     def _request_full_sync(self, common: int, why: str) -> None:
-        _log.warn("this node needs a full sync: {why}", why=why)
+        _logger.warn("this node needs a full sync: {why}", why=why)
         self.full_sync.wanted(common)
 
     def _installed(self) -> None:
@@ -138,8 +138,8 @@ class Secondary:
             elif not self.full_sync.is_wanted:
                 self.integrity.recovered()
         except CorruptData as error:
-            _log.error("damaged data from the primary: {error}", error=str(error))
-            self._peers.links[node].close()
+            _logger.error("damaged data from the primary: {error}", error=str(error))
+            self._peers.connections[node].close()
         except StorageUnavailable as error:
             self._refused(str(error))
 
@@ -156,7 +156,7 @@ class Secondary:
             self._caught_up()
         if self.trouble is not None and stream.in_sync:
             self.trouble = None
-            _log.info("this node follows its primary again")
+            _logger.info("this node follows its primary again")
 
     def _truncate(self, message: Truncate) -> None:
         if self.stream is None:
@@ -171,7 +171,7 @@ class Secondary:
         except (CorruptData, ValueError) as error:
             self.trouble = str(error)
             self._pause(_NEVER)
-            _log.critical(
+            _logger.critical(
                 "this node has stopped following its primary, and keeps its data. To discard that, "
                 "stop it, move its data directory away and start it again: {why}",
                 why=self.trouble,
@@ -181,7 +181,7 @@ class Secondary:
     def _refused(self, why: str) -> None:
         may_recover = self._voter.oplog.failed is None
         if may_recover and self.trouble is None:
-            _log.error(
+            _logger.error(
                 "the log refuses the writes of the primary; this node tries again every"
                 " {seconds:g} s, and needs no restart. If the disk is full or has failed, free"
                 " space or repair it: {why}",

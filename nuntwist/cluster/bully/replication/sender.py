@@ -29,9 +29,9 @@ from nuntwist.cluster.bully.replication.messages import Append, AppendReply, Log
 from nuntwist.interfaces import IOplog
 from nuntwist.storage.oplog.record import records
 
-WINDOW: Final = 4 << 20
+FLOW_LIMIT: Final = 4 << 20
 """Bytes of records in flight to one secondary, at most."""
-LEAST_WINDOW: Final = 1 << 17
+LEAST_FLOW_LIMIT: Final = 1 << 17
 """The window never shrinks below this."""
 QUICK: Final = 0.1
 """Records should be acknowledged within this many seconds; on a slow network, within twice its
@@ -94,12 +94,12 @@ class LogSender:
         send: Callable[[object], None],
         needs_full_sync: Callable[[], object],
         seconds: Callable[[], float],
-        window: int = WINDOW,
+        flow_limit: int = FLOW_LIMIT,
     ) -> None:
         self._log = log
         self._number = number
         self._send = send
-        self._largest_window = self._window = window
+        self._largest_flow_limit = self._flow_limit = flow_limit
         self._fastest = float("inf")
         self._seconds = seconds
         self._in_flight: deque[tuple[int, int, float]] = deque()
@@ -156,10 +156,10 @@ class LogSender:
         """Adapt the window to the time that an acknowledgement took."""
         self._fastest = min(self._fastest, self.took)
         if self.took <= max(QUICK, 2 * self._fastest):
-            self._window = min(self._largest_window, self._window + size)
+            self._flow_limit = min(self._largest_flow_limit, self._flow_limit + size)
         else:
-            least = min(self._largest_window, LEAST_WINDOW)
-            self._window = max(least, self._window - size // 2)
+            least = min(self._largest_flow_limit, LEAST_FLOW_LIMIT)
+            self._flow_limit = max(least, self._flow_limit - size // 2)
 
     # -- what happens here -------------------------------------------------------------------
 
@@ -181,10 +181,12 @@ class LogSender:
     def flow(self) -> None:
         """Send what the log has and the secondary lacks, while there is room in the window."""
         while (
-            self.is_streaming and self._sent < self._log.last.index and self._bytes < self._window
+            self.is_streaming
+            and self._sent < self._log.last.index
+            and self._bytes < self._flow_limit
         ):
             try:
-                data = self._log.records(self._sent, min(PIECE, self._window - self._bytes))
+                data = self._log.records(self._sent, min(PIECE, self._flow_limit - self._bytes))
             except ValueError:
                 # The log has dropped these entries.
                 self._stop_for_full_sync()
@@ -199,7 +201,7 @@ class LogSender:
         self._needs_full_sync()
 
     def _fits(self, size: int) -> bool:
-        return not self._in_flight or self._bytes + size <= self._window
+        return not self._in_flight or self._bytes + size <= self._flow_limit
 
     def _send_records(self, last: int, data: bytes) -> None:
         before = self._position(self._sent)

@@ -22,7 +22,7 @@ from nuntwist.cluster.replica import Replica
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.view import checksum_steps
 
-_log = Logger()
+_logger = Logger()
 
 
 class StateChecksum(Message):
@@ -103,7 +103,7 @@ class StateCheck:
         elif not progress.differs:
             progress.differs = True
             self._replica.counters.states_differed += 1
-            _log.critical(
+            _logger.critical(
                 "the state of the node at {address} differs from that of this primary: its checksum"
                 " after operation {index} is {theirs:016x}, not {mine:016x}; they were equal at"
                 " {agreed}. Check memory and disks of both machines, and compare the data with a"

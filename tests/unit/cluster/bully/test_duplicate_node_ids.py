@@ -36,7 +36,7 @@ def put_copy(set_: QuietSet, original: int, place: int) -> SimulatedNode:
 
 
 def takes_no_part(node: SimulatedNode) -> bool:
-    return node.member.withdrawn and not node.member.peers.links
+    return node.member.withdrawn and not node.member.peers.connections
 
 
 @pytest.mark.parametrize("at_once", [True, False])
@@ -88,7 +88,7 @@ def test_a_copy_of_a_member_beside_it_is_refused(errors: list[str], they_meet: b
     set_.start(4)
     set_.run(60.0)
     assert copy.member.withdrawn is they_meet
-    assert copy.member.peers.links == {}
+    assert copy.member.peers.connections == {}
     assert set_.primaries() == [1]
     if they_meet:
         first, second = sorted(errors)
@@ -96,7 +96,7 @@ def test_a_copy_of_a_member_beside_it_is_refused(errors: list[str], they_meet: b
         assert "is in use by node-3:3014, and node-4:3014 uses it, too" in second
     else:
         assert sum("by node-3:3014, and node-4:3014 uses it, too" in line for line in errors) == 2
-    told = set_.nodes[1].member.peers.links[3].peer
+    told = set_.nodes[1].member.peers.connections[3].peer
     assert told is not None
     assert told.run == set_.nodes[3].member.run
     assert sorted(set_.nodes[1].member.peers.members) == [1, 2, 3]

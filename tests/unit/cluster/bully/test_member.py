@@ -40,21 +40,23 @@ def test_each_pair_has_one_connection() -> None:
         nodes.connect(one, other)
     nodes.run(2.0)
     for me in nodes.ids:
-        links = nodes.members[me].peers.links
-        assert sorted(links) == [other for other in nodes.ids if other != me]
-        assert all(link.connecting == (me < other) for other, link in links.items())
+        connections = nodes.members[me].peers.connections
+        assert sorted(connections) == [other for other in nodes.ids if other != me]
+        assert all(
+            connection.connecting == (me < other) for other, connection in connections.items()
+        )
     assert nodes.primary() == 1
 
 
 def test_who_connects_again_is_taken_at_its_word(three: MemorySet) -> None:
     """The other end may not have noticed yet that the first connection is gone."""
-    before = three.members[2].peers.links[1]
+    before = three.members[2].peers.connections[1]
     three.pipes[1, 2].end()
-    assert 2 not in three.members[1].peers.links
-    assert three.members[2].peers.links[1] is before
+    assert 2 not in three.members[1].peers.connections
+    assert three.members[2].peers.connections[1] is before
     three.connect(1, 2)
     three.run(0.05)
-    assert three.members[2].peers.links[1] is not before
+    assert three.members[2].peers.connections[1] is not before
     three.nodes[1].admin("create-db d t")
     three.run(0.05)
     assert b"d" in three.nodes[2].node.catalogue.by_name
@@ -195,7 +197,7 @@ def test_who_cannot_log_its_first_operation_lets_another_lead(three: MemorySet) 
     assert {three.nodes[me].node.info.role for me in (2, 3)} <= {"StartingUp", "Secoundary"}
     client = three.nodes[2].admin()
     client.ask("create-db x t")
-    three.run(2 * three.timing.round)
+    three.run(2 * three.timing.election_timeout)
     assert client.received() == "error no primary \n"
 
 
@@ -307,7 +309,7 @@ def test_two_formed_sets_do_not_mix(three: MemorySet) -> None:
     ours, theirs = three.members[1], other.members[1]
     assert ours.peers.set_id != theirs.peers.set_id
     hello = theirs.discovery.hello()
-    three.members[1].peers.links[2].send(hello)
+    three.members[1].peers.connections[2].send(hello)
     three.run(0.1)
     assert three.members[2].peers.set_id == ours.peers.set_id
     assert 1 not in three.members[2].peers.connected

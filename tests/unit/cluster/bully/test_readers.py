@@ -62,7 +62,7 @@ def test_a_reader_does_not_return_to_a_deposed_primary(nodes: MemorySet) -> None
     nodes.members[1].status.step_down()
     nodes.run(1.0)
     nodes.kill(nodes.primary())
-    reader.received(reader.peers.links[1], stale)
+    reader.received(reader.peers.connections[1], stale)
     assert reader.peers.primary is None
 
 

@@ -114,18 +114,18 @@ def test_a_full_sync_begins_again_at_once_after_missed_heartbeats() -> None:
     member, held = nodes.nodes[3].member, list[Any]()
     received = member.received
 
-    def stall(link: Any, message: Any) -> None:
+    def stall(connection: Any, message: Any) -> None:
         if held or isinstance(message, SyncData):
-            held.append((link, message))
+            held.append((connection, message))
         else:
-            received(link, message)
+            received(connection, message)
 
     member.received = stall
     nodes.until(lambda: held)
     nodes.run(1.05)
     del member.received
-    for link, message in held:
-        received(link, message)
+    for connection, message in held:
+        received(connection, message)
     nodes.until(nodes.is_formed, 5.0)
 
 

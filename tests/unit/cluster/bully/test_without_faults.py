@@ -1,4 +1,5 @@
-"""What a set does without an adversary: slow links, wrong clocks, starts, forced elections."""
+"""What a set does without an adversary: slow connections, wrong clocks, starts, forced
+elections."""
 
 from __future__ import annotations
 
@@ -18,7 +19,7 @@ from tests.support.memory_sets.full_sync_pair import small_pieces
 from tests.support.memory_sets.quiet_set import QuietSet
 
 SLOW = {"election_timeout_ms": 4000}
-"""What the documents tell to set for links with a delay of 400 ms, a round trip of 800."""
+"""What the documents tell to set for connections with a delay of 400 ms, a round trip of 800."""
 ROUND = 1.0
 """Seconds: the election time-out, where nothing else is set."""
 
@@ -44,13 +45,13 @@ def unchanged(set_: QuietSet) -> tuple[list[int], list[int], list[list[str]]]:
     return set_.primaries(), set_.epochs(), set_.turns()
 
 
-# -- slow links ------------------------------------------------------------------------------------
+# -- slow connections ----------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("delay", [(0.4, 0.4), (0.3, 0.5)])
 @pytest.mark.parametrize("seed", seeds(1))
 @pytest.mark.many_cases
-def test_slow_links_make_no_elections_where_the_time_outs_are_set_for_them(
+def test_slow_connections_make_no_elections_where_the_time_outs_are_set_for_them(
     seed: int, delay: tuple[float, float]
 ) -> None:
     set_ = QuietSet(seed=seed, **SLOW)

@@ -88,7 +88,7 @@ def test_a_node_with_a_log_of_its_own_becomes_the_same(pair: FullSyncPair) -> No
 
 
 @pytest.mark.parametrize("seed", seeds(9))
-def test_clients_go_on_at_both_ends_and_the_link_is_cut(
+def test_clients_go_on_at_both_ends_and_the_connection_is_cut(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     chance = random.Random(seed)
@@ -114,16 +114,16 @@ def test_clients_go_on_at_both_ends_and_the_link_is_cut(
             pair.admin.send(f"drop-db {name}")
         elif what == "run":
             pair.run(chance.choice([0.001, 0.003, 0.01]))
-        elif what == "cut" and pair.linked:
+        elif what == "cut" and pair.connected:
             pair.cut_at = pair.messages + chance.randrange(1, 12)
-        if not pair.linked:
+        if not pair.connected:
             pair.run(chance.choice([0.0, 0.01]))
             pair.connect()
         reader.send("use-db d t")
     pair.cut_at = None
     for _ in range(3):
         pair.run()
-        if not pair.linked:
+        if not pair.connected:
             pair.connect()
     assert pair.secondary.oplog.last == pair.primary.oplog.last
     assert pair.placed >= 1
@@ -165,13 +165,13 @@ def test_it_may_be_cut_at_any_message(at: int, pair: FullSyncPair) -> None:
     pair.connect()
     for _ in range(3):
         pair.run()
-        if not pair.linked:
+        if not pair.connected:
             pair.connect()
     assert pair.same()
     assert pair.secondary.oplog.last == pair.primary.oplog.last
 
 
-def test_no_more_is_on_its_way_than_the_window(pair: FullSyncPair) -> None:
+def test_no_more_is_on_its_way_than_the_flow_limit(pair: FullSyncPair) -> None:
     pair.connect()
     until(pair, lambda: len(pieces(pair)) >= 1)
     pair._take = lambda message: None  # type: ignore[method-assign]  # it takes nothing any more
@@ -294,11 +294,11 @@ def test_a_secondary_for_which_the_log_could_not_wait_gets_a_copy() -> None:
     pair.admin.send("set k 1")
     pair.run(1.0)
     assert pair.outgoing is not None
-    pair.outgoing._window = 0
+    pair.outgoing._flow_limit = 0
     for number in range(20):
         pair.admin.send(f"set k{number} 1")
     trim(pair.primary)
-    pair.outgoing._window = 1 << 20
+    pair.outgoing._flow_limit = 1 << 20
     pair.outgoing.flow()
     pair.run(1.0)
     assert pair.placed == 1

@@ -20,10 +20,10 @@ from nuntwist.cluster.peers.connection import (
     TOO_MANY_FAILURES,
     PeerProtocol,
 )
-from nuntwist.cluster.peers.connection_manager import MAX_HANDSHAKES, PeerConnections
+from nuntwist.cluster.peers.connection_manager import MAX_HANDSHAKES, ConnectionManager
 from nuntwist.cluster.peers.frames import Idle, encode
 from nuntwist.cluster.peers.handshake import ITSELF, Handshake, Peer
-from nuntwist.cluster.peers.table import LinkTable
+from nuntwist.cluster.peers.table import ConnectionTable
 from nuntwist.net.connection_limits import LOG_SECONDS
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.testing import Connection, MemoryNode
@@ -38,32 +38,32 @@ class Port:
 
     def __init__(self) -> None:
         self.node = MemoryNode()
-        self.linked_nodes: list[int] = []
-        self.unlinked_nodes = 0
+        self.connected_nodes: list[int] = []
+        self.disconnected_nodes = 0
         self.messages: list[object] = []
         clock = self.node.clock
         throttle = LoginThrottle(LIMIT, clock.seconds)
-        self.doors = PeerConnections(
+        self.doors = ConnectionManager(
             *(
                 Peer(1, "here:1"),
                 KEY,
                 self,
-                LinkTable(1, clock.seconds),
+                ConnectionTable(1, clock.seconds),
                 lambda address: None,
             ),
             *(clock, random.Random(1), 0.1, 0.5, throttle),
         )
         self.lines = TcpFactory(self.node.node.pipeline, self.node.policy, self.doors.accept)
 
-    def linked(self, link: PeerProtocol) -> None:
-        assert link.peer is not None
-        self.linked_nodes.append(link.peer.node)
+    def connected(self, connection: PeerProtocol) -> None:
+        assert connection.peer is not None
+        self.connected_nodes.append(connection.peer.node)
 
-    def received(self, link: PeerProtocol, message: object) -> None:
+    def received(self, connection: PeerProtocol, message: object) -> None:
         self.messages.append(message)
 
-    def unlinked(self, link: PeerProtocol) -> None:
-        self.unlinked_nodes += 1
+    def disconnected(self, connection: PeerProtocol) -> None:
+        self.disconnected_nodes += 1
 
     def connect(self) -> Caller:
         return Caller(self)
@@ -136,12 +136,12 @@ def test_a_node_is_taken_in_however_its_bytes_come(port: Port, size: int) -> Non
     caller = port.connect()
     assert port.connections == 1
     caller.shake(size=size, then=encode(Idle()))
-    assert port.linked_nodes == [2]
+    assert port.connected_nodes == [2]
     assert port.connections == 0
     assert not port.lines.clients
     assert caller.transport.producer is None
     caller.close()
-    assert port.unlinked_nodes == 1
+    assert port.disconnected_nodes == 1
     assert port.connections == 0
     assert port.node.timers() == []
 
@@ -211,18 +211,18 @@ def test_what_others_watch_does_not_reach_a_node(port: Port) -> None:
 
 def test_the_oldest_handshake_makes_room(port: Port, events: list[LogEvent]) -> None:
     callers = [port.connect() for _ in range(MAX_HANDSHAKES + 3)]
-    linked = port.connect()
-    linked.shake()
+    connected = port.connect()
+    connected.shake()
     for caller in callers:
         caller.deliver(b"peer 1 ")
     port.node.settle()
     assert [caller.closed for caller in callers] == [True] * 3 + [False] * MAX_HANDSHAKES
     # Who is welcome does not count, and stays.
-    assert not linked.closed
+    assert not connected.closed
     assert told(events) == ["too many handshakes have begun"]
     another = port.connect()
     another.shake(number=3)
-    assert port.linked_nodes == [2, 3]
+    assert port.connected_nodes == [2, 3]
 
 
 def test_those_that_end_make_room_too(port: Port) -> None:
@@ -269,16 +269,16 @@ def test_the_node_itself_makes_no_line(port: Port, events: list[LogEvent]) -> No
 
 
 def test_stopping_ends_those_that_were_taken(port: Port, events: list[LogEvent]) -> None:
-    linked, begun, client = port.connect(), port.connect(), port.connect()
-    linked.shake()
+    connected, begun, client = port.connect(), port.connect(), port.connect()
+    connected.shake()
     begun.deliver(b"peer 1 ")
     done: list[None] = []
     port.doors.stop().addCallback(done.append)
     assert done == []
     port.node.settle()
     assert done == [None]
-    assert (linked.closed, begun.closed, client.closed) == (True, True, False)
-    assert port.unlinked_nodes == 1
+    assert (connected.closed, begun.closed, client.closed) == (True, True, False)
+    assert port.disconnected_nodes == 1
     # A connection that comes now is refused.
     client.deliver(b"peer 1 2 3\n")
     assert client.taken() == b"error unknown command: peer \n"
@@ -320,14 +320,14 @@ def test_a_proof_is_a_guess_and_who_guesses_has_to_wait(port: Port, events: list
         caller = port.connect()
         assert caller.shake(key=key) == LATER
         assert caller.transport.disconnecting
-    assert port.linked_nodes == []
+    assert port.connected_nodes == []
     assert len(told(events)) == 2
     # Clients of that address have nothing to do with it.
     assert port.node.admin().ask("ping") == "pong\nok \n"
     # Who is right is let in, and comes and goes as before.
     clock.advance(FIRST_PAUSE * 2)
     assert port.connect().shake() is None
-    assert port.linked_nodes == [2]
+    assert port.connected_nodes == [2]
 
 
 def test_a_node_that_was_right_before_is_let_in_whatever_others_send(port: Port) -> None:

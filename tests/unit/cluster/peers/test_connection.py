@@ -33,16 +33,16 @@ class Seen:
         self.why: list[str | None] = []
         self.gone = 0
 
-    def settled(self, link: PeerProtocol, why: str | None) -> None:
+    def settled(self, connection: PeerProtocol, why: str | None) -> None:
         self.why.append(why)
 
-    def linked(self, link: PeerProtocol) -> None:
-        self.peers.append(link.peer)
+    def connected(self, connection: PeerProtocol) -> None:
+        self.peers.append(connection.peer)
 
-    def received(self, link: PeerProtocol, message: Message) -> None:
+    def received(self, connection: PeerProtocol, message: Message) -> None:
         self.messages.append(message)
 
-    def unlinked(self, link: PeerProtocol) -> None:
+    def disconnected(self, connection: PeerProtocol) -> None:
         self.gone += 1
 
 
@@ -61,7 +61,9 @@ class Wire:
             Handshake(Peer(2, "b:2"), key, chance, False),
         )
         self.ends = [
-            PeerProtocol(shake, seen, self.clock, BEAT, SILENCE, seen.settled, lambda link: None)
+            PeerProtocol(
+                shake, seen, self.clock, BEAT, SILENCE, seen.settled, lambda connection: None
+            )
             for shake, seen in zip(shakes, self.seen, strict=True)
         ]
         self.transports = [MemoryTransport(), MemoryTransport()]
@@ -128,8 +130,8 @@ def test_from_the_first_line_to_messages(size: int, greeting: bytes) -> None:
 def test_frames_may_come_with_the_last_line() -> None:
     wire = Wire()
     accepting = wire.ends[1]
-    linked = wire.seen[1].linked
-    wire.seen[1].linked = lambda link: (linked(link), accepting.send(Vote(9)))  # type: ignore[method-assign, assignment, func-returns-value]
+    connected = wire.seen[1].connected
+    wire.seen[1].connected = lambda connection: (connected(connection), accepting.send(Vote(9)))  # type: ignore[method-assign, assignment, func-returns-value]
     wire.pump()
     assert wire.seen[0].messages == [Vote(9)]
 

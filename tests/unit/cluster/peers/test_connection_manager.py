@@ -20,7 +20,7 @@ from nuntwist.cluster.peers.connection_manager import (
     LONGEST_DELAY,
     LONGEST_REFUSED,
     MOST_REASONS,
-    PeerConnections,
+    ConnectionManager,
 )
 from nuntwist.cluster.peers.handshake import ITSELF, Handshake, Peer
 from nuntwist.testing import HeapClock, MemoryTransport
@@ -104,7 +104,7 @@ class Links:
         self.world = world
 
     def __contains__(self, node: object) -> bool:
-        return node in self.world.links | self.world.theirs
+        return node in self.world.connections | self.world.theirs
 
     def at(self, address: str) -> int | None:
         return self.world.at.get(address)
@@ -113,17 +113,17 @@ class Links:
 class World:
     """The connections of a node, and what it connects to.
 
-    :ivar links: the nodes that are linked by connections of the peering.
-    :ivar theirs: those linked by connections that they have made.
+    :ivar connections: the nodes that are connected by connections of the peering.
+    :ivar theirs: those connected by connections that they have made.
     """
 
     def __init__(self) -> None:
         self.clock = HeapClock()
-        self.links: set[int] = set()
+        self.connections: set[int] = set()
         self.theirs: set[int] = set()
         self.at: dict[str, int] = {}
         self.there: dict[str, There] = {}
-        self.peering = PeerConnections(
+        self.peering = ConnectionManager(
             *(Peer(1, "here:1"), KEY, self, Links(self), self.endpoint_for),
             *(self.clock, random.Random(3), BEAT, SILENCE),
         )
@@ -133,15 +133,15 @@ class World:
             raise ValueError("that is no address")
         return self.there.setdefault(address, There(self, len(self.there) + 2))
 
-    def linked(self, link: PeerProtocol) -> None:
-        assert link.peer is not None
-        self.links.add(link.peer.node)
+    def connected(self, connection: PeerProtocol) -> None:
+        assert connection.peer is not None
+        self.connections.add(connection.peer.node)
 
-    def received(self, link: PeerProtocol, message: object) -> None:
+    def received(self, connection: PeerProtocol, message: object) -> None:
         pass
 
-    def unlinked(self, link: PeerProtocol) -> None:
-        self.links.clear()
+    def disconnected(self, connection: PeerProtocol) -> None:
+        self.connections.clear()
 
     def run(self, seconds: float, talk: bool = True) -> None:
         """Let time go by; who is there talks, so that nothing is silent."""
@@ -208,7 +208,7 @@ def test_it_waits_longer_and_longer_and_never_too_long(
     assert told(events)[0].endswith("check that the node runs and listens there")
     there.reason = None
     world.run(LONGEST_DELAY + LATER)
-    assert world.links == {2}
+    assert world.connections == {2}
     assert said(events, "is reached again") == 1
 
 
@@ -227,7 +227,7 @@ def test_an_attempt_that_nobody_answered_has_waited_already(world: World) -> Non
     there.answers = True
     there.pending.pop().errback(Failure(TimeoutError()))
     world.run(FIRST_DELAY + LATER)
-    assert world.links == {2}
+    assert world.connections == {2}
 
 
 def test_each_reason_is_told_once_and_not_too_many(world: World, events: list[LogEvent]) -> None:
@@ -250,7 +250,7 @@ def test_each_reason_is_told_once_and_not_too_many(world: World, events: list[Lo
     assert len(told(events)) == MOST_REASONS + 1
 
 
-def test_a_link_that_had_lasted_is_made_again_at_once(world: World) -> None:
+def test_a_connection_that_had_lasted_is_made_again_at_once(world: World) -> None:
     there = world.to("a:1")
     world.run(LASTING_SECONDS + 0.1)
     there.lose_all()
@@ -258,7 +258,9 @@ def test_a_link_that_had_lasted_is_made_again_at_once(world: World) -> None:
     assert len(there.attempts) == 2
 
 
-def test_silence_ends_a_link_and_begins_the_next(world: World, events: list[LogEvent]) -> None:
+def test_silence_ends_a_connection_and_begins_the_next(
+    world: World, events: list[LogEvent]
+) -> None:
     there = world.to("a:1")
     world.run(2.0)
     there.answers = False
@@ -268,14 +270,16 @@ def test_silence_ends_a_link_and_begins_the_next(world: World, events: list[LogE
     assert ["silent" in line for line in told(events)] == [True]
 
 
-def test_links_that_do_not_last_are_not_made_all_the_time(world: World) -> None:
+def test_connections_that_do_not_last_are_not_made_all_the_time(world: World) -> None:
     there = world.to("a:1", closes_at_once=True)
     world.run(60.0)
     assert len(there.attempts) < 60
     assert min(gaps(there)[10:]) >= LONGEST_DELAY / 2
 
 
-def test_it_rests_while_the_other_has_made_the_link(world: World, events: list[LogEvent]) -> None:
+def test_it_rests_while_the_other_has_made_the_connection(
+    world: World, events: list[LogEvent]
+) -> None:
     # The member closes ours, as theirs stays.
     there = world.to("a:1", closes_at_once=True)
     world.theirs.add(2)
@@ -287,11 +291,11 @@ def test_it_rests_while_the_other_has_made_the_link(world: World, events: list[L
     world.theirs.clear()
     world.run(LATER)
     assert len(there.attempts) == 2
-    assert world.links == {2}
+    assert world.connections == {2}
     assert told(events) == []
 
 
-def test_who_is_linked_and_says_that_it_is_there_is_not_connected_to(world: World) -> None:
+def test_who_is_connected_and_says_that_it_is_there_is_not_connected_to(world: World) -> None:
     world.at["a:1"] = 9
     world.theirs.add(9)
     there = world.to("a:1")
@@ -303,7 +307,7 @@ def test_who_is_linked_and_says_that_it_is_there_is_not_connected_to(world: Worl
     assert len(there.attempts) == 1
 
 
-def test_a_node_that_is_linked_by_itself_is_reached_again(
+def test_a_node_that_is_connected_by_itself_is_reached_again(
     world: World, events: list[LogEvent]
 ) -> None:
     there = world.to("a:1")
@@ -325,7 +329,7 @@ def test_another_node_at_the_same_address_is_found(world: World) -> None:
     there.node = 50
     there.lose_all()
     world.run(LATER)
-    assert world.links == {50}
+    assert world.connections == {50}
 
 
 def test_its_own_address_is_left_alone(world: World, events: list[LogEvent]) -> None:
@@ -357,7 +361,7 @@ def test_a_refusal_is_told_with_what_helps(
     # When it is mended, and then just down, it is tried as often as any other.
     there.says = b""
     world.run(LONGEST_REFUSED + LATER)
-    assert world.links == {2}
+    assert world.connections == {2}
     there.reason = ConnectionRefusedError()
     there.lose_all()
     world.run(60.0)
@@ -368,7 +372,7 @@ def test_an_address_that_is_none_harms_no_other(world: World, events: list[LogEv
     for _ in range(3):
         world.peering.set_addresses(["-", "a:1"])
         world.run(1.0)
-    assert world.links == {2}
+    assert world.connections == {2}
     assert told(events) == ["that is no address"]
     assert len(world.there["a:1"].attempts) == 1
 
@@ -391,7 +395,7 @@ def test_addresses_that_are_not_wanted_any_more_are_left(world: World) -> None:
         {"says": b"peer 1 "},
         {"closes_at_once": True},
     ],
-    ids=["linked", "connecting", "waiting", "shaking hands", "resting"],
+    ids=["connected", "connecting", "waiting", "shaking hands", "resting"],
 )
 @pytest.mark.parametrize("is_removed", [False, True])
 def test_stopping_leaves_nothing(
@@ -435,7 +439,7 @@ def test_stopping_does_not_wait_for_who_does_not_close(world: World) -> None:
     assert world.clock.getDelayedCalls() == []
 
 
-def test_an_attempt_that_comes_too_late_ends_before_it_is_a_link(
+def test_an_attempt_that_comes_too_late_ends_before_it_is_a_connection(
     world: World, events: list[LogEvent]
 ) -> None:
     there = world.to("a:1")
@@ -443,18 +447,20 @@ def test_an_attempt_that_comes_too_late_ends_before_it_is_a_link(
     there.answers, there.is_slow = False, True
     there.lose_all()
     world.run(0.5)
-    # Meanwhile the other has made a link.
+    # Meanwhile the other has made a connection.
     world.theirs.add(2)
     there.answer()
     world.run(0.02)
     assert there.open == []
-    assert world.links == set()
+    assert world.connections == set()
     world.run(20.0)
     assert len(there.attempts) == 2
     assert told(events) == []
 
 
-def test_who_is_linked_is_not_told_to_be_out_of_reach(world: World, events: list[LogEvent]) -> None:
+def test_who_is_connected_is_not_told_to_be_out_of_reach(
+    world: World, events: list[LogEvent]
+) -> None:
     there = world.to("a:1")
     world.run(2.0)
     there.answers = False

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from nuntwist.cluster.peers.handshake import Peer
-from nuntwist.cluster.peers.table import COPY_SECONDS, LinkTable
+from nuntwist.cluster.peers.table import COPY_SECONDS, ConnectionTable
 
 
 class OneLink:
@@ -16,7 +16,7 @@ class OneLink:
 
 
 def table(me: int = 1) -> Any:
-    return LinkTable(me, lambda: 0.0)
+    return ConnectionTable(me, lambda: 0.0)
 
 
 @pytest.mark.parametrize(
@@ -35,10 +35,10 @@ def table(me: int = 1) -> Any:
 def test_of_two_connections_both_ends_close_the_same_one(
     me: int, other: int, before: bool, new: bool, stays: bool
 ) -> None:
-    links = table(me)
-    assert not links.stays(other, OneLink(before))
-    links[other] = OneLink(before)
-    assert links.stays(other, OneLink(new)) is stays
+    connections = table(me)
+    assert not connections.stays(other, OneLink(before))
+    connections[other] = OneLink(before)
+    assert connections.stays(other, OneLink(new)) is stays
     # The other end has the same two, made from there.
     there = table(other)
     there[me] = OneLink(not before)
@@ -47,24 +47,30 @@ def test_of_two_connections_both_ends_close_the_same_one(
 
 def test_of_two_processes_the_first_one_stays() -> None:
     now = [0.0]
-    links: Any = LinkTable(1, lambda: now[0])
-    links[2] = OneLink(True, run=5)
+    connections: Any = ConnectionTable(1, lambda: now[0])
+    connections[2] = OneLink(True, run=5)
     told: list[object] = []
-    links._log = type("Log", (), {"error": lambda self, line, **fields: told.append(fields)})()
-    assert not links.stays(2, OneLink(True, run=4))
-    assert links.stays(2, OneLink(True, run=6, address="c:1"))
+    connections._logger = type(
+        "Log", (), {"error": lambda self, line, **fields: told.append(fields)}
+    )()
+    assert not connections.stays(2, OneLink(True, run=4))
+    assert connections.stays(2, OneLink(True, run=6, address="c:1"))
     # It may have been restarted, and its connection be as good as closed.
     assert told == []
     now[0] = COPY_SECONDS
     for _ in range(2):
-        assert links.stays(2, OneLink(True, run=6, address="c:1"))
+        assert connections.stays(2, OneLink(True, run=6, address="c:1"))
     assert told == [{"node": 2, "first": "b:1", "second": "c:1"}]
 
 
 def test_it_is_known_whose_a_connection_is() -> None:
-    links = table()
+    connections = table()
     first, second = OneLink(True), OneLink(True)
-    links[2] = first
-    assert (links.node_of(first), links.at("b:1"), links.at("c:1")) == (2, 2, None)
-    links[2] = second
-    assert (links.node_of(first), links.node_of(second)) == (None, 2)
+    connections[2] = first
+    assert (connections.node_of(first), connections.at("b:1"), connections.at("c:1")) == (
+        2,
+        2,
+        None,
+    )
+    connections[2] = second
+    assert (connections.node_of(first), connections.node_of(second)) == (None, 2)

@@ -39,7 +39,7 @@ from nuntwist.cluster.peers.table import Timing
 PAGE = Path(__file__).parents[5] / "docs" / "architecture.md"
 TIMING = Timing()
 QUIET = TIMING.suspicion
-ROUND = TIMING.round
+TIMEOUT = TIMING.election_timeout
 
 
 def position(number: int, index: int) -> Position:
@@ -79,7 +79,7 @@ def following(bully: Bully, primary: int = 2, number: int = 5, now: float = 1.0)
     return bully
 
 
-def standing(bully: Bully, now: float = ROUND) -> Bully:
+def standing(bully: Bully, now: float = TIMEOUT) -> Bully:
     bully.tick(now)
     bully.receive(2, PreVoteReply(bully.promised + 1, True), now)
     bully.effects()
@@ -87,16 +87,16 @@ def standing(bully: Bully, now: float = ROUND) -> Bully:
     return bully
 
 
-def elected(bully: Bully, now: float = ROUND, linked: Collection[int] = (2, 3)) -> Bully:
-    for other in linked:
-        bully.link(other, True, now)
+def elected(bully: Bully, now: float = TIMEOUT, connected: Collection[int] = (2, 3)) -> Bully:
+    for other in connected:
+        bully.connection_changed(other, True, now)
     standing(bully, now)
     bully.receive(2, Vote(bully.promised), now)
     bully.effects()
     return bully
 
 
-def serving(bully: Bully, now: float = ROUND) -> Bully:
+def serving(bully: Bully, now: float = TIMEOUT) -> Bully:
     elected(bully, now)
     for other in (2, 3):
         bully.receive(other, HeartbeatReply(bully.number, now, START), now)
@@ -139,7 +139,7 @@ def test_an_event_without_a_row_changes_nothing() -> None:
 
 def test_answers_of_no_member_are_passed_over() -> None:
     bully = node()
-    bully.tick(ROUND)
+    bully.tick(TIMEOUT)
     bully.effects()
     for said in (
         PreVoteReply(1, True),
@@ -148,7 +148,7 @@ def test_answers_of_no_member_are_passed_over() -> None:
         StaleEpoch(9),
         HeartbeatReply(1, 0.0, START),
     ):
-        bully.receive(7, said, ROUND)
+        bully.receive(7, said, TIMEOUT)
         assert (bully.state, bully.effects()) == (State.CHECKING, [])
 
 
@@ -157,9 +157,9 @@ def test_answers_of_no_member_are_passed_over() -> None:
 
 def test_a_node_alone_wins_in_one_go() -> None:
     bully = node(members=[1])
-    bully.tick(ROUND - 0.001)
+    bully.tick(TIMEOUT - 0.001)
     assert bully.effects() == []
-    bully.tick(ROUND)
+    bully.tick(TIMEOUT)
     effects = bully.effects()
     assert [one.after for one in effects if isinstance(one, StateChanged)] == [
         State.CHECKING,
@@ -184,7 +184,7 @@ def test_from_silence_to_primary() -> None:
     # The promise is kept before anybody hears of it.
     assert second == Persist(6, 1)
     assert sent(rest) == [(to, RequestVote(6, bully.rank, 0)) for to in (2, 3)]
-    bully.link(3, True, silence)
+    bully.connection_changed(3, True, silence)
     bully.receive(3, Vote(6), silence)
     assert sent(bully.effects()) == [(to, Victory(6, silence)) for to in (2, 3)]
     assert (bully.state, bully.primary, bully.serves(silence)) == (State.ELECTED, 1, False)
@@ -249,8 +249,8 @@ def test_of_equal_logs_the_senior_stands_unless_the_other_insists() -> None:
 
 def test_who_has_yielded_in_vain_insists() -> None:
     bully = node()
-    bully.tick(ROUND)
-    bully.receive(2, Alive(1, rank(2)), ROUND)
+    bully.tick(TIMEOUT)
+    bully.receive(2, Alive(1, rank(2)), TIMEOUT)
     assert bully.state is State.YIELDING
     bully.effects()
     bully.tick(bully.due)
@@ -264,18 +264,18 @@ def test_who_has_yielded_in_vain_insists() -> None:
 @pytest.mark.parametrize("refusal", [PreVoteReply(1, False), StaleEpoch(1)])
 def test_too_many_who_refuse_end_a_round_soon(refusal: Message) -> None:
     bully = standing(node())
-    bully.receive(2, refusal, ROUND)
+    bully.receive(2, refusal, TIMEOUT)
     assert bully.state is State.STANDING
-    bully.receive(3, refusal, ROUND)
+    bully.receive(3, refusal, TIMEOUT)
     assert bully.state is State.STARTING
-    assert bully.due < 1.5 * ROUND
+    assert bully.due < 1.5 * TIMEOUT
 
 
 def test_a_round_without_answers_ends() -> None:
     bully = standing(node())
-    bully.tick(2 * ROUND)
+    bully.tick(2 * TIMEOUT)
     assert bully.state is State.STARTING
-    assert bully.due > 2 * ROUND
+    assert bully.due > 2 * TIMEOUT
 
 
 # -- loyalty ---------------------------------------------------------------------------------------
@@ -317,7 +317,7 @@ def test_a_primary_that_has_laid_down_its_epoch_frees_its_followers() -> None:
 def test_who_may_not_elect_does_not() -> None:
     bully = node(members=[2, 3])
     assert answer(bully, 2, RequestVote(1, rank(2), 0), 9.0) == [PreVoteReply(1, False)]
-    bully.tick(ROUND)
+    bully.tick(TIMEOUT)
     assert sent(bully.effects()) == []
     # But it follows.
     following(bully)
@@ -348,14 +348,14 @@ def test_a_later_epoch_is_kept_before_it_is_followed() -> None:
 )
 def test_a_primary_steps_down_for_a_later_epoch(message: Message) -> None:
     bully = serving(node())
-    bully.receive(2, message, ROUND)
+    bully.receive(2, message, TIMEOUT)
     assert bully.state is not State.PRIMARY
-    assert not bully.serves(ROUND)
+    assert not bully.serves(TIMEOUT)
 
 
 def test_another_primary_of_its_own_epoch_changes_nothing() -> None:
     bully = serving(node())
-    assert answer(bully, 2, Heartbeat(1, 0.0), ROUND) == []
+    assert answer(bully, 2, Heartbeat(1, 0.0), TIMEOUT) == []
     assert bully.state is State.PRIMARY
 
 
@@ -364,14 +364,14 @@ def test_another_primary_of_its_own_epoch_changes_nothing() -> None:
 
 def test_the_lease_is_from_the_sending_of_what_a_majority_answered() -> None:
     bully = serving(node())
-    assert bully.lease() == ROUND + TIMING.lease
+    assert bully.lease() == TIMEOUT + TIMING.lease
     assert bully.serves(bully.lease() - 0.001)
     assert not bully.serves(bully.lease())
-    bully.receive(3, HeartbeatReply(1, ROUND + 0.2, START), ROUND + 0.39)
-    assert bully.lease() == ROUND + 0.2 + TIMING.lease
+    bully.receive(3, HeartbeatReply(1, TIMEOUT + 0.2, START), TIMEOUT + 0.39)
+    assert bully.lease() == TIMEOUT + 0.2 + TIMING.lease
     # Late news of what was sent before is no news.
-    bully.receive(3, HeartbeatReply(1, ROUND + 0.1, START), ROUND + 0.39)
-    assert bully.lease() == ROUND + 0.2 + TIMING.lease
+    bully.receive(3, HeartbeatReply(1, TIMEOUT + 0.1, START), TIMEOUT + 0.39)
+    assert bully.lease() == TIMEOUT + 0.2 + TIMING.lease
 
 
 def test_a_primary_beats_until_it_is_cut_off() -> None:
@@ -382,20 +382,20 @@ def test_a_primary_beats_until_it_is_cut_off() -> None:
         bully.tick(now)
         beats += [now for _, message in sent(bully.effects()) if isinstance(message, Heartbeat)]
     assert bully.state is State.STARTING
-    assert ROUND + TIMING.lease + TIMING.suspicion <= now <= ROUND + 1.05
+    assert TIMEOUT + TIMING.lease + TIMING.suspicion <= now <= TIMEOUT + 1.05
     assert len(beats) == 2 * 9
 
 
 def test_a_primary_whose_lease_is_over_elects_another() -> None:
     bully = serving(node())
-    assert answer(bully, 2, RequestVote(2, rank(2), 0), ROUND + 0.399) == [PreVoteReply(2, False)]
-    assert answer(bully, 2, RequestVote(2, rank(2), 0), ROUND + 0.4) == [Vote(2)]
+    assert answer(bully, 2, RequestVote(2, rank(2), 0), TIMEOUT + 0.399) == [PreVoteReply(2, False)]
+    assert answer(bully, 2, RequestVote(2, rank(2), 0), TIMEOUT + 0.4) == [Vote(2)]
     assert bully.state is State.YIELDING
 
 
 def test_a_winner_that_was_stopped_for_long_has_won_nothing() -> None:
     bully = elected(node())
-    bully.tick(ROUND + TIMING.suspicion)
+    bully.tick(TIMEOUT + TIMING.suspicion)
     assert bully.state is State.STARTING
 
 
@@ -404,12 +404,12 @@ def test_a_winner_that_was_stopped_for_long_has_won_nothing() -> None:
 
 def test_a_winner_gives_way_once_to_who_has_more() -> None:
     bully = elected(node())
-    more = HeartbeatReply(1, ROUND, position(1, 4))
-    bully.receive(3, more, ROUND)
+    more = HeartbeatReply(1, TIMEOUT, position(1, 4))
+    bully.receive(3, more, TIMEOUT)
     turned, *_ = bully.effects()
     assert isinstance(turned, Send)
     assert bully.state is State.STARTING
-    assert bully.due == 2 * ROUND
+    assert bully.due == 2 * TIMEOUT
     # It did not win, perhaps because it reaches nobody else: then this one serves.
     bully.tick(bully.due)
     bully.receive(2, PreVoteReply(2, True), bully.due)
@@ -428,17 +428,17 @@ def test_who_is_given_way_to_stands_at_once() -> None:
 def test_the_others_wait_for_it() -> None:
     bully = following(node())
     bully.receive(2, StepDown(5, 3), 1.1)
-    assert bully.due == 1.1 + ROUND
+    assert bully.due == 1.1 + TIMEOUT
     bully.receive(2, StepDown(4, 1), 1.1)
     bully.receive(3, StepDown(5, 1), 1.1)
     assert bully.state is State.FOLLOWING
 
 
-def test_a_link_that_is_gone_is_not_waited_for() -> None:
+def test_a_connection_that_is_gone_is_not_waited_for() -> None:
     bully = elected(node())
-    bully.receive(2, HeartbeatReply(1, ROUND, START), ROUND)
+    bully.receive(2, HeartbeatReply(1, TIMEOUT, START), TIMEOUT)
     assert bully.state is State.ELECTED
-    bully.link(3, False, ROUND)
+    bully.connection_changed(3, False, TIMEOUT)
     assert bully.state is State.PRIMARY
 
 
@@ -447,9 +447,9 @@ def test_a_link_that_is_gone_is_not_waited_for() -> None:
 
 def test_a_forced_election_on_a_primary() -> None:
     bully = serving(node())
-    bully.force(ROUND)
+    bully.force(TIMEOUT)
     assert [message for _, message in sent(bully.effects())] == [StepDown(1, 0)] * 2
-    assert not bully.serves(ROUND)
+    assert not bully.serves(TIMEOUT)
 
 
 def test_a_forced_election_on_a_secondary_is_asked_of_the_primary() -> None:
@@ -457,7 +457,7 @@ def test_a_forced_election_on_a_secondary_is_asked_of_the_primary() -> None:
     bully.force(1.1)
     assert sent(bully.effects()) == [(2, StepDown(5, 0))]
     primary = serving(node())
-    primary.receive(3, StepDown(1, 0), ROUND)
+    primary.receive(3, StepDown(1, 0), TIMEOUT)
     assert primary.state is State.STARTING
     # Those who follow hold it soon.
     bully.receive(2, StepDown(5, 0), 1.2)
@@ -466,11 +466,11 @@ def test_a_forced_election_on_a_secondary_is_asked_of_the_primary() -> None:
 
 def test_other_members_from_now_on() -> None:
     bully = serving(node())
-    bully.reconfigure([1, 2, 3, 4, 5], ROUND)
+    bully.reconfigure([1, 2, 3, 4, 5], TIMEOUT)
     assert bully.majority == 3
-    assert bully.serves(ROUND)
-    bully.reconfigure([1, 4, 5], ROUND)
-    assert not bully.serves(ROUND)
+    assert bully.serves(TIMEOUT)
+    bully.reconfigure([1, 4, 5], TIMEOUT)
+    assert not bully.serves(TIMEOUT)
 
 
 def test_a_primary_that_is_a_member_by_what_a_node_lacks_yet_is_followed() -> None:

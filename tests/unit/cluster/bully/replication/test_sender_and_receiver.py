@@ -154,7 +154,7 @@ class Machine:
 class Stream:
     """Both ends, and what is under way between them."""
 
-    def __init__(self, ours: MemoryOplog, theirs: MemoryOplog, window: int = 1 << 20) -> None:
+    def __init__(self, ours: MemoryOplog, theirs: MemoryOplog, flow_limit: int = 1 << 20) -> None:
         self.log, self.machine = ours, Machine(theirs)
         self.down: deque[Any] = deque()
         self.up: deque[Any] = deque()
@@ -164,7 +164,7 @@ class Stream:
             self.down.append,
             lambda: self.needs_full_sync.append(True),
             lambda: 0.0,
-            window,
+            flow_limit,
         )
         self.incoming = LogReceiver(self.machine, NUMBER, self.up.append)
         self.needs_full_sync: list[bool] = []
@@ -252,7 +252,7 @@ def test_who_needs_what_the_log_has_forgotten_needs_a_copy() -> None:
 
 
 def test_who_is_too_slow_for_a_log_that_forgets_needs_a_copy() -> None:
-    stream = Stream(log_of((1, 20), forgets=True), log_of(), window=300)
+    stream = Stream(log_of((1, 20), forgets=True), log_of(), flow_limit=300)
     stream.step()
     stream.log.forget(15, keep=0)
     stream.settle()
@@ -260,10 +260,10 @@ def test_who_is_too_slow_for_a_log_that_forgets_needs_a_copy() -> None:
     assert 0 < stream.machine.last.index < 15
 
 
-def test_no_more_is_under_way_than_the_window() -> None:
+def test_no_more_is_under_way_than_the_flow_limit() -> None:
     log = log_of((1, 50))
     size = len(log.records(0, 1))
-    stream = Stream(log, log_of(), window=3 * size)
+    stream = Stream(log, log_of(), flow_limit=3 * size)
     stream.step()
     under_way = sum(len(one.data) for one in stream.down)
     assert under_way == 3 * size
@@ -315,8 +315,8 @@ def test_the_window_is_as_large_as_is_acknowledged_soon(
     assert least * 0.8 <= max(steady) <= most * 1.1
 
 
-def test_a_record_larger_than_the_window_goes_alone() -> None:
-    stream = Stream(log_of(), log_of(), window=100)
+def test_a_record_larger_than_the_flow_limit_goes_alone() -> None:
+    stream = Stream(log_of(), log_of(), flow_limit=100)
     stream.settle()
     stream.write(1, 20)
     stream.write(21, 20)
@@ -417,7 +417,7 @@ def test_the_last_index_of_records() -> None:
 def test_in_whatever_order_they_end_equal(
     steps: list[tuple[str, int]], data: st.DataObject
 ) -> None:
-    stream = Stream(log_of((1, 3)), log_of((1, data.draw(st.integers(0, 3)))), window=300)
+    stream = Stream(log_of((1, 3)), log_of((1, data.draw(st.integers(0, 3)))), flow_limit=300)
     for what, number in steps:
         if what == "w":
             stream.write(stream.log.last.index + 1, number)
@@ -425,8 +425,8 @@ def test_in_whatever_order_they_end_equal(
             for _ in range(number):
                 stream.step()
         else:
-            # The link is cut: what is under way is lost, and there is a new one.
+            # The connection is cut: what is under way is lost, and there is a new one.
             before = stream
-            stream = Stream(before.log, before.machine.log, window=300)
+            stream = Stream(before.log, before.machine.log, flow_limit=300)
     stream.settle()
     assert stream.equal()
