@@ -25,10 +25,11 @@ now, and is not stored. All texts are UTF-8 bytes.
 from __future__ import annotations
 
 import gc
-from collections.abc import Callable
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from msgspec import Struct
+
+from nuntwist.base.clock import IClock
 
 LogEntry: TypeAlias = tuple[bytes | None, int, int, int, int, int, bytes]
 
@@ -110,12 +111,11 @@ class StampClock:
     counter that overflows uses the next millisecond. From Kulkarni et al., "Logical Physical
     Clocks" (2014).
 
-    :param wall: gives wall time in seconds since 1970.
     :ivar last: the highest stamp made or seen.
     """
 
-    def __init__(self, wall: Callable[[], float]) -> None:
-        self._wall = wall
+    def __init__(self, clock: IClock) -> None:
+        self._wall = clock.wall
         self.last = 0
 
     def wall(self) -> int:

@@ -86,7 +86,7 @@ class Services:
             pipeline.limits,
             consensus.own_epoch,
             peers.send,
-            peers.clock.callLater,
+            peers.clock,
             on_synced,
             syncs_committed,
         )

@@ -20,6 +20,7 @@ from typing import Any, Final
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
+from nuntwist.base.clock import IClock
 from nuntwist.commit.journal import Journal
 from nuntwist.errors import NO_LONGER_PRIMARY, CommandError, Error, ErrorKind, outcome_unknown
 from nuntwist.protocol.calls.call import Operation
@@ -39,17 +40,14 @@ class WriteConcerns:
     """The write and read concerns of a node's sessions.
 
     :param commit: ends the current batch.
-    :param call_later: IReactorTime.callLater.
     :ivar default: the concern of the node.
     :ivar allows_primary: False on a shared log, where only the engine can acknowledge a write.
     """
 
-    def __init__(
-        self, journal: Journal, commit: Callable[[], None], call_later: Callable[..., Any]
-    ) -> None:
+    def __init__(self, journal: Journal, commit: Callable[[], None], clock: IClock) -> None:
         self._journal = journal
         self._commit = commit
-        self._call_later = call_later
+        self._clock = clock
         self._writers: dict[Deferred[None], None] = {}
         self.default = Concern(False, TIMEOUT_MS)
         self.allows_primary = True
@@ -113,7 +111,7 @@ class WriteConcerns:
         """
         if done.called:
             return done
-        timer = self._call_later(milliseconds / 1000.0, done.cancel)
+        timer = self._clock.callLater(milliseconds / 1000.0, done.cancel)
 
         def ended(result: Any) -> Any:
             if timer.active():

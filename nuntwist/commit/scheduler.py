@@ -28,6 +28,7 @@ from twisted.internet.task import Cooperator
 from twisted.logger import Logger
 
 from nuntwist.access.tokens.login_throttle import address_of
+from nuntwist.base.clock import IClock
 from nuntwist.base.metrics import Counters
 from nuntwist.commit.fair_queue import FairQueue
 from nuntwist.sessions.accounts import (
@@ -67,8 +68,6 @@ class Scheduler:
     """The turns of a node.
 
     :param turn_seconds: how long one turn runs commands.
-    :param call_later: IReactorTime.callLater.
-    :param seconds: monotonic time, in seconds.
     :param call_at_end: makes a call at the end of the reactor's round; with None, ``call_later(0,
         ...)`` does.
     :param end_turn: completes the work of a turn, and returns whether some is left for the next.
@@ -83,24 +82,24 @@ class Scheduler:
         self,
         turn_seconds: float,
         counters: Counters,
-        call_later: Callable[..., Any],
-        seconds: Callable[[], float],
+        clock: IClock,
         call_at_end: Callable[[Callable[[], None]], object] | None,
         end_turn: Callable[[], bool],
         commit: Callable[[], None],
         resume: Callable[[Session], None],
     ) -> None:
-        self.call_later, self.seconds, self.turn_seconds = call_later, seconds, turn_seconds
+        self.clock, self.turn_seconds = clock, turn_seconds
+        self.call_later, self.seconds = clock.callLater, clock.seconds
         self.deadline = NO_TURN
         self.accounts = Accounts()
         self._counters = counters
-        self._call_at_end = call_at_end or partial(call_later, 0.0)
+        self._call_at_end = call_at_end or partial(clock.callLater, 0.0)
         self._end_turn, self._commit, self._resume = end_turn, commit, resume
         self._trusted: deque[tuple[Task, float]] = deque()
         self._visitors, self._handshakes = FairQueue(), FairQueue()
         self._slices = Cooperator(
             terminationPredicateFactory=lambda: lambda: True,
-            scheduler=lambda call: call_later(0.0, call),
+            scheduler=lambda call: clock.callLater(0.0, call),
         )
         # The running task: who pays for it, and since when.
         self.running: Account | None = None

@@ -16,11 +16,12 @@ writes.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Any, Final
+from typing import Final
 
 from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 
+from nuntwist.base.clock import IClock
 from nuntwist.commit.concerns import WriteConcerns
 from nuntwist.commit.journal import Journal
 from nuntwist.errors import NO_LONGER_PRIMARY, UNCOMMITTED, Error, outcome_unknown
@@ -42,8 +43,6 @@ class Stalls:
     :param commit: ends the current batch.
     :param release_parked: adds the answers that wait for their own changes to the batch.
     :param cut_off: ends all watches of a session of the JSON dialect, and tells it so.
-    :param call_later: IReactorTime.callLater.
-    :param seconds: gives monotonic time, in seconds.
     :ivar election_timeout: in seconds; the set of the node sets it.
     """
 
@@ -55,12 +54,11 @@ class Stalls:
         commit: Callable[[], None],
         release_parked: Callable[[], None],
         cut_off: Callable[[Session], None],
-        call_later: Callable[..., Any],
-        seconds: Callable[[], float],
+        clock: IClock,
     ) -> None:
         self._journal, self._delivery, self._concerns = journal, delivery, concerns
-        self._commit, self._cut_off, self._call_later = commit, cut_off, call_later
-        self._release_parked, self._seconds = release_parked, seconds
+        self._commit, self._cut_off, self._clock = commit, cut_off, clock
+        self._release_parked, self._clock = release_parked, clock
         self.election_timeout = 1.0
         self._timer: IDelayedCall | None = None
         self._last_visible = 0
@@ -71,13 +69,13 @@ class Stalls:
     @property
     def is_overdue(self) -> bool:
         """Whether a stall has outlasted the timeout of a write."""
-        return self._journal.is_stalled and self._seconds() >= self._overdue_at
+        return self._journal.is_stalled and self._clock.seconds() >= self._overdue_at
 
     def expect_commit(self) -> None:
         """Some operations are not committed: check later that the commit index has advanced."""
         if self._timer is None and not self._journal.is_stalled:
             self._last_visible = self._journal.visible
-            self._timer = self._call_later(STALL_ROUNDS * self.election_timeout, self._check)
+            self._timer = self._clock.callLater(STALL_ROUNDS * self.election_timeout, self._check)
 
     def progress(self) -> None:
         """End the stall if more is committed, or the state was replaced."""
@@ -111,7 +109,7 @@ class Stalls:
             index=journal.visible,
         )
         journal.is_stalled = True
-        self._overdue_at = self._seconds() + self._rest_of_timeout()
+        self._overdue_at = self._clock.seconds() + self._rest_of_timeout()
         self._release_parked()
         self._commit()
         self.answer(self._delivery.holding())
@@ -134,7 +132,7 @@ class Stalls:
             elif self._timer is None:
                 # A primary may only have a slow disk, and an unknown outcome is hard for a client
                 # to handle. So writes get the rest of the timeout of a write concern.
-                self._timer = self._call_later(self._rest_of_timeout(), self._writes_timed_out)
+                self._timer = self._clock.callLater(self._rest_of_timeout(), self._writes_timed_out)
 
     def _writes_timed_out(self) -> None:
         self._commit()

@@ -18,6 +18,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 
 from nuntwist.access.policy import Action
+from nuntwist.base.clock import IClock
 from nuntwist.base.log_entry import IN_RESOLUTION, KEY, REMOVE, STAMP, VALUE, stamp_milliseconds
 from nuntwist.base.metrics import Counters
 from nuntwist.database.catalogue import Catalogue
@@ -72,7 +73,6 @@ class Links:
     """The links of a node.
 
     :param unseal: opens a stored token.
-    :param wall: wall time in seconds since 1970.
     """
 
     parts: Parts
@@ -82,7 +82,7 @@ class Links:
     counters: Counters
     dial: Dial
     unseal: Callable[[bytes], Deferred[bytes | None]]
-    wall: Callable[[], float]
+    clock: IClock
     _linked: dict[Database, _Linked] = field(default_factory=dict)
     _exchanges: dict[Session, Exchange] = field(default_factory=dict)
     _busy: set[Database] = field(default_factory=set)
@@ -146,11 +146,11 @@ class Links:
         now = self.parts.scheduler.seconds()
         for status in (*linked.callers.values(), *(one.status for one in linked.dialers.values())):
             status.transfers.review(now, status.is_connected)
-        if links.due and links.due[0][0] <= self.wall() * 1e3:
-            self._work(database, site.expire_due(self.wall()))
+        if links.due and links.due[0][0] <= self.clock.wall() * 1e3:
+            self._work(database, site.expire_due(self.clock.wall()))
         if database not in self._busy and now >= linked.horizon_due:
             linked.horizon_due = now + HORIZON_CHECK_SECONDS
-            sweep = site.drop_removed_counters(self.wall())
+            sweep = site.drop_removed_counters(self.clock.wall())
             self._work(database, chain(self._store_deadlines(site), sweep))
         elif database not in self._busy and linked.tombstones.is_due:
             self._work(database, linked.tombstones.enforce())
@@ -160,7 +160,7 @@ class Links:
 
     def _status(self, database: Database, name: str, user: str) -> LinkStatus:
         since = database.links.lags.get(name) if database.links else None
-        status = LinkStatus(database.name.decode(), name, self.wall, self.counters, since)
+        status = LinkStatus(database.name.decode(), name, self.clock, self.counters, since)
         status.user = user
         return status
 
@@ -356,7 +356,7 @@ class Links:
             problem = journal.refusal.message.decode()
             for urls, stored in links.dials.items():
                 user = stored.partition(b" ")[0].decode()
-                now = self.wall()
+                now = self.clock.wall()
                 lag = round(max(0.0, now - links.lags.get(urls, now)), 3)
                 reports.append(LinkReport(urls, "out", user, False, None, lag, problem))
         return LinksReport(name, links.family, links.site, len(links.conflicts), reports)

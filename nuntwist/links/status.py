@@ -7,6 +7,7 @@ from typing import Final
 
 from twisted.logger import Logger
 
+from nuntwist.base.clock import IClock
 from nuntwist.base.metrics import Counters
 from nuntwist.links.interrupted_chunks import Transfers
 from nuntwist.storage.backups.entries import printable
@@ -28,7 +29,6 @@ class LinkStatus:
 
     :param database: the name of the database, for the log.
     :param name: the URLs of the other site, or its id if it is the one that dials.
-    :param wall: wall time in seconds since 1970.
     :param behind_since: the start of the lag that an earlier primary has stored, if any.
     :ivar round_end: the log index up to which the latest round sends changes.
     :ivar on_lag: is called when a lag begins while the link is down.
@@ -45,7 +45,7 @@ class LinkStatus:
         self,
         database: str,
         name: str,
-        wall: Callable[[], float],
+        clock: IClock,
         counters: Counters,
         behind_since: float | None = None,
     ) -> None:
@@ -56,9 +56,9 @@ class LinkStatus:
         self.problem: str | None = None
         self.successes = 0
         self.transfers = Transfers()
-        self._wall, self._counters = wall, counters
+        self._clock, self._counters = clock, counters
         # What was written before this node began to lead may be missing at the other site.
-        self._unsent_since: float | None = behind_since or wall()
+        self._unsent_since: float | None = behind_since or clock.wall()
         self._unconfirmed_since: float | None = None
         self._told: set[str] = set()
         self._told_at = 0.0
@@ -78,7 +78,7 @@ class LinkStatus:
     def lag(self) -> float:
         """The seconds since the oldest change that the other site has not confirmed."""
         since = self.behind_since
-        return 0.0 if since is None else max(0.0, self._wall() - since)
+        return 0.0 if since is None else max(0.0, self._clock.wall() - since)
 
     @property
     def has_unsent(self) -> bool:
@@ -87,7 +87,7 @@ class LinkStatus:
 
     def changed(self) -> None:
         """The database has changed."""
-        self._unsent_since = self._unsent_since or self._wall()
+        self._unsent_since = self._unsent_since or self._clock.wall()
         if not self.is_connected:
             self.on_lag()
 
@@ -95,7 +95,7 @@ class LinkStatus:
         """A round has begun, with all changes so far, which end at a log index."""
         self.round_end = index
         self._unconfirmed_since = self._unconfirmed_since or self._unsent_since
-        self._unsent_since, self._round_began_at = None, self._wall()
+        self._unsent_since, self._round_began_at = None, self._clock.wall()
 
     def round_confirmed(self) -> None:
         """The other site has the whole round in its log."""
@@ -103,11 +103,11 @@ class LinkStatus:
 
     def heard(self) -> None:
         """The other site has sent something."""
-        self.last_contact = self._wall()
+        self.last_contact = self._clock.wall()
 
     def time(self) -> bytes:
         """Return the wall time for an ``ack``."""
-        return max(0, round(self._wall() * 1e3)).to_bytes(TIME_BYTES)
+        return max(0, round(self._clock.wall() * 1e3)).to_bytes(TIME_BYTES)
 
     def compare_clocks(self, time: bytes) -> None:
         """Take the wall time in an ``ack``, and warn once if the clocks differ."""
@@ -115,7 +115,7 @@ class LinkStatus:
             return
         # The other site has read its clock between the start of the round and now. The estimate
         # moves only as far as that requires, so a slow line is not taken for a wrong clock.
-        theirs, now = int.from_bytes(time) / 1e3, self._wall()
+        theirs, now = int.from_bytes(time) / 1e3, self._clock.wall()
         least, most = theirs - now, theirs - min(now, self._round_began_at)
         self.clock_skew = skew = min(max(self.clock_skew or 0.0, least), most)
         if abs(skew) > MOST_SKEW and not self._has_told_skew:
@@ -151,11 +151,11 @@ class LinkStatus:
         self.is_connected = self._works = False
         self.problem = problem = printable(problem.encode(), LONGEST_PROBLEM).decode()
         self._counters.link_failures += 1
-        if self._has_worked_since_told and self._wall() >= self._told_at + QUIET_SECONDS:
+        if self._has_worked_since_told and self._clock.wall() >= self._told_at + QUIET_SECONDS:
             self._told.clear()
         if problem not in self._told and len(self._told) < MOST_TOLD:
             self._told.add(problem)
-            self._told_at = self._wall()
+            self._told_at = self._clock.wall()
             self._has_worked_since_told = self._has_told_works = False
             _log.warn(
                 "the link of {link.database} with {link.name} is down: {problem}; writes go on"

@@ -18,13 +18,16 @@ from collections.abc import Callable
 from heapq import heapify, heappop, heappush
 from itertools import count
 from time import monotonic
+from time import time as wall_time
 from typing import Any, Final
 
 from twisted.internet import error
 from twisted.internet.base import DelayedCall
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 from zope.interface import implementer
+
+from nuntwist.base.clock import IClock
 
 CHECK_SECONDS: Final = 0.05
 """How often the thread looks for a late alarm. A step of the wall clock delays a timer by about
@@ -33,15 +36,16 @@ SPARE: Final = 50
 """Cancelled timers that the heap may keep, beyond one for each pending timer."""
 
 
-@implementer(IReactorTime)
+@implementer(IClock)
 class MonotonicClock:
-    """An ``IReactorTime`` whose timers are not affected when the wall clock is set.
+    """The clock of a real node. Its timers are not affected when the wall clock is set.
 
     :param reactor: runs the timers in its thread; it is not changed.
     """
 
     _log = Logger()
     seconds = staticmethod(monotonic)
+    wall = staticmethod(wall_time)
 
     def __init__(self, reactor: Any) -> None:
         self._reactor = reactor

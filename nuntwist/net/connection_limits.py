@@ -22,6 +22,7 @@ from twisted.python.failure import Failure
 
 from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.base.addresses import peer_name
+from nuntwist.base.clock import IClock
 from nuntwist.base.metrics import Counters
 from nuntwist.net.proxy import TrustedProxies, headers_in
 from nuntwist.net.timeouts import CLOSING_SECONDS, PONG_SECONDS, Closing, Timeout, has_unread_input
@@ -69,14 +70,11 @@ class LogThrottle:
 
     There is no timer, so the last events are not logged if none follows.
 
-    :param seconds: monotonic time, in seconds.
     :param log: is given the number of events, the address of the last one, and the reason.
     """
 
-    def __init__(
-        self, seconds: Callable[[], float], log: Callable[[int, str, str], object]
-    ) -> None:
-        self._seconds = seconds
+    def __init__(self, clock: IClock, log: Callable[[int, str, str], object]) -> None:
+        self._seconds = clock.seconds
         self._write = log
         self._next: dict[str, float] = {}
         self._events: dict[str, int] = {}
@@ -247,22 +245,19 @@ class PolicySettings:
 class ConnectionPolicy:
     """What the transports share.
 
-    :param call_later: IReactorTime.callLater.
-    :param seconds: monotonic time, in seconds.
     :ivar trusted: the proxies that may name the address of a client.
     """
 
     def __init__(
         self,
         counters: Counters,
-        call_later: Callable[..., Any],
-        seconds: Callable[[], float],
+        clock: IClock,
         settings: PolicySettings | None = None,
     ) -> None:
         settings = settings or PolicySettings()
         self._counters = counters
-        self._throttles = {name: LogThrottle(seconds, partial(self._log, name)) for name in EVENTS}
-        self.settings, self.call_later, self.seconds = settings, call_later, seconds
+        self._throttles = {name: LogThrottle(clock, partial(self._log, name)) for name in EVENTS}
+        self.settings, self.call_later, self.seconds = settings, clock.callLater, clock.seconds
         self.trusted = TrustedProxies(settings.proxies)
         self.connections = ConnectionLimit(
             settings.connections,
@@ -276,13 +271,12 @@ class ConnectionPolicy:
         self.output_memory = BufferMemory(
             settings.input_total, partial(self.report, "unread_closed")
         )
-        clock = call_later, seconds
         self._has_warned_of_proxy = False
-        self.handshakes = Timeout(settings.handshake, *clock, self._late_handshake)
-        self.commands = Timeout(settings.command, *clock, partial(self._late, "late_commands"))
-        self.pings = Timeout(settings.ping, *clock, lambda websocket: websocket.ping())
-        self.pongs = Timeout(PONG_SECONDS, *clock, lambda websocket: websocket.pong_is_due())
-        self.closing = Closing(*clock, partial(self.report, "cut_off"))
+        self.handshakes = Timeout(settings.handshake, clock, self._late_handshake)
+        self.commands = Timeout(settings.command, clock, partial(self._late, "late_commands"))
+        self.pings = Timeout(settings.ping, clock, lambda websocket: websocket.ping())
+        self.pongs = Timeout(PONG_SECONDS, clock, lambda websocket: websocket.pong_is_due())
+        self.closing = Closing(clock, partial(self.report, "cut_off"))
 
     def report(self, event: str, address: str, reason: str = "") -> None:
         """Count an event, and log it now and then.

@@ -36,6 +36,7 @@ from twisted.internet.address import IPv4Address, IPv6Address
 from twisted.internet.main import CONNECTION_DONE, CONNECTION_LOST
 from twisted.python import log
 
+from nuntwist.base.clock import IClock
 from nuntwist.sessions.session import Session, takes_nothing
 
 SMALL_READ = 16 << 10
@@ -205,17 +206,14 @@ class FastPort(tcp.Port):
         super().doRead()
 
 
-def fast_loop(reactor: Any, call_later: Callable[..., Any]) -> FastLoop | None:
-    """Make the replacement for the loop of a reactor; None where it is not the epoll reactor.
-
-    :param call_later: IReactorTime.callLater of the node's clock.
-    """
+def fast_loop(reactor: Any, clock: IClock) -> FastLoop | None:
+    """Make the replacement for the loop of a reactor; None where it is not the epoll reactor."""
     if not hasattr(select, "epoll"):
         return None
     from twisted.internet.epollreactor import EPollReactor
 
     # A subclass may have an iteration of its own.
-    return FastLoop(reactor, call_later) if type(reactor) is EPollReactor else None
+    return FastLoop(reactor, clock) if type(reactor) is EPollReactor else None
 
 
 def _is_client(selectable: object) -> bool:
@@ -226,12 +224,11 @@ class FastLoop:
     """The iterations of one epoll reactor.
 
     :param reactor: left as it is until :meth:`install`.
-    :param call_later: IReactorTime.callLater of the node's clock.
     """
 
-    def __init__(self, reactor: Any, call_later: Callable[..., Any]) -> None:
+    def __init__(self, reactor: Any, clock: IClock) -> None:
         self._reactor = reactor
-        self._call_later = call_later
+        self._call_later = clock.callLater
         self._is_running = False
         self._next_bulk = 0
         self._postponed: dict[int, None] = {}

@@ -28,6 +28,7 @@ from typing import Any, Final
 from twisted.protocols.tls import TLSMemoryBIOProtocol
 
 from nuntwist.base.addresses import peer_name
+from nuntwist.base.clock import IClock
 
 CHECKS: Final = 20
 """The most checks within one timeout period. A connection may expire one check late."""
@@ -60,21 +61,18 @@ class Timeout:
     started. One delayed call for the first of them is enough.
 
     :param limit: in seconds; 0 for no timeout.
-    :param call_later: IReactorTime.callLater.
-    :param seconds: monotonic time, in seconds.
     :param expire: is given the connection, which it may start again.
     """
 
     def __init__(
         self,
         limit: float,
-        call_later: Callable[..., Any],
-        seconds: Callable[[], float],
+        clock: IClock,
         expire: Callable[[Any], object],
     ) -> None:
         self.limit = limit
-        self._call_later = call_later
-        self._seconds = seconds
+        self._call_later = clock.callLater
+        self._seconds = clock.seconds
         self._expire = expire
         self._since: dict[Any, float] = {}
         self._call: Any = None
@@ -135,11 +133,10 @@ class Closing:
 
     def __init__(
         self,
-        call_later: Callable[..., Any],
-        seconds: Callable[[], float],
+        clock: IClock,
         aborted: Callable[[str], object],
     ) -> None:
-        self._timeout = Timeout(LINGER_SECONDS, call_later, seconds, self._check)
+        self._timeout = Timeout(LINGER_SECONDS, clock, self._check)
         self._aborted = aborted
         self._progress: dict[Any, tuple[int, int]] = {}
 

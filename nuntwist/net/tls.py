@@ -16,7 +16,7 @@ operator, with what can be done.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from types import SimpleNamespace
@@ -37,6 +37,7 @@ from twisted.protocols.tls import BufferingTLSTransport, TLSMemoryBIOProtocol
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
+from nuntwist.base.clock import IClock
 from nuntwist.errors import StartError, counted, reason_of
 
 HTTP_REQUESTS: Final = tuple(
@@ -252,15 +253,14 @@ WARNING: Final = timedelta(days=14)
 class Certificates:
     """The certificates of a node's listeners, and those of the authority for nodes.
 
-    :param wall: seconds since 1970.
     :param peer_ca: the certificates of that authority, as for :func:`read_authorities`; empty if
         there is none.
     """
 
     _log = Logger()
 
-    def __init__(self, wall: Callable[[], float], peer_ca: str) -> None:
-        self._wall = wall
+    def __init__(self, clock: IClock, peer_ca: str) -> None:
+        self._clock = clock
         self._peer_ca = peer_ca
         self._listeners: list[tuple[str, ReloadableContext]] = []
         self._daily = LoopingCall(self.check_expiry)
@@ -280,12 +280,9 @@ class Certificates:
         self._listeners.append((endpoint, context))
         self._check_listener(endpoint, context)
 
-    def start(self, clock: Any) -> None:
-        """Check the expiry once a day.
-
-        :param clock: an IReactorTime.
-        """
-        self._daily.clock = clock
+    def start(self) -> None:
+        """Check the expiry once a day."""
+        self._daily.clock = self._clock
         self._daily.start(CHECK_SECONDS, now=False)
 
     def stop(self) -> None:
@@ -338,7 +335,7 @@ class Certificates:
             self._check(last, whose, "add a new one to it on all nodes, and send SIGHUP")
 
     def _check(self, certificate: x509.Certificate, whose: str, remedy: str) -> None:
-        now = datetime.fromtimestamp(self._wall(), UTC)
+        now = datetime.fromtimestamp(self._clock.wall(), UTC)
         since, until = certificate.not_valid_before_utc, certificate.not_valid_after_utc
         if since <= now <= until - WARNING:
             return

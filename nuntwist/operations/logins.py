@@ -107,7 +107,7 @@ class Logins:
             rights = b"rules" if principal.rules else session.policy.text
             return LoggedIn(
                 resumed=self.retries.find(database, session.kept_name) is not None,
-                time=int(self.access.wall() * 1000.0),
+                time=int(self.access.clock.wall() * 1000.0),
                 message_limit=self.limits.line,
                 user=principal.name,
                 rights="rwix *" if rights is None else rights.decode("utf-8", "replace"),
@@ -234,7 +234,9 @@ class Logins:
                 raise CommandError(INVALID_TOKEN)
             rules = rules_of(database)
             try:
-                claims = check(token, keys, database.name, self.access.wall(), rules is not None)
+                claims = check(
+                    token, keys, database.name, self.access.clock.wall(), rules is not None
+                )
             except CommandError as error:
                 raise CommandError(error.message, ErrorKind.UNAUTHORIZED) from None
             if claims is None:
@@ -271,7 +273,7 @@ class Logins:
             if current is None or current.digest != rules.digest:
                 raise CommandError(RULES_CHANGED)
             try:
-                found = openid.verify(token, keys, self.access.wall())
+                found = openid.verify(token, keys, self.access.clock.wall())
             except CommandError as error:
                 raise CommandError(error.message, ErrorKind.UNAUTHORIZED) from None
             if found is None:

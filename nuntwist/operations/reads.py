@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
@@ -10,6 +9,7 @@ from twisted.internet.defer import Deferred
 
 from nuntwist.access.policy import Action
 from nuntwist.access.rules.visitor_policy import VisitorPolicy
+from nuntwist.base.clock import IClock
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import INDEX, KEY, VALUE, LogEntry
 from nuntwist.commit.journal import Journal
@@ -42,14 +42,12 @@ class Reads:
 
     One that needs an order which is not built yet waits for it, and then starts again: the rights
     or the database of its session may have changed meanwhile.
-
-    :param wall: wall time in seconds since 1970.
     """
 
     journal: Journal
     orders: OrderCache
     limits: Limits
-    wall: Callable[[], float]
+    clock: IClock
 
     @operation(Needs.DATABASE, Action.READ)
     def get(self, session: Session, key: bytes) -> LogEntry | None:
@@ -60,7 +58,7 @@ class Reads:
             return None
         # The answer waits until the entry, or its removal, is visible.
         session.needed = max(session.needed, entry[INDEX])
-        if entry[VALUE] is None or database.is_overdue(key, self.wall()):
+        if entry[VALUE] is None or database.is_overdue(key, self.clock.wall()):
             return None
         return (HIDDEN, *entry[1:]) if is_secret(key) else entry
 
@@ -78,7 +76,7 @@ class Reads:
         self, session: Session, pattern: bytes
     ) -> list[bytes] | Listing | Deferred[list[bytes] | Listing]:
         """List the names of keys, sorted; many of them in slices."""
-        database, policy, now = selected(session), session.policy, self.wall()
+        database, policy, now = selected(session), session.policy, self.clock.wall()
         if (unsorted := self.orders.when_sorted(database, session)) is not None:
             return unsorted.addCallback(lambda _: self.keys(session, pattern))
 
@@ -98,7 +96,7 @@ class Reads:
         self, session: Session, query: Query
     ) -> Entries | Counted | Deferred[Entries | Counted]:
         """Read or count the entries that match a query."""
-        database, now = selected(session), self.wall()
+        database, now = selected(session), self.clock.wall()
         check_query(self.limits, session, query)
         selection = self.orders.select(session, database, query)
         if isinstance(selection, Deferred):

@@ -53,7 +53,7 @@ class Batches:
     ) -> None:
         self._journal, self._scheduler, self._delivery = journal, scheduler, delivery
         self._subscriptions, self._changes, self._counters = subscriptions, changes, counters
-        self.concerns = WriteConcerns(journal, self.commit, scheduler.call_later)
+        self.concerns = WriteConcerns(journal, self.commit, scheduler.clock)
         self.stalls = Stalls(
             journal,
             delivery,
@@ -61,8 +61,7 @@ class Batches:
             self.commit,
             changes.catch_up.release_all_answers,
             self.cut_off,
-            scheduler.call_later,
-            scheduler.seconds,
+            scheduler.clock,
         )
         self._operations = operations
         self.error_listeners: list[Callable[[Session, Call, Error], None]] = []

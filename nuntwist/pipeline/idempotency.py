@@ -25,6 +25,7 @@ from msgspec import Raw, Struct, json, structs
 
 from nuntwist.access.policy import Action
 from nuntwist.access.tokens.secrets import Recent
+from nuntwist.base.clock import IClock
 from nuntwist.base.log_entry import (
     INDEX,
     KEY,
@@ -136,13 +137,10 @@ _decode = json.Decoder(Kept).decode
 
 
 class IdempotencyTable:
-    """The tables of a node's databases; only the primary changes them.
+    """The tables of a node's databases; only the primary changes them."""
 
-    :param wall: wall time in seconds since 1970.
-    """
-
-    def __init__(self, state: StateMachine, wall: Callable[[], float]) -> None:
-        self._change, self._wall = state.change, wall
+    def __init__(self, state: StateMachine, clock: IClock) -> None:
+        self._change, self._clock = state.change, clock
         self._unlogged = Recent[tuple[int, bytes], Kept](UNLOGGED)
 
     def once(
@@ -201,7 +199,7 @@ class IdempotencyTable:
             if len(sessions) >= MOST:
                 losses.append(database.find(next(iter(sessions))))
             losses.append(_oldest_of_visitor(database, session, OF_VISITOR))
-        since = (self._wall() - REPEAT_SECONDS) * 1000.0
+        since = (self._clock.wall() - REPEAT_SECONDS) * 1000.0
         return any(one is not None and stamp_milliseconds(one[STAMP]) >= since for one in losses)
 
     def find(self, database: Database, session: int | bytes) -> Kept | None:

@@ -11,8 +11,9 @@ waits, while its client does not read, and when others go first (``scheduler``).
 from __future__ import annotations
 
 from collections.abc import Callable, Set
-from typing import Any, Final
+from typing import Final
 
+from nuntwist.base.clock import IClock
 from nuntwist.base.limits import Limits
 from nuntwist.base.metrics import Counters
 from nuntwist.commit.journal import Journal
@@ -41,8 +42,7 @@ class Pipeline:
 
     Transports give their input to :meth:`receive`. All other code is given the parts that it needs.
 
-    :param wall: wall time in seconds since 1970.
-    :param call_later: as for the scheduler; so are ``seconds`` and ``call_at_end``.
+    :param call_at_end: as for the scheduler.
     :ivar validated: the names of the databases whose writes plugins check; the empty name stands
         for all.
     """
@@ -55,9 +55,7 @@ class Pipeline:
         registry: Registry,
         limits: Limits,
         counters: Counters,
-        wall: Callable[[], float],
-        call_later: Callable[..., Any],
-        seconds: Callable[[], float],
+        clock: IClock,
         call_at_end: Callable[[Callable[[], None]], object] | None = None,
         validated: Set[bytes] = frozenset(),
     ) -> None:
@@ -66,8 +64,7 @@ class Pipeline:
         scheduler = self.scheduler = Scheduler(
             limits.turn_seconds,
             counters,
-            call_later,
-            seconds,
+            clock,
             call_at_end,
             self._end_turn,
             lambda: self.batches.commit(),
@@ -88,12 +85,12 @@ class Pipeline:
             batches.commit,
             scheduler.work,
             batches.notify,
-            call_later,
+            clock,
         )
         self.state = StateMachine(
             catalogue, journal, scheduler, batches, changes, watches, self.connections
         )
-        self.retries = IdempotencyTable(self.state, wall)
+        self.retries = IdempotencyTable(self.state, clock)
         self.dispatcher = Dispatcher(registry, journal, self.retries, counters, limits.line)
         long_answers = LongAnswers(scheduler, delivery, journal)
         self._blocking = BlockingCalls(self.dispatcher, batches, long_answers, journal, scheduler)

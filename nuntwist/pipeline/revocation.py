@@ -24,15 +24,15 @@ do. That clock may be set, so it is checked once a minute at least.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 from msgspec import structs
 from twisted.logger import Logger
 
 from nuntwist.access.policy import Action, Principal, policy_of
 from nuntwist.access.rules.parser import rules_of
+from nuntwist.base.clock import IClock
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import KEY, VALUE, LogEntry
 from nuntwist.base.metrics import Counters
@@ -64,11 +64,7 @@ OTHER_USER: Final = Error(ErrorKind.UNAUTHORIZED, b"a session belongs to its use
 
 @dataclass(eq=False)
 class Access:
-    """Gives sessions access to databases, and ends what is no longer allowed.
-
-    :ivar wall: wall time in seconds since 1970.
-    :param _call_later: IReactorTime.callLater.
-    """
+    """Gives sessions access to databases, and ends what is no longer allowed."""
 
     _catalogue: Catalogue
     _feed: Feed
@@ -78,8 +74,7 @@ class Access:
     _arbitration: Arbitration
     _limits: Limits
     _counters: Counters
-    wall: Callable[[], float]
-    _call_later: Callable[..., Any]
+    clock: IClock
 
     _log = Logger()
 
@@ -103,7 +98,7 @@ class Access:
         self._batches.commit()
         # The operation that created the database may not be visible yet.
         session.needed = max(session.needed, database.number)
-        database.selected_at = self.wall()
+        database.selected_at = self.clock.wall()
         if session.closed:
             return
         was_signed = database in session.tokens
@@ -277,18 +272,18 @@ class Access:
         """Let the access of a session to a database end with its token."""
         signed = session.tokens[database] = SignedToken(expires)
         if session.encoding is not MARKED:
-            left = expires - self.wall()
+            left = expires - self.clock.wall()
             signed.told_at = expires - min(self._limits.token_warning, left / 2.0)
         self._wait(session, database, signed)
 
     def _wait(self, session: Session, database: Database, signed: SignedToken) -> None:
         until = signed.expires if signed.told_at is None else signed.told_at
-        seconds = min(max(0.0, until - self.wall()), CHECK_SECONDS)
-        signed.timer = self._call_later(seconds, self._check, session, database, signed)
+        seconds = min(max(0.0, until - self.clock.wall()), CHECK_SECONDS)
+        signed.timer = self.clock.callLater(seconds, self._check, session, database, signed)
 
     def _check(self, session: Session, database: Database, signed: SignedToken) -> None:
         signed.timer = None
-        now = self.wall()
+        now = self.clock.wall()
         if self._catalogue.by_id.get(database.number) is not database:
             # The database was dropped, and this session had neither selected nor watched it.
             session.drop_token(database)

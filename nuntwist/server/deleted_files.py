@@ -9,12 +9,13 @@ and the operator can take a backup.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 from twisted.internet.defer import Deferred
 from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 
+from nuntwist.base.clock import IClock
 from nuntwist.base.log_entry import ADMIN_ID
 from nuntwist.cluster.hard_state import FILE_NAME
 from nuntwist.errors import counted
@@ -57,11 +58,8 @@ class DeletedFiles:
         self._checks = 0
         self._checking = LoopingCall(self._check)
 
-    def start(self, clock: Any) -> None:
-        """Start the checks.
-
-        :param clock: an IReactorTime.
-        """
+    def start(self, clock: IClock) -> None:
+        """Start the checks."""
         self._checking.clock = clock
         self._checking.start(CHECK_SECONDS, now=False)
 

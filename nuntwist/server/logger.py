@@ -45,6 +45,7 @@ from twisted.logger import (
 from twisted.python.failure import Failure
 from zope.interface import implementer, provider
 
+from nuntwist.base.clock import IClock
 from nuntwist.config import NodeConfig
 
 AUDIT = "nuntwist.audit"
@@ -192,7 +193,6 @@ class AuditFile:
     the file report how many events are missing.
 
     :param path: the path of the file; it is created with mode 600.
-    :param seconds: gives monotonic time, in seconds.
     :param source: only events with this ``log_source`` are written, because other nodes of the
         process have their own files.
     :ivar writer: writes the lines, once it was started.
@@ -201,8 +201,8 @@ class AuditFile:
 
     _logger = Logger()
 
-    def __init__(self, path: str, seconds: Callable[[], float], source: object = None) -> None:
-        self._path, self._seconds, self._source = path, seconds, source
+    def __init__(self, path: str, clock: IClock, source: object = None) -> None:
+        self._path, self._clock, self._source = path, clock, source
         is_fifo = os.path.exists(path) and stat.S_ISFIFO(os.stat(path).st_mode)
         # To open a FIFO only for writing would block until there is a reader.
         access = os.O_RDWR if is_fifo else os.O_WRONLY
@@ -222,8 +222,8 @@ class AuditFile:
         if event.get("log_namespace") != AUDIT or event.get("log_source") is not self._source:
             return
         self.writer.write(render_json(event))
-        if self.writer.lost > self._told and self._seconds() >= self._again:
-            self._told, self._again = self.writer.lost, self._seconds() + AUDIT_AGAIN_SECONDS
+        if self.writer.lost > self._told and self._clock.seconds() >= self._again:
+            self._told, self._again = self.writer.lost, self._clock.seconds() + AUDIT_AGAIN_SECONDS
             self._logger.error(
                 "the audit cannot be written to {path}: {why}; {lost} events are lost so far",
                 path=self._path,

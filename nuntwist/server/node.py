@@ -17,6 +17,7 @@ from nuntwist.access.tokens.jwt import SigningKeys
 from nuntwist.access.tokens.login_throttle import LoginThrottle
 from nuntwist.access.tokens.openid import Fetch, ProviderKeys, no_network
 from nuntwist.access.tokens.secrets import ScryptSecrets
+from nuntwist.base.clock import IClock
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import Epoch, StampClock
 from nuntwist.base.metrics import Counters, NodeInfo
@@ -78,9 +79,6 @@ class Node:
     :param info: its identity.
     :param oplog: open.
     :param storage: open.
-    :param wall: wall time in seconds since 1970; it dates operations, and decides nothing.
-    :param call_later: IReactorTime.callLater.
-    :param seconds: monotonic time, in seconds.
     :param call_at_end: as for the pipeline.
     :param is_new: as for the recovery.
     :param plugins: objects that provide the interfaces of plugins.
@@ -103,9 +101,7 @@ class Node:
         oplog: IOplog,
         storage: IStorage,
         secrets: ScryptSecrets,
-        wall: Callable[[], float],
-        call_later: Callable[..., Any],
-        seconds: Callable[[], float],
+        clock: IClock,
         limits: Limits | None = None,
         call_at_end: Callable[[Callable[[], None]], object] | None = None,
         is_new: bool = False,
@@ -115,15 +111,15 @@ class Node:
     ) -> None:
         check_plugins(plugins)
         self.info, self.oplog, self.storage, self.secrets = info, oplog, storage, secrets
-        self.wall, self.plugins, self._is_new = wall, plugins, is_new
+        self.clock, self.plugins, self._is_new = clock, plugins, is_new
         # The state, and the way of each call through it.
         limits = self.limits = limits or Limits()
         counters = self.counters = Counters()
         catalogue = self.catalogue = Catalogue(limits.quota)
-        stamps = self.stamps = StampClock(wall)
+        stamps = self.stamps = StampClock(clock)
         self.foreign_stamps = ForeignStamps(stamps, counters)
         self.registry = Registry()
-        self.plugin_calls = PluginCalls(counters, seconds)
+        self.plugin_calls = PluginCalls(counters, clock)
         validators = Validators(filter(IWriteValidator.providedBy, plugins), self.plugin_calls)
         journal = self.journal = Journal(oplog, stamps)
         pipeline = self.pipeline = Pipeline(
@@ -132,15 +128,13 @@ class Node:
             registry=self.registry,
             limits=limits,
             counters=counters,
-            wall=wall,
-            call_later=call_later,
-            seconds=seconds,
+            clock=clock,
             call_at_end=call_at_end,
             validated=validators.databases,
         )
         self.state = pipeline.state
         self.orders = OrderCache(pipeline.scheduler, limits, counters)
-        self.provider_keys = ProviderKeys(fetch, seconds, counters)
+        self.provider_keys = ProviderKeys(fetch, clock, counters)
         self._add_links(dial)
         self._add_services(validators)
         self._add_operations()
@@ -155,7 +149,9 @@ class Node:
             sites, journal, self._history, self.orders, pipeline.scheduler, self.limits.line
         )
         batches, unseal = pipeline.batches, self.secrets.unseal
-        self.links = Links(parts, self.catalogue, state, batches, counters, dial, unseal, self.wall)
+        self.links = Links(
+            parts, self.catalogue, state, batches, counters, dial, unseal, self.clock
+        )
         state.feed.of_drops.append(sites.forget)
         pipeline.connections.left_listeners.append(self.links.session_left)
 
@@ -164,7 +160,7 @@ class Node:
         pipeline, catalogue, journal = self.pipeline, self.catalogue, self.journal
         scheduler, batches, connections = pipeline.scheduler, pipeline.batches, pipeline.connections
         state, limits, counters, stamps = self.state, self.limits, self.counters, self.stamps
-        wall, seconds, call_later = self.wall, scheduler.seconds, scheduler.call_later
+        clock = self.clock
         self.arbitration = Arbitration(state.feed, connections, journal, scheduler, batches, limits)
         self.access = Access(
             catalogue,
@@ -175,32 +171,31 @@ class Node:
             self.arbitration,
             limits,
             counters,
-            wall,
-            call_later,
+            clock,
         )
         self.snapshots = Snapshotter(
             catalogue, self.storage, journal, scheduler, batches.commit, limits, counters
         )
         state.feed.of_drops.append(self.snapshots.drop)
-        self.allowances = Allowances(seconds)
+        self.allowances = Allowances(clock)
         parts = state, self.links.parts.sites, self.arbitration, validators, self.allowances
-        self.writer = Writer(catalogue, *parts, stamps, limits, counters, wall, seconds)
+        self.writer = Writer(catalogue, *parts, stamps, limits, counters, clock)
         self.rules = RuleOperations(catalogue, self.writer, self.orders, journal, scheduler)
-        self.expiry = Expiry(state.feed, self.writer, journal, scheduler, catalogue, wall)
+        self.expiry = Expiry(state.feed, self.writer, journal, scheduler, catalogue, clock)
         address = self.info.address.encode()
         self.presence = Presence(
             pipeline, catalogue, self.expiry, address, self._reachable, self._has_primary
         )
-        self.login_throttle = LoginThrottle(limits.failed_logins, seconds)
-        self.sampler, self.refusals = Sampler(pipeline, wall), Refusals(catalogue, wall)
+        self.login_throttle = LoginThrottle(limits.failed_logins, clock)
+        self.sampler, self.refusals = Sampler(pipeline, clock), Refusals(catalogue, clock)
         batches.error_listeners.append(self.refusals.note)
         take_if_due = self.snapshots.take_if_due
         self.archives = Archives(
             catalogue,
             journal,
-            Transfers("backup", call_later),
+            Transfers("backup", clock),
             # A merge writes keys without their counts, and may be left half done.
-            Transfers("restore", call_later, self.rules.recount_all),
+            Transfers("restore", clock, self.rules.recount_all),
             partial(Restore, state, journal, scheduler, batches.commit, catalogue, take_if_due),
         )
 
@@ -229,7 +224,7 @@ class Node:
         limits, counters, snapshots = self.limits, self.counters, self.snapshots
         signing_keys = SigningKeys(self.secrets)
         hashing = Hashing(self.secrets, catalogue, batches.commit)
-        reads = Reads(journal, self.orders, limits, self.wall)
+        reads = Reads(journal, self.orders, limits, self.clock)
         writes = Writes(writer, catalogue, self.state, hashing, self.orders)
         history, subscriptions = self._history, pipeline.subscriptions
         changes, orders = pipeline.changes, self.orders
@@ -252,7 +247,7 @@ class Node:
             Cluster(replica_set),
             LinkOperations(catalogue, self.links, self.secrets),
             Databases(limits, catalogue, self.state, hashing, snapshots, orders),
-            Sessions(pipeline.connections, self.info, self.wall),
+            Sessions(pipeline.connections, self.info, self.clock),
             self.refusals,
             self.sampler,
             Status(

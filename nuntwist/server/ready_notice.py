@@ -8,12 +8,13 @@ only; otherwise a script that starts one node after the other would never reach 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
 from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 
 from nuntwist import __version__
+from nuntwist.base.clock import IClock
 from nuntwist.server.notify import READY
 
 CHECK_SECONDS: Final = 0.05
@@ -27,7 +28,6 @@ class ReadyNotice:
 
     :param not_serving: as :meth:`nuntwist.commit.replica_set.ReplicaSet.not_serving`.
     :param notify: sends a state to the service manager.
-    :param clock: IReactorTime.
     :param logger: the logger of the node's service.
     """
 
@@ -35,7 +35,7 @@ class ReadyNotice:
         self,
         not_serving: Callable[[], str | None],
         notify: Callable[[bytes], None],
-        clock: Any,
+        clock: IClock,
         logger: Logger,
     ) -> None:
         self._not_serving, self._notify, self._clock = not_serving, notify, clock

@@ -162,7 +162,7 @@ class Replicas(ABC):
             self._world.chance,
             options.timing.beat,
             2 * options.timing.suspicion,
-            LoginThrottle(self._node.limits.failed_logins, clock.seconds),
+            LoginThrottle(self._node.limits.failed_logins, clock),
         )
         # A node alone refuses peers: a set that lists it by mistake would replace its data.
         self.accept_peer = None if options.is_alone else self._manager.accept

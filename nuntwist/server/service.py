@@ -20,7 +20,6 @@ import os
 import random
 import resource
 import signal
-import time
 from collections.abc import Generator, Iterable, Iterator
 from dataclasses import replace
 from functools import partial
@@ -133,7 +132,7 @@ class NodeService(Service):
         self.config, self._plugins = config, tuple(plugins)
         self._reactor = reactor
         self._clock = MonotonicClock(reactor)
-        self._fast_loop = fast_loop(reactor, self._clock.callLater)
+        self._fast_loop = fast_loop(reactor, self._clock)
         self._is_open = self._started = False
 
     def database(self, name: str) -> LocalDatabase:
@@ -237,7 +236,7 @@ class NodeService(Service):
                 self._address(),
                 config.user.encode(),
                 config.password.encode(),
-                int(time.time() * 1000),
+                int(self._clock.wall() * 1000),
             ),
             oplog=self._oplog,
             storage=self._storage,
@@ -247,9 +246,7 @@ class NodeService(Service):
                 sealing=config.peer_secret,
                 threads=THREADS,
             ),
-            wall=time.time,
-            call_later=self._clock.callLater,
-            seconds=time.monotonic,
+            clock=self._clock,
             call_at_end=None if self._fast_loop is None else self._fast_loop.call_at_end,
             limits=_limits(config),
             is_new=identity.epoch == NO_EPOCH,
@@ -310,7 +307,7 @@ class NodeService(Service):
         return run
 
     def _recover(self) -> None:
-        began = time.monotonic()
+        began = self._clock.seconds()
         try:
             replayed = self.node.recover(self._files)
         except CorruptData as error:
@@ -329,7 +326,7 @@ class NodeService(Service):
             databases=counted(len(databases), "database"),
             keys=counted(keys, "key"),
             where=self.config.dbs_dir,
-            seconds=time.monotonic() - began,
+            seconds=self._clock.seconds() - began,
             replayed=counted(replayed, "operation"),
         )
 
@@ -369,7 +366,7 @@ class NodeService(Service):
         if not self.config.audit_file:
             return
         try:
-            file = AuditFile(self.config.audit_file, time.monotonic, source=self)
+            file = AuditFile(self.config.audit_file, self._clock, source=self)
         except OSError as error:
             raise StartError(
                 f"The audit cannot be written to {self.config.audit_file}: {error.strerror}."
@@ -382,12 +379,10 @@ class NodeService(Service):
 
     def _listen(self) -> None:
         pipeline, config = self.node.pipeline, self.config
-        certificates = self._certificates = Certificates(time.time, config.peer_ca)
+        certificates = self._certificates = Certificates(self._clock, config.peer_ca)
         certificates.check_authority()
         settings = policy_settings(config, self._allowed_connections())
-        policy = self._policy = ConnectionPolicy(
-            self.node.counters, self._clock.callLater, time.monotonic, settings
-        )
+        policy = self._policy = ConnectionPolicy(self.node.counters, self._clock, settings)
         listeners = self._listeners = Listeners(self._reactor, policy, certificates, config.peer_ca)
         self._closing.callback(listeners.close)
         peers = self._replicas.accept_peer
@@ -481,12 +476,10 @@ class NodeService(Service):
             self._oplog, self._storage, self._files, self.config.dbs_dir
         )
         self._deleted_files.start(self._clock)
-        self._decided = DecidedConflicts(
-            node.writer, node.journal, node.catalogue, time.time, self._clock
-        )
+        self._decided = DecidedConflicts(node.writer, node.journal, node.catalogue, self._clock)
         self._decided.start()
         self._start_plugin_listeners()
-        self._certificates.start(self._clock)
+        self._certificates.start()
         self._log_timer = LoopingCall(self._oplog.tick)
         self._log_timer.clock = self._clock
         self._log_timer.start(TICK_SECONDS, now=False)
@@ -569,11 +562,11 @@ class NodeService(Service):
 
     @inlineCallbacks
     def _clients_gone(self) -> Generator[Deferred[Any], Any, None]:
-        until = time.monotonic() + GRACE_SECONDS
+        until = self._clock.seconds() + GRACE_SECONDS
         counters = self.node.counters
         # Wait for closing connections too: the end of the process would reset a connection with
         # unread input, and the client would lose its last answers.
-        while (counters.connections or self._policy.closing) and time.monotonic() < until:
+        while (counters.connections or self._policy.closing) and self._clock.seconds() < until:
             yield deferLater(self._clock, 0.01)
         if counters.connections:
             self._logger.warn(

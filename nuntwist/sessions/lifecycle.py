@@ -18,9 +18,10 @@ is neither logged nor replicated. Its version rises by one with each change.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Any, Final
+from typing import Final
 
 from nuntwist.access.policy import Principal
+from nuntwist.base.clock import IClock
 from nuntwist.base.log_entry import LogEntry
 from nuntwist.base.metrics import Counters
 from nuntwist.database.database import CONNECTIONS_KEY, Database, local_entry
@@ -49,7 +50,6 @@ class Connections:
     :param commit: ends the current batch.
     :param work: runs a generator, one step a turn.
     :param notify: notifies the watchers of a key.
-    :param call_later: IReactorTime.callLater.
     :ivar left_listeners: are called with a session and a database that it has selected no longer.
     :ivar opened_listeners: are called with the session of a client that has connected.
     :ivar closed_listeners: are called with a session that has disconnected.
@@ -66,7 +66,7 @@ class Connections:
         commit: Callable[[], None],
         work: Callable[[Iterator[None]], object],
         notify: Callable[[Database, LogEntry], None],
-        call_later: Callable[..., Any],
+        clock: IClock,
     ) -> None:
         self._counters = counters
         self._subscriptions = subscriptions
@@ -76,7 +76,7 @@ class Connections:
         self._commit = commit
         self._work = work
         self._notify = notify
-        self._call_later = call_later
+        self._clock = clock
         self._counts: dict[Database, LogEntry] = {}
         self.left_listeners: list[Callable[[Session, Database], None]] = []
         self.opened_listeners: list[Callable[[Session], None]] = []
@@ -247,7 +247,7 @@ class Connections:
             if sum(map(len, database.watchers.get(CONNECTIONS_KEY, {}).values())) <= MANY_WATCHERS:
                 self._notify(database, entry)
                 return
-            self._call_later(
+            self._clock.callLater(
                 COUNT_SECONDS, lambda: self._notify(database, self._counts.pop(database))
             )
         self._counts[database] = entry

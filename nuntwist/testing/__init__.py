@@ -49,12 +49,12 @@ from nuntwist.storage.files import Files, MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.record import HEAD_SIZE
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
+from nuntwist.testing.clock import EPOCH_2026 as EPOCH_2026
 from nuntwist.testing.clock import HeapClock as HeapClock
-from nuntwist.testing.clock import Timer
+from nuntwist.testing.clock import SkewedClock, Timer
 
 USER = "nun"
 PASSWORD = "nun-pwd"
-EPOCH_2026 = 1_767_225_600.0
 UPGRADE = (
     b"GET %b HTTP/1.1\r\nHost: test\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
     b"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13\r\n\r\n"
@@ -310,7 +310,7 @@ class MemoryNode:
         public: str | None = None,
         fetch: Fetch = no_network,
         dial: dialer.Dial = dialer.no_network,
-        skew: Callable[[], float] = lambda: 0.0,
+        skew: Callable[[], float] | None = None,
     ) -> None:
         self.clock = clock or HeapClock()
         self.oplog = oplog or MemoryOplog()
@@ -325,9 +325,7 @@ class MemoryNode:
             oplog=self.oplog,
             storage=self.storage,
             secrets=ScryptSecrets(execute, chance.randbytes, log_n=1, sealing=password.encode()),
-            wall=lambda: EPOCH_2026 + self.clock.seconds() + skew(),
-            call_later=self.clock.callLater,
-            seconds=self.clock.seconds,
+            clock=self.clock if skew is None else SkewedClock(self.clock, skew),
             limits=limits,
             plugins=plugins,
             fetch=fetch,
@@ -345,7 +343,7 @@ class MemoryNode:
 
     def _make_transports(self, policy: PolicySettings | None, public: str | None) -> None:
         pipeline, clock = self.node.pipeline, self.clock
-        self.policy = ConnectionPolicy(self.node.counters, clock.callLater, clock.seconds, policy)
+        self.policy = ConnectionPolicy(self.node.counters, clock, policy)
         self.lines = TcpFactory(pipeline, self.policy)
         self.frames = WebSocketFactory(pipeline, self.policy, clock)
         self.monitoring = Monitoring(

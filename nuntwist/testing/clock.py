@@ -13,10 +13,14 @@ from heapq import heappop, heappush
 from typing import Any
 
 from twisted.internet.error import AlreadyCalled, AlreadyCancelled
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IDelayedCall
 from zope.interface import implementer
 
+from nuntwist.base.clock import IClock
 from nuntwist.errors import LogFailed
+
+EPOCH_2026 = 1_767_225_600.0
+"""The wall time at which a simulated clock starts."""
 
 
 @implementer(IDelayedCall)
@@ -75,7 +79,7 @@ class Timer:
         self._process.clock.call_at(time, self._due, self._moves)
 
 
-@implementer(IReactorTime)
+@implementer(IClock)
 class Process:
     """The timers and the events of one process.
 
@@ -92,6 +96,10 @@ class Process:
 
     def seconds(self) -> float:
         return self.clock.now
+
+    def wall(self) -> float:
+        """Return the simulated time in seconds since 1970."""
+        return EPOCH_2026 + self.seconds()
 
     def callLater(
         self, delay: float, callable: Callable[..., Any], *args: Any, **kwargs: Any
@@ -134,6 +142,23 @@ class Process:
         self.ended = True
         for timer in list(self.timers):
             timer.cancel()
+
+
+@implementer(IClock)
+class SkewedClock:
+    """The clock of a process whose wall time is wrong.
+
+    :param skew: returns the seconds by which the wall time is ahead.
+    """
+
+    def __init__(self, process: Process, skew: Callable[[], float]) -> None:
+        self._process, self._skew = process, skew
+        self.seconds, self.callLater = process.seconds, process.callLater
+        self.getDelayedCalls = process.getDelayedCalls
+
+    def wall(self) -> float:
+        """Return the wrong wall time, in seconds since 1970."""
+        return self._process.wall() + self._skew()
 
 
 class HeapClock(Process):

@@ -32,7 +32,7 @@ from nuntwist.storage.files import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import EPOCH_2026, PASSWORD, USER
-from nuntwist.testing.clock import Process
+from nuntwist.testing.clock import Process, SkewedClock
 from nuntwist.testing.engine import MemoryEngine
 from tests.simulation.network import Network, SimulatedEndpoint
 
@@ -210,7 +210,7 @@ class SimulatedNode:
         self.replicas.start()
         self._observed.observer = lambda first, data: self.on_written(first, data)
         process = self.process
-        policy = ConnectionPolicy(self.node.counters, process.callLater, process.seconds)
+        policy = ConnectionPolicy(self.node.counters, process)
         self._policy = policy
         lines = TcpFactory(self.node.pipeline, policy, self.replicas.accept_peer)
         self._lines = lines
@@ -255,9 +255,7 @@ class SimulatedNode:
             oplog=oplog,
             storage=storage,
             secrets=ScryptSecrets(execute, secrets.randbytes, log_n=1),
-            wall=self.wall,
-            call_later=process.callLater,
-            seconds=process.seconds,
+            clock=SkewedClock(process, lambda: self.wall_offset),
             limits=self.limits,
             plugins=self.plugins,
             dial=self.dial,

@@ -7,13 +7,14 @@ rate of five a minute allows five at once, and then one more every twelve second
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Hashable, Iterable, Mapping
+from collections.abc import Hashable, Iterable, Mapping
 from typing import Final
 
 from nuntwist.access.policy import Principal
 from nuntwist.access.rules.definitions import KeyRule, Rate, Rules
 from nuntwist.access.rules.visitor_policy import rule_error
 from nuntwist.access.tokens.secrets import Recent
+from nuntwist.base.clock import IClock
 from nuntwist.errors import CommandError, ErrorKind
 
 REMEMBERED: Final = 200_000
@@ -21,13 +22,10 @@ REMEMBERED: Final = 200_000
 
 
 class Allowances:
-    """The rates of one node.
+    """The rates of one node."""
 
-    :param seconds: monotonic time, in seconds.
-    """
-
-    def __init__(self, seconds: Callable[[], float]) -> None:
-        self._seconds = seconds
+    def __init__(self, clock: IClock) -> None:
+        self._clock = clock
         self._full_at = Recent[Hashable, float](REMEMBERED)
 
     def spend(
@@ -40,7 +38,7 @@ class Allowances:
         :return: None if they were taken; else the name of one that lacks its amount, and the
             milliseconds to wait.
         """
-        now, after = self._seconds(), {}
+        now, after = self._clock.seconds(), {}
         for name, (rate, amount) in costs.items():
             full_at = max(now, self._full_at.get((name, rate), now))
             after[name, rate] = full_at = full_at + amount * rate.seconds / rate.amount
@@ -56,7 +54,7 @@ class Allowances:
 
         :param database: its id.
         """
-        rate, now = rules.upload, self._seconds()
+        rate, now = rules.upload, self._clock.seconds()
         name = (database, visitor.user), rate
         full_at = max(now, self._full_at.get(name, now)) + size * rate.seconds / rate.amount
         self._full_at[name] = min(full_at, now + rate.seconds)

@@ -19,7 +19,6 @@ from __future__ import annotations
 import hashlib
 import ipaddress
 import os
-from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
@@ -27,6 +26,7 @@ from msgspec import msgpack
 
 from nuntwist.access.tokens.secrets import Recent
 from nuntwist.base.addresses import ip_address
+from nuntwist.base.clock import IClock
 
 Login: TypeAlias = tuple[bytes, ...]
 """The command of a login and its arguments."""
@@ -63,12 +63,11 @@ class LoginThrottle:
 
     :param limit: the number of failures after which the logins of an address are delayed; 0 for
         never.
-    :param seconds: monotonic time, in seconds.
     """
 
-    def __init__(self, limit: int, seconds: Callable[[], float]) -> None:
+    def __init__(self, limit: int, clock: IClock) -> None:
         self._limit = limit
-        self._seconds = seconds
+        self._clock = clock
         self._records = Recent[str, _Record](ADDRESSES)
         self._key = os.urandom(32)
         self._right = Recent[bytes, None](REMEMBERED)
@@ -132,7 +131,7 @@ class LoginThrottle:
         return self._limit <= record.failures < self._limit + 1
 
     def _record(self, peer: str) -> _Record:
-        now = self._seconds()
+        now = self._clock.seconds()
         record = self._records.get(address_of(peer)) or _Record(now, free=now)
         passed, record.now = now - record.now, now
         record.failures = max(0.0, record.failures - passed / FORGIVEN_SECONDS)

@@ -29,6 +29,7 @@ from nuntwist.access.tokens.jwt import (
     is_usable_rsa,
     json_object,
 )
+from nuntwist.base.clock import IClock
 from nuntwist.base.metrics import Counters
 from nuntwist.errors import CommandError, Error, ErrorKind
 
@@ -189,13 +190,10 @@ class _Cached:
 
 
 class ProviderKeys:
-    """The keys of the providers of a node's databases.
+    """The keys of the providers of a node's databases."""
 
-    :param seconds: monotonic time.
-    """
-
-    def __init__(self, fetch: Fetch, seconds: Callable[[], float], counters: Counters) -> None:
-        self._fetch, self._seconds, self._counters = fetch, seconds, counters
+    def __init__(self, fetch: Fetch, clock: IClock, counters: Counters) -> None:
+        self._fetch, self._clock, self._counters = fetch, clock, counters
         self._cache: dict[tuple[str, str | None], _Cached] = {}
         self._fetches: set[Deferred[list[Key]]] = set()
         self._is_stopped = False
@@ -208,7 +206,7 @@ class ProviderKeys:
         """
         if token.header.get("alg") not in _ALGORITHMS:
             return succeed([])
-        cached, now = self._cached(token.provider), self._seconds()
+        cached, now = self._cached(token.provider), self._clock.seconds()
         known = cached.named_by(token)
         pause = FIRST_PAUSE_SECONDS if cached.keys is None else PAUSE_SECONDS
         is_wanted = not known or now >= cached.fetched_at + REFRESH_SECONDS
@@ -264,7 +262,7 @@ class ProviderKeys:
     def _start(self, provider: Provider, cached: _Cached) -> None:
         def finish(result: list[Key] | Failure) -> None:
             self._fetches.discard(fetch)
-            cached.is_fetching, cached.tried_at = False, self._seconds()
+            cached.is_fetching, cached.tried_at = False, self._clock.seconds()
             if isinstance(result, Failure):
                 self._failed(provider, cached, result.getErrorMessage())
             else:

@@ -20,6 +20,7 @@ from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 
 from nuntwist.base.addresses import in_short
+from nuntwist.base.clock import IClock
 from nuntwist.cluster.bully.election.kinds import Unopposed
 from nuntwist.cluster.bully.election.reader import READER
 from nuntwist.cluster.bully.election.voter import Voter
@@ -50,7 +51,6 @@ class Member:
 
     :param identity: node id, epoch and votes on disk.
     :param kind: makes the elections.
-    :param clock: IReactorTime.
     :param connector: makes the connections to other nodes.
     :ivar run: the id of this process; of two with the same node id the lower one was started first.
     :ivar status: the set, for the commands of operators.
@@ -64,7 +64,7 @@ class Member:
         parts: Parts,
         options: SetOptions,
         kind: IElectionKind,
-        clock: Any,
+        clock: IClock,
         chance: random.Random,
         connector: Connector,
     ) -> None:

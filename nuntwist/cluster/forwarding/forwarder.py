@@ -31,10 +31,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from itertools import islice
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 from twisted.internet.interfaces import IDelayedCall
 
+from nuntwist.base.clock import IClock
 from nuntwist.cluster.forwarding.requests import (
     REQUEST_BYTES,
     REQUEST_ITEMS,
@@ -116,8 +117,6 @@ class _Open:
 class Forwarder(WriteForwarder):
     """Forwards the writes of a node's clients.
 
-    :param call_later: IReactorTime.callLater.
-    :param seconds: monotonic time, in seconds.
     :param wait: how long a command waits without a primary, in seconds.
     :param obstacle: returns why nothing is forwarded, if the reason is not a missing primary.
     """
@@ -125,19 +124,17 @@ class Forwarder(WriteForwarder):
     def __init__(
         self,
         pipeline: Pipeline,
-        call_later: Callable[..., Any],
-        seconds: Callable[[], float],
+        clock: IClock,
         wait: float,
         obstacle: Callable[[], Error | None],
     ) -> None:
         self._pipeline = pipeline
-        self._call_later = call_later
-        self._seconds = seconds
+        self._clock = clock
         self._wait = wait
         self._obstacle = obstacle
         self._send: Send | None = None
         self._address = b""
-        self._lost_at = seconds()
+        self._lost_at = clock.seconds()
         self._timer: IDelayedCall | None = None
         # The commands that are not sent yet, by session.
         self._queue: dict[Session, list[_Entry]] = {}
@@ -197,7 +194,8 @@ class Forwarder(WriteForwarder):
 
         :return: the position of the first command that was not queued.
         """
-        now, dispatcher, identity = self._seconds(), self._pipeline.dispatcher, identity_of(session)
+        now, dispatcher = self._clock.seconds(), self._pipeline.dispatcher
+        identity = identity_of(session)
         while at < len(lines):
             call = dispatcher.parse(session, lines[at])
             operation = dispatcher.operations[call.operation]
@@ -257,7 +255,7 @@ class Forwarder(WriteForwarder):
     def lost(self) -> None:
         """There is no primary: answers that are not applied here yet may be lost."""
         if self._is_forwarding:
-            self._lost_at = self._seconds()
+            self._lost_at = self._clock.seconds()
         self._send = None
         self._address = b""
         for request in self._requests.values():
@@ -270,7 +268,7 @@ class Forwarder(WriteForwarder):
         if is_held == self._is_held:
             return
         if self._is_forwarding:
-            self._lost_at = self._seconds()
+            self._lost_at = self._clock.seconds()
         self._is_held = is_held
         self._clear_timer()
         self.start()
@@ -366,9 +364,9 @@ class Forwarder(WriteForwarder):
                     self._pipeline.scheduler.charge_forwarded(entry.session.account, spent / 1e6)
             if outcome.pause and not self._is_pausing:
                 self._is_pausing = True
-                self._call_later(outcome.pause / 1e6, self._end_pause)
+                self._clock.callLater(outcome.pause / 1e6, self._end_pause)
             milliseconds = self._pipeline.batches.concerns.time_of(request.entries[0].session)
-            request.timer = self._call_later(
+            request.timer = self._clock.callLater(
                 milliseconds / 1000.0, self._expire, outcome.request, outcome, milliseconds
             )
         self.on_visible()
@@ -484,7 +482,7 @@ class Forwarder(WriteForwarder):
     def _give_up(self) -> None:
         """Answer commands that have waited too long for a primary."""
         self._timer = None
-        now, obstacle = self._seconds(), self._obstacle()
+        now, obstacle = self._clock.seconds(), self._obstacle()
         unknown = outcome_unknown(b"no primary answered" if obstacle is None else obstacle.message)
         failed: list[_Answer] = []
         for number, request in tuple(self._requests.items()):
@@ -506,8 +504,8 @@ class Forwarder(WriteForwarder):
         first = [request.entries[-1] for request in self._requests.values()]
         first += [entries[0] for entries in islice(self._queue.values(), 1)]
         if first:
-            delay = max(0.0, min(map(self._due, first)) - self._seconds())
-            self._timer = self._call_later(delay, self._give_up)
+            delay = max(0.0, min(map(self._due, first)) - self._clock.seconds())
+            self._timer = self._clock.callLater(delay, self._give_up)
 
     def _clear_timer(self) -> None:
         if self._timer is not None and self._timer.active():

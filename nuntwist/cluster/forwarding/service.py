@@ -55,7 +55,7 @@ class ForwardingService:
             pipeline.limits,
         )
         clock, wait = peers.clock, WAIT_TIMEOUTS * peers.options.timing.election_timeout
-        self.forwarder = Forwarder(pipeline, clock.callLater, clock.seconds, wait, self._obstacle)
+        self.forwarder = Forwarder(pipeline, clock, wait, self._obstacle)
         peers.handlers[Forward] = self._received
         peers.handlers[Outcome] = self._answered
 

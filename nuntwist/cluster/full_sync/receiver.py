@@ -21,6 +21,7 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from nuntwist.base.clock import IClock
 from nuntwist.cluster.full_sync.install import Installer
 from nuntwist.cluster.full_sync.messages import (
     SyncAck,
@@ -42,7 +43,6 @@ class SyncReceiver:
 
     :param send: sends a message to the primary.
     :param on_installed: called when the state is in use, so that this node follows the log again.
-    :param call_later: IReactorTime.callLater.
     :ivar is_wanted: whether this node needs a full sync that is not installed yet.
     """
 
@@ -54,14 +54,14 @@ class SyncReceiver:
         installer: Installer,
         send: Callable[[SyncRequest | SyncAck], None],
         on_installed: Callable[[], None],
-        call_later: Callable[..., IDelayedCall],
+        clock: IClock,
     ) -> None:
         self.is_wanted = False
         self._on_installed = on_installed
         self._scheduler = scheduler
         self._installer = installer
         self._send = send
-        self._call_later = call_later
+        self._clock = clock
         self._number = 0
         self._common: int | None = None
         self._staged: StagedState | None = None
@@ -161,4 +161,4 @@ class SyncReceiver:
                 seconds=RETRY_SECONDS,
                 error=str(reason.value),
             )
-            self._timer = self._call_later(RETRY_SECONDS, self.request)
+            self._timer = self._clock.callLater(RETRY_SECONDS, self.request)

@@ -17,6 +17,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 
+from nuntwist.base.clock import IClock
 from nuntwist.base.limits import Limits
 from nuntwist.cluster.full_sync.messages import (
     SyncAck,
@@ -88,7 +89,6 @@ class SyncSender:
     :param commit: ends the current batch.
     :param epoch: gives the number of the epoch in which this node is primary; None if it is not.
     :param send: sends a message to a node.
-    :param call_later: IReactorTime.callLater.
     :param on_sent: called with the id of a node that has received the whole state.
     :param is_committed: whether a state is sent only when it is committed. In a Bully set the
         commit may need the very node that waits for the state.
@@ -105,7 +105,7 @@ class SyncSender:
         limits: Limits,
         epoch: Callable[[], int | None],
         send: Callable[[int, Message], None],
-        call_later: Callable[..., IDelayedCall],
+        clock: IClock,
         on_sent: Callable[[int], None] | None,
         is_committed: bool = False,
     ) -> None:
@@ -115,7 +115,7 @@ class SyncSender:
         self._commit, self._limits = commit, limits
         self._epoch = epoch
         self._send = send
-        self._call_later = call_later
+        self._clock = clock
         self._transfers: dict[int, _Transfer] = {}
         self._on_sent = on_sent
 
@@ -139,7 +139,7 @@ class SyncSender:
         self._commit()
         journal = self._journal
         begin, backup = whole_state(self._catalogue, journal, message.number)
-        timer = self._call_later(TIMEOUT, self._expired, node)
+        timer = self._clock.callLater(TIMEOUT, self._expired, node)
         transfer = self._transfers[node] = _Transfer(backup, timer)
         steps = self._steps(node, transfer, begin)
         self._scheduler.work(steps).addErrback(lambda why: why.trap(StorageUnavailable))

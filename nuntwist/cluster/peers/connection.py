@@ -30,6 +30,7 @@ from twisted.python.failure import Failure
 
 from nuntwist.access.tokens.login_throttle import LoginThrottle
 from nuntwist.base.addresses import in_short, peer_name
+from nuntwist.base.clock import IClock
 from nuntwist.cluster.peers.frames import FrameError, FrameReader, Idle, Message, encode
 from nuntwist.cluster.peers.handshake import (
     LONGEST,
@@ -83,7 +84,6 @@ class PeerProtocol(Protocol):
 
     :ivar handshake: this side's handshake, which has not begun yet.
     :ivar handler: is told of the link and its messages.
-    :ivar clock: IReactorTime.
     :ivar beat: seconds between two heartbeats on an idle link.
     :ivar silence: seconds of silence after which the link is closed.
     :ivar settled: is called once, with this object: with None when the handshake has succeeded, or
@@ -99,7 +99,7 @@ class PeerProtocol(Protocol):
 
     handshake: Handshake
     handler: PeerHandler
-    clock: Any
+    clock: IClock
     beat: float
     silence: float
     settled: Callable[[PeerProtocol, str | None], object]

@@ -33,6 +33,7 @@ from twisted.python.failure import Failure
 
 from nuntwist.access.tokens.login_throttle import LoginThrottle
 from nuntwist.base.addresses import client_endpoint, in_short, peer_name
+from nuntwist.base.clock import IClock
 from nuntwist.cluster.peers.connection import (
     CLOSED,
     SILENT,
@@ -164,7 +165,6 @@ class ConnectionManager:
     :ivar handler: is told of links and their messages.
     :ivar connections: the nodes that are linked.
     :ivar endpoint_for: gives an IStreamClientEndpoint for an address, or raises ValueError.
-    :ivar clock: IReactorTime.
     :ivar chance: random numbers for nonces and delays; a real node takes them from the system.
     :ivar beat: as for :class:`~nuntwist.cluster.peers.connection.PeerProtocol`; so are ``silence``
         and ``secrets``.
@@ -175,7 +175,7 @@ class ConnectionManager:
     handler: PeerHandler
     connections: ConnectionTable
     endpoint_for: Callable[[str], IStreamClientEndpoint]
-    clock: Any
+    clock: IClock
     chance: random.Random
     beat: float
     silence: float
@@ -188,7 +188,7 @@ class ConnectionManager:
     _is_stopped: bool = False
 
     def __post_init__(self) -> None:
-        self._throttle = LogThrottle(self.clock.seconds, _log_refused)
+        self._throttle = LogThrottle(self.clock, _log_refused)
 
     def _make(
         self,

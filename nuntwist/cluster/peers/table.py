@@ -20,6 +20,7 @@ from typing import Any, Final, Protocol
 from twisted.logger import Logger
 
 from nuntwist.base.addresses import in_short
+from nuntwist.base.clock import IClock
 from nuntwist.cluster.peers.handshake import Peer
 
 CHECK_SECONDS: Final = 3600.0
@@ -49,15 +50,14 @@ class ConnectionTable(dict[int, PeerConnection]):
     """The connections, by the id of the other node.
 
     :param me: the id of this node.
-    :param seconds: monotonic time, in seconds.
     """
 
     _logger = Logger()
 
-    def __init__(self, me: int, seconds: Callable[[], float]) -> None:
+    def __init__(self, me: int, clock: IClock) -> None:
         super().__init__()
         self._me = me
-        self._seconds = seconds
+        self._clock = clock
         # The last refused process of each node id, and since when it is refused.
         self._refused: dict[int, tuple[int, float]] = {}
 
@@ -79,7 +79,7 @@ class ConnectionTable(dict[int, PeerConnection]):
         :param first: the address of the process that had the id first.
         :param seconds: how long the process must have been refused.
         """
-        now = self._seconds()
+        now = self._clock.seconds()
         run, since = self._refused.get(copy.node, (0, now))
         since = since if run == copy.run else now
         is_due = now >= since + seconds
@@ -167,7 +167,6 @@ class Peers:
 
     :param me: the id of this node.
     :param options: the settings of the operator.
-    :param clock: IReactorTime.
     :param on_in_sync: called when ``in_sync_with`` has changed.
     :ivar is_followed: whether other processes may copy the log of this node.
     :ivar connections: the connections, by node id.
@@ -180,14 +179,14 @@ class Peers:
     """
 
     def __init__(
-        self, me: int, options: SetOptions, clock: Any, on_in_sync: Callable[[], None]
+        self, me: int, options: SetOptions, clock: IClock, on_in_sync: Callable[[], None]
     ) -> None:
         self.me = me
         self.options = options
         self.clock = clock
         self.is_alone = options.is_alone
         self.is_followed = options.has_workers or not options.is_alone
-        self.connections = ConnectionTable(me, clock.seconds)
+        self.connections = ConnectionTable(me, clock)
         self.handlers: dict[type, Callable[[int, Any], None]] = {}
         self.number = 0
         self.primary: int | None = None

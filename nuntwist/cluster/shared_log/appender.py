@@ -7,10 +7,11 @@ for one append where it has written many records.
 from __future__ import annotations
 
 from collections import deque
-from typing import Any, Final
+from typing import Final
 
 from twisted.internet.defer import Deferred
 
+from nuntwist.base.clock import IClock
 from nuntwist.base.log_entry import INDEX, NO_EPOCH, Position
 from nuntwist.cluster.replica import Replica
 from nuntwist.cluster.shared_log.entries import PIECE, Claimant, TimedLog, encode
@@ -33,7 +34,6 @@ class Appender:
     such, and no other primary has committed anything in their place.
 
     :param epoch: the number of its claim.
-    :param clock: IReactorTime.
     :ivar heard_at: when the engine last showed that this node is primary.
     :ivar took: moving average of the time that a batch takes, in ms.
     :ivar reach: what the next batch tells other nodes; see ``Entry.reach``.
@@ -47,7 +47,7 @@ class Appender:
         replica: Replica,
         epoch: int,
         claimant: Claimant,
-        clock: Any,
+        clock: IClock,
     ) -> None:
         self._log, self._follower, self._journal = log, follower, replica.journal
         self.epoch, self._claimant, self._clock = epoch, claimant, clock

@@ -6,11 +6,11 @@ entry of this node, as when it is full or read-only.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final
 
 from twisted.logger import Logger
 
+from nuntwist.base.clock import IClock
 from nuntwist.base.metrics import Counters
 from nuntwist.cluster.shared_log.appender import REFUSED
 from nuntwist.commit.replica_set import Obstacle
@@ -24,12 +24,11 @@ class EngineHealth:
     """The health of an engine.
 
     :param description: names the engine in messages.
-    :param seconds: monotonic time, in seconds.
     :ivar away: why the last call has failed; None if the engine has answered it.
     """
 
-    def __init__(self, description: str, counters: Counters, seconds: Callable[[], float]) -> None:
-        self._description, self._counters, self._seconds = description, counters, seconds
+    def __init__(self, description: str, counters: Counters, clock: IClock) -> None:
+        self._description, self._counters, self._clock = description, counters, clock
         self.away: Obstacle | None = None
         self._away_since = 0.0
         self._reasons: set[str] = set()
@@ -41,13 +40,13 @@ class EngineHealth:
 
         :param patience: for how many seconds the engine may be away, as in its own failover.
         """
-        is_gone = self.away is not None and self._seconds() >= self._away_since + patience
+        is_gone = self.away is not None and self._clock.seconds() >= self._away_since + patience
         return self.away if is_gone else self._refusal
 
     def fails(self, why: str) -> None:
         """A call has failed."""
         if self.away is None:
-            self._away_since = self._seconds()
+            self._away_since = self._clock.seconds()
             self._counters.engine_failures += 1
             self._reasons.clear()
         # An engine is away before it comes back empty, so the first reason is not the whole story.

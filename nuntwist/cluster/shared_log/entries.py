@@ -9,7 +9,7 @@ An entry's *number* is its place in the engine. An *index* counts operations, as
 
 from __future__ import annotations
 
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 from zlib import crc32
 
 from msgspec import MsgspecError, Struct, msgpack
@@ -17,6 +17,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.defer import TimeoutError as TimedOut
 from twisted.python.failure import Failure
 
+from nuntwist.base.clock import IClock
 from nuntwist.base.log_entry import Position
 from nuntwist.errors import EngineRefuses, EngineUnavailable, NuntwistError
 from nuntwist.interfaces import ISharedLog, LogPage
@@ -92,12 +93,9 @@ def decode(data: bytes, kind: type[_Kind]) -> _Kind | None:
 
 
 class TimedLog:
-    """A shared log whose calls fail with EngineUnavailable if they take too long.
+    """A shared log whose calls fail with EngineUnavailable if they take too long."""
 
-    :param clock: IReactorTime.
-    """
-
-    def __init__(self, log: ISharedLog, clock: Any) -> None:
+    def __init__(self, log: ISharedLog, clock: IClock) -> None:
         self._log, self._clock = log, clock
 
     def _timed(self, call: Deferred[_Kind]) -> Deferred[_Kind]:

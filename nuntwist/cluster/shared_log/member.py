@@ -19,7 +19,7 @@ import math
 import random
 from collections import deque
 from collections.abc import Callable, Collection
-from typing import Any, Final
+from typing import Final
 
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.task import LoopingCall, deferLater
@@ -27,6 +27,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from nuntwist.base.addresses import in_short, node_address
+from nuntwist.base.clock import IClock
 from nuntwist.base.log_entry import Epoch, stamp_milliseconds
 from nuntwist.cluster.full_sync.messages import SyncBegin, SyncData, SyncNeeded
 from nuntwist.cluster.full_sync.receiver import SyncReceiver
@@ -96,7 +97,6 @@ class SharedLogMember:
 
     :param dial: takes the addresses that this node is to keep connections to.
     :param is_refused: tells whether the node at an address has refused the last connection.
-    :param clock: IReactorTime.
     :ivar peers: its ``me`` is the id of this process; ``primary`` is set only while the primary is
         connected and serves.
     :ivar appender: None unless this node is the primary.
@@ -114,7 +114,7 @@ class SharedLogMember:
         options: SetOptions,
         engine: Engine,
         secret: SetSecret,
-        clock: Any,
+        clock: IClock,
         chance: random.Random,
         dial: Callable[[Collection[str]], None],
         is_refused: Callable[[str], bool],
@@ -141,14 +141,14 @@ class SharedLogMember:
             parts.installer,
             self._to_primary,
             self._synced,
-            clock.callLater,
+            clock,
         )
         peers.handlers |= dict.fromkeys((SyncNeeded, SyncBegin, SyncData), self._sync_received)
         self.appender: Appender | None = None
         self.standings: dict[int, Standing] = {}
         self.lags: dict[int, int] = {}
         peers.handlers[Standing] = self._standing_received
-        self.engine_health = EngineHealth(engine.description, self.replica.counters, clock.seconds)
+        self.engine_health = EngineHealth(engine.description, self.replica.counters, clock)
         self.transitions: deque[str] = deque(maxlen=TRANSITIONS)
         self.running = self._is_stopping = False
         self._tasks: list[Deferred[None]] = []
@@ -158,8 +158,8 @@ class SharedLogMember:
         self._told = Standing(0, 0, False, self.is_reader, 0, options.plugins)
         self._resigned = self._heard_number = self._last_followed = 0
         self._has_claimed = self._has_twin = False
-        self._takeover = Takeover(self._election_timeout, clock.seconds, chance)
-        self._heartbeats = Heartbeats(self._election_timeout, clock.seconds)
+        self._takeover = Takeover(self._election_timeout, clock, chance)
+        self._heartbeats = Heartbeats(self._election_timeout, clock)
         self._told_at = self._not_before = clock.seconds()
         self._at_end_at = self._polled_at = -math.inf
         self._ticks = LoopingCall(self._tick)

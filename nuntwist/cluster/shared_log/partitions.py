@@ -18,10 +18,11 @@ These rules affect only availability. Safety rests on the conditional append.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Set
+from collections.abc import Set
 from typing import Final
 
 from nuntwist.base.addresses import node_address
+from nuntwist.base.clock import IClock
 
 SILENT_TIMEOUTS: Final = 0.5
 """After how many election timeouts of silence a node no longer counts for the reach."""
@@ -48,21 +49,20 @@ class Takeover:
     """Decides when a node that may lead stops waiting for the primary.
 
     :param timeout: the election timeout, in seconds.
-    :param seconds: gives monotonic time, in seconds.
     :ivar full_reach: the reach of a primary in the whole set, as far as this node knows. A node
         that knows nothing yet assumes a set of three.
     """
 
-    def __init__(self, timeout: float, seconds: Callable[[], float], chance: random.Random) -> None:
-        self._timeout, self._seconds, self._chance = timeout, seconds, chance
+    def __init__(self, timeout: float, clock: IClock, chance: random.Random) -> None:
+        self._timeout, self._clock, self._chance = timeout, clock, chance
         self.full_reach = 2
         # This node claims against a live primary whose reach is below this number.
         self._least_reach = 0.5
-        self._heard_at, self._jitter = seconds(), 0.0
+        self._heard_at, self._jitter = clock.seconds(), 0.0
         # For how many seconds primaries have shown life in the engine, but not over a connection.
         self._unreachable_for = 0.0
         # The epoch, the reach and whether the primary is connected, and since when they are so.
-        self._situation, self._since = (0, 0, False), seconds()
+        self._situation, self._since = (0, 0, False), clock.seconds()
 
     @property
     def _patience(self) -> float:
@@ -72,7 +72,7 @@ class Takeover:
 
     def entry_appeared(self) -> None:
         """The engine has a new entry of another node."""
-        now = self._seconds()
+        now = self._clock.seconds()
         # A longer gap means that this process was paused, not that the primary was unreachable.
         self._unreachable_for += min(now - self._heard_at, self._patience)
         self._heard_at, self._jitter = now, self._chance.random() / 4
@@ -83,15 +83,15 @@ class Takeover:
 
     def wait_again(self) -> None:
         """The silence so far says nothing about the primary."""
-        self._heard_at = self._since = self._seconds()
+        self._heard_at = self._since = self._clock.seconds()
 
     def stop_waiting(self) -> None:
         """The primary has given up its role."""
-        self._heard_at = self._seconds() - 2 * MOST_PATIENCE_TIMEOUTS * self._timeout
+        self._heard_at = self._clock.seconds() - 2 * MOST_PATIENCE_TIMEOUTS * self._timeout
 
     def observe(self, epoch: int, reach: int, is_connected: bool) -> None:
         """Note the newest entry of another node, and whether that node is connected."""
-        now = self._seconds()
+        now = self._clock.seconds()
         if (epoch, reach, is_connected) != self._situation:
             self._situation, self._since = (epoch, reach, is_connected), now
         is_settled = is_connected and now >= self._since + SETTLED_TIMEOUTS * self._timeout
@@ -107,7 +107,9 @@ class Takeover:
     @property
     def is_primary_silent(self) -> bool:
         """Whether the primary has shown no life for too long."""
-        return self._seconds() >= self._heard_at + self._patience + self._jitter * self._timeout
+        return (
+            self._clock.seconds() >= self._heard_at + self._patience + self._jitter * self._timeout
+        )
 
     @property
     def looks_for_others(self) -> bool:
@@ -124,7 +126,7 @@ class Takeover:
 
     def _is_cut_off_below(self, least_reach: float) -> bool:
         _, reach, is_connected = self._situation
-        has_lasted = self._seconds() >= self._since + MINORITY_TIMEOUTS * self._timeout
+        has_lasted = self._clock.seconds() >= self._since + MINORITY_TIMEOUTS * self._timeout
         return has_lasted and not is_connected and reach < least_reach
 
 
@@ -132,11 +134,10 @@ class Heartbeats:
     """Decides when the primary appends an empty batch, and when it lets another node claim.
 
     :param timeout: the election timeout, in seconds.
-    :param seconds: gives monotonic time, in seconds.
     """
 
-    def __init__(self, timeout: float, seconds: Callable[[], float]) -> None:
-        self._timeout, self._seconds = timeout, seconds
+    def __init__(self, timeout: float, clock: IClock) -> None:
+        self._timeout, self._clock = timeout, clock
         self._candidates: dict[str, None] = {}
         self._epoch = self._reach = 0
         self._misses_candidate = False
@@ -159,7 +160,7 @@ class Heartbeats:
         :param heard: the short addresses of those nodes.
         :param appended_at: when the last append ended; the present time while one is under way.
         """
-        now, has_changed = self._seconds(), len(heard) != self._reach
+        now, has_changed = self._clock.seconds(), len(heard) != self._reach
         self._misses_candidate = not heard.issuperset(map(node_address, self._candidates))
         if has_changed or epoch != self._epoch:
             self._epoch, self._reach, self._changed_at = epoch, len(heard), now
@@ -178,6 +179,6 @@ class Heartbeats:
         """
         if not self._misses_candidate or 2 * self._reach + 1 >= full_reach:
             return 0.0
-        timeouts = (self._seconds() - self._changed_at) / self._timeout
+        timeouts = (self._clock.seconds() - self._changed_at) / self._timeout
         left = (start + GAP_TIMEOUTS - timeouts for start in GAP_STARTS if start <= timeouts)
         return max([0.0, *left]) * self._timeout

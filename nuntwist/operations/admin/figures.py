@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Callable
 from itertools import accumulate
 from typing import Final, NamedTuple
 
+from nuntwist.base.clock import IClock
 from nuntwist.base.metrics import BOUNDS
 from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.protocol.calls.call import Needs, operation
@@ -34,13 +34,10 @@ class _Reading(NamedTuple):
 
 
 class Sampler:
-    """Keeps the samples. The service calls :meth:`sample` every ``SAMPLE_SECONDS``.
+    """Keeps the samples. The service calls :meth:`sample` every ``SAMPLE_SECONDS``."""
 
-    :param wall: wall time in seconds since 1970.
-    """
-
-    def __init__(self, pipeline: Pipeline, wall: Callable[[], float]) -> None:
-        self._pipeline, self._wall = pipeline, wall
+    def __init__(self, pipeline: Pipeline, clock: IClock) -> None:
+        self._pipeline, self._clock = pipeline, clock
         self._samples: deque[Sample] = deque(maxlen=KEPT)
         self._last = self._read()
 
@@ -62,7 +59,7 @@ class Sampler:
             mean = round((now.timed_seconds - before.timed_seconds) / timed[-1] * 1000.0, 3)
             slowest = BOUNDS[min(bisect_left(timed, 0.99 * timed[-1]), len(BOUNDS) - 1)] * 1000.0
         sample = Sample(
-            time=round(self._wall(), 3),
+            time=round(self._clock.wall(), 3),
             writes=round((now.writes - before.writes) / seconds, 1),
             deliveries=round((now.deliveries - before.deliveries) / seconds, 1),
             latency_ms=mean,

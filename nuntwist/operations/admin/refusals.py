@@ -6,7 +6,7 @@ of that client, also if the primary has decided it. Values and tokens are never 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -14,6 +14,7 @@ from msgspec import structs
 
 from nuntwist.access.policy import Action
 from nuntwist.access.tokens.login_throttle import address_of
+from nuntwist.base.clock import IClock
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import SIGNED
 from nuntwist.database.queries.query import Query
@@ -44,13 +45,10 @@ _ON_KEYS: Final = ("get", "keys", "watch", "publish", "remove_matching")
 
 @dataclass(eq=False)
 class Refusals:
-    """Keeps the latest refusals.
-
-    :param wall: wall time in seconds since 1970.
-    """
+    """Keeps the latest refusals."""
 
     catalogue: Catalogue
-    wall: Callable[[], float]
+    clock: IClock
     # How often each refusal has happened, and when it did last; the latest comes last.
     _latest: dict[Refusal, tuple[int, float]] = field(default_factory=dict)
 
@@ -89,7 +87,7 @@ class Refusals:
             action=None if action is None else str(action),
         )
         count, _ = self._latest.pop(refusal, (0, 0.0))
-        self._latest[refusal] = count + 1, self.wall()
+        self._latest[refusal] = count + 1, self.clock.wall()
         if len(self._latest) > KEPT:
             del self._latest[next(iter(self._latest))]
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from itertools import count
 from typing import Final
 from zlib import crc32
 
+from nuntwist.base.clock import IClock
 from nuntwist.base.metrics import NodeInfo
 from nuntwist.errors import CommandError, ErrorKind
 from nuntwist.operations.common import shown, standing_of
@@ -22,13 +22,10 @@ DISCONNECTED: Final = b"disconnected by an admin"
 
 
 class Sessions:
-    """Numbers the sessions of clients as they connect.
+    """Numbers the sessions of clients as they connect."""
 
-    :param wall: wall time in seconds since 1970.
-    """
-
-    def __init__(self, connections: Connections, info: NodeInfo, wall: Callable[[], float]) -> None:
-        self._connections, self._wall = connections, wall
+    def __init__(self, connections: Connections, info: NodeInfo, clock: IClock) -> None:
+        self._connections, self._clock = connections, clock
         # Each process counts from another number. An admin who was connected to another process
         # a moment ago would otherwise close a stranger's session with an id from there.
         self._ids = count((crc32(f"{info.address} {info.process_id}".encode()) >> 12 << 32) + 1)
@@ -38,7 +35,7 @@ class Sessions:
         connections.closed_listeners.append(self._closed)
 
     def _opened(self, session: Session) -> None:
-        self._open[session] = next(self._ids), self._wall()
+        self._open[session] = next(self._ids), self._clock.wall()
 
     def _closed(self, session: Session) -> None:
         self._open.pop(session, None)

@@ -154,7 +154,7 @@ class Users:
     def _sign_out(self, database: Database, user: bytes) -> None:
         """Close the sessions of a user on all nodes; with an empty name, those with the database's
         own token."""
-        self.writer.decide(database, SIGNED_OUT_PREFIX + user, b"%d" % self.writer.wall())
+        self.writer.decide(database, SIGNED_OUT_PREFIX + user, b"%d" % self.writer.clock.wall())
 
 
 def _refuse_option(word: bytes, option: bytes) -> None:

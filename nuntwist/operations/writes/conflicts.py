@@ -14,13 +14,13 @@ The writer opens a conflict, and :mod:`nuntwist.pipeline.arbitration` sends it t
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 from twisted.internet.task import LoopingCall
 
 from nuntwist.access.policy import Action
+from nuntwist.base.clock import IClock
 from nuntwist.base.limits import RESOLVED_SECONDS, Limits
 from nuntwist.base.log_entry import IN_RESOLUTION, STAMP, LogEntry, stamp_milliseconds
 from nuntwist.commit.journal import Journal
@@ -95,8 +95,6 @@ class Conflicts:
 class DecidedConflicts:
     """Removes conflicts some time after they were decided, if this node is primary.
 
-    :param wall: wall time in seconds since 1970.
-    :param clock: an IReactorTime.
     :param kept: for how many seconds they are kept.
     """
 
@@ -105,13 +103,12 @@ class DecidedConflicts:
         writer: Writer,
         journal: Journal,
         catalogue: Catalogue,
-        wall: Callable[[], float],
-        clock: Any,
+        clock: IClock,
         kept: float = RESOLVED_SECONDS,
     ) -> None:
         self._writer, self._journal = writer, journal
         self._catalogue = catalogue
-        self._wall = wall
+        self._clock = clock
         self._kept = kept
         self._loop = LoopingCall(self._remove)
         self._loop.clock = clock
@@ -127,7 +124,7 @@ class DecidedConflicts:
     def _remove(self) -> None:
         if self._journal.refusal is not None:
             return
-        left, before = AT_ONCE, (self._wall() - self._kept) * 1000.0
+        left, before = AT_ONCE, (self._clock.wall() - self._kept) * 1000.0
         for database in tuple(self._catalogue.by_id.values()):
             old = [key for key in database.resolved if _milliseconds(database, key) < before]
             for key in old[:left]:

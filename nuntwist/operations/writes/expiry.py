@@ -8,11 +8,12 @@ keys may end together.
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from twisted.internet.interfaces import IDelayedCall
 
+from nuntwist.base.clock import IClock
 from nuntwist.base.log_entry import EXPIRED, INDEX, KEY, LogEntry
 from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
@@ -35,10 +36,7 @@ LONGEST_WAIT: Final = 60.0
 
 
 class Expiry:
-    """Ends the keys of a node's databases.
-
-    :param wall: wall time in seconds since 1970.
-    """
+    """Ends the keys of a node's databases."""
 
     def __init__(
         self,
@@ -47,12 +45,11 @@ class Expiry:
         journal: Journal,
         scheduler: Scheduler,
         catalogue: Catalogue,
-        wall: Callable[[], float],
+        clock: IClock,
     ) -> None:
         self._writer, self._journal, self._scheduler = writer, journal, scheduler
         self._catalogue = catalogue
-        self._wall = wall
-        self._call_later = scheduler.call_later
+        self._clock = clock
         self._heap: list[tuple[int, int, bytes]] = []
         self._timer: IDelayedCall | None = None
         self._is_running = self._has_stopped = False
@@ -96,15 +93,15 @@ class Expiry:
             self._timer.cancel()
         self._timer = None
         if self._heap and not (self._is_running or self._has_stopped):
-            left = self._heap[0][0] / 1000.0 - self._wall()
-            self._timer = self._call_later(min(max(left, 0.0), LONGEST_WAIT), self._start)
+            left = self._heap[0][0] / 1000.0 - self._clock.wall()
+            self._timer = self._clock.callLater(min(max(left, 0.0), LONGEST_WAIT), self._start)
 
     def _start(self) -> None:
         if self._journal.not_primary is not None:
             # Another node does it; ``lead`` begins anew.
             self._heap.clear()
         elif self._journal.refusal is not None:
-            self._timer = self._call_later(RETRY_SECONDS, self._start)
+            self._timer = self._clock.callLater(RETRY_SECONDS, self._start)
         else:
             self._is_running = True
             self._scheduler.work(self._steps(self._due())).addBoth(self._done)
@@ -116,7 +113,7 @@ class Expiry:
 
     def _due(self) -> Iterator[tuple[Database, bytes]]:
         """The keys whose time is over."""
-        now = int(self._wall() * 1000.0)
+        now = int(self._clock.wall() * 1000.0)
         while self._heap and self._heap[0][0] <= now:
             expires, number, key = heapq.heappop(self._heap)
             database = self._catalogue.by_id.get(number)
@@ -154,7 +151,7 @@ class Expiry:
             self._writer.decide(database, LIFETIME_PREFIX + key, None)
         elif (site := self._site_with_record(database, key)) is not None and not lifetime.owner:
             # The key may also hold concurrent writes of other sites, which must stay.
-            site.expire(key, max(lifetime.expires, int(self._wall() * 1000.0)))
+            site.expire(key, max(lifetime.expires, int(self._clock.wall() * 1000.0)))
         else:
             self._writer.decide(database, key, None, EXPIRED)
 

@@ -13,6 +13,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from nuntwist.access.policy import Principal
+from nuntwist.base.clock import IClock
 from nuntwist.base.limits import TELL_SECONDS
 from nuntwist.base.metrics import Counters
 from nuntwist.database.database import Database
@@ -26,13 +27,10 @@ _log = Logger()
 
 
 class PluginCalls:
-    """Calls the code of plugins, so that an error in it costs one request and nothing else.
+    """Calls the code of plugins, so that an error in it costs one request and nothing else."""
 
-    :param seconds: monotonic time, in seconds.
-    """
-
-    def __init__(self, counters: Counters, seconds: Callable[[], float]) -> None:
-        self._counters, self._seconds = counters, seconds
+    def __init__(self, counters: Counters, clock: IClock) -> None:
+        self._counters, self._clock = counters, clock
         self._logged_at: dict[tuple[object, ...], float] = {}
 
     def call(self, name: str, function: Callable[..., _Result], *arguments: Any) -> _Result:
@@ -62,8 +60,8 @@ class PluginCalls:
         self._counters.plugin_errors += 1
         lines = [(frame.filename, frame.lineno) for frame in extract_tb(failure.tb)]
         place = name, failure.type, *lines[-1:]
-        if self._seconds() >= self._logged_at.get(place, -math.inf) + TELL_SECONDS:
-            self._logged_at[place] = self._seconds()
+        if self._clock.seconds() >= self._logged_at.get(place, -math.inf) + TELL_SECONDS:
+            self._logged_at[place] = self._clock.seconds()
             text = "the plugin {name} has failed, so {effect}"
             if failure.check(CommandError):
                 _log.warn(text + ": {why}", name=name, effect=effect, why=str(failure.value))

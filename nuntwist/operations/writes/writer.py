@@ -17,7 +17,7 @@ this: they apply entries that were decided already.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -35,6 +35,7 @@ from nuntwist.access.rules.visitor_policy import (
     refuse_unbounded,
     rule_error,
 )
+from nuntwist.base.clock import IClock
 from nuntwist.base.limits import TELL_SECONDS, Limits
 from nuntwist.base.log_entry import IN_RESOLUTION, INDEX, REMOVE, SET, VALUE, LogEntry, StampClock
 from nuntwist.base.metrics import Counters
@@ -128,11 +129,7 @@ class _Plan(Struct, gc=False):
 
 @dataclass(eq=False)
 class Writer:
-    """Does the writes of a node.
-
-    :param wall: wall time in seconds since 1970.
-    :param seconds: monotonic time, in seconds.
-    """
+    """Does the writes of a node."""
 
     catalogue: Catalogue
     state: StateMachine
@@ -143,8 +140,7 @@ class Writer:
     stamps: StampClock
     limits: Limits
     counters: Counters
-    wall: Callable[[], float]
-    seconds: Callable[[], float]
+    clock: IClock
 
     def write(self, author: Author, database: Database, writes: Sequence[Write]) -> Written | Error:
         """Do all writes, or none.
@@ -416,7 +412,7 @@ class Writer:
             return value
         user = author.principal.user if author.principal.rules else None
         return value_checks.with_fields(
-            rule, database, key, value, old, user, self.wall(), not is_own
+            rule, database, key, value, old, user, self.clock.wall(), not is_own
         )
 
     def _last_refusal(
@@ -497,7 +493,7 @@ class Writer:
         if usage is None or refusal is None:
             return None
         self.counters.quota_refusals += 1
-        now = self.seconds()
+        now = self.clock.seconds()
         if usage.told_at is None or now >= usage.told_at + TELL_SECONDS:
             usage.told_at = now
             _log.warn(
@@ -517,7 +513,7 @@ class Writer:
         """Return when the key ends after a write, and its owner."""
         expires, owner = write.lifetime or (0, b"")
         if write.ttl_ms is not None:
-            expires = int(self.wall() * 1000.0) + write.ttl_ms
+            expires = int(self.clock.wall() * 1000.0) + write.ttl_ms
         if write.ephemeral:
             owner = author.owner
         keeps = not KINDS[write.kind].replaces or write.keep_ttl or write.renew

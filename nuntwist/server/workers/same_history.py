@@ -13,12 +13,13 @@ and ends if the logs part.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
+from nuntwist.base.clock import IClock
 from nuntwist.base.log_entry import Epoch
 from nuntwist.errors import CommandError
 from nuntwist.server.node import Node
@@ -73,7 +74,6 @@ class SameHistory:
     :param ask_main: calls :func:`summarize` in the main process; fails with CommandError.
     :param admit: is called once, when the worker may take clients.
     :param end: is called when it must stop serving them at once.
-    :param clock: IReactorTime.
     """
 
     def __init__(
@@ -82,7 +82,7 @@ class SameHistory:
         ask_main: Callable[[int], Deferred[LogSummary]],
         admit: Callable[[], None],
         end: Callable[[], None],
-        clock: Any,
+        clock: IClock,
     ) -> None:
         self._node, self._ask_main, self._clock = node, ask_main, clock
         self._admit, self._end = admit, end

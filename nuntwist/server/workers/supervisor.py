@@ -22,6 +22,7 @@ from twisted.logger import Logger, LogLevel
 from twisted.python.failure import Failure
 
 from nuntwist.base.addresses import worker_address
+from nuntwist.base.clock import IClock
 from nuntwist.config import NodeConfig
 from nuntwist.net.http.monitoring import merged_metrics, worker_metrics
 from nuntwist.protocol.calls.results import WorkerView
@@ -107,7 +108,7 @@ class WorkerProcess(ProcessProtocol):
         sockets: Sequence[int],
         handlers: Mapping[str, Callable[..., Any]],
         reactor: Any,
-        clock: Any,
+        clock: IClock,
     ) -> None:
         self.number, self._plan, self._sockets = number, plan, sockets
         self._handlers = {**handlers, "ready": self._ready}
@@ -267,7 +268,7 @@ class Workers:
         summarize: Callable[[int], object],
         own_metrics: Callable[[], list[Metric]],
         reactor: Any,
-        clock: Any,
+        clock: IClock,
     ) -> None:
         self._own_metrics, self._clock = own_metrics, clock
         self._dbs_dir = plan.config.dbs_dir

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
 from twisted.internet.task import LoopingCall
+
+from nuntwist.base.clock import IClock
 
 TICK_SECONDS: Final = 0.5
 """How often a watchdog ticks, and how often the main process checks a worker."""
@@ -17,11 +19,10 @@ class Watchdog:
     It counts ticks and not time. After a pause of this process, or of the whole machine, the other
     process is therefore not blamed for the time in which nothing was read from it.
 
-    :param clock: IReactorTime.
     :ivar silence: the seconds that were counted since :meth:`expect`.
     """
 
-    def __init__(self, clock: Any, on_silence: Callable[[], None]) -> None:
+    def __init__(self, clock: IClock, on_silence: Callable[[], None]) -> None:
         self._on_silence = on_silence
         self.silence = self._limit = 0.0
         self._ticks = LoopingCall(self._tick)

@@ -13,6 +13,7 @@ from typing import Any, Generic, TypeVar
 
 from twisted.logger import Logger
 
+from nuntwist.base.clock import IClock
 from nuntwist.errors import CommandError, ErrorKind
 from nuntwist.storage.backups.backup import Backup
 from nuntwist.storage.backups.restore import Restore
@@ -30,17 +31,14 @@ class Transfers(Generic[_T]):
     """The backups of a node, or its restores.
 
     :param kind: ``backup`` or ``restore``, for error texts.
-    :param call_later: IReactorTime.callLater.
     :param ended: is called when one has ended, finished or not.
     """
 
     _log = Logger()
 
-    def __init__(
-        self, kind: str, call_later: Callable[..., Any], ended: Callable[[], None] | None = None
-    ) -> None:
+    def __init__(self, kind: str, clock: IClock, ended: Callable[[], None] | None = None) -> None:
         self._kind, self._ended = kind, ended
-        self._call_later = call_later
+        self._clock = clock
         self._last = 0
         self._under_way: dict[int, tuple[_T, Any]] = {}
 
@@ -55,7 +53,7 @@ class Transfers(Generic[_T]):
     def add(self, transfer: _T) -> int:
         """Add a transfer; return its number."""
         self._last += 1
-        timer = self._call_later(IDLE_SECONDS, self._expire, self._last)
+        timer = self._clock.callLater(IDLE_SECONDS, self._expire, self._last)
         self._under_way[self._last] = (transfer, timer)
         return self._last
 

@@ -6,13 +6,12 @@ always due.
 
 from __future__ import annotations
 
-from typing import Any
-
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from nuntwist.base.clock import IClock
 from nuntwist.errors import CommandError
 from nuntwist.storage.snapshots.snapshotter import Snapshotter
 
@@ -25,13 +24,12 @@ RETRY_SECONDS = 10.0
 class Schedule:
     """The rounds of a node.
 
-    :param clock: an IReactorTime.
     :param every: seconds between two rounds.
     """
 
     _log = Logger()
 
-    def __init__(self, snapshots: Snapshotter, clock: Any, every: float) -> None:
+    def __init__(self, snapshots: Snapshotter, clock: IClock, every: float) -> None:
         self._snapshots = snapshots
         self._clock = clock
         self._every = every

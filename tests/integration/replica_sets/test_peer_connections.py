@@ -155,7 +155,7 @@ class Place:
             *(reactor, random.Random(number), BEAT, SILENCE),
         )
         _places.append(self)
-        self.policy = ConnectionPolicy(self.node.node.counters, reactor.callLater, reactor.seconds)
+        self.policy = ConnectionPolicy(self.node.node.counters, reactor)
         self.factory = TcpFactory(
             self.node.node.pipeline, self.policy, self.peering.accept, certified
         )

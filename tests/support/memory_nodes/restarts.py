@@ -16,7 +16,7 @@ from nuntwist.storage.files import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.segment import segment_name
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
-from nuntwist.testing import LineConnection, MemoryNode
+from nuntwist.testing import HeapClock, LineConnection, MemoryNode
 
 LOG = segment_name(1)
 State = dict[bytes, dict[bytes, tuple[bytes | None, int]]]
@@ -48,9 +48,7 @@ def recover(files: MemoryFiles) -> list[int | Failure]:
         oplog=oplog,
         storage=storage,
         secrets=ScryptSecrets(maybeDeferred, chance.randbytes, log_n=1),
-        wall=lambda: 1.8e9,
-        call_later=lambda *_: None,
-        seconds=lambda: 0.0,
+        clock=HeapClock(),
     )
     outcome: list[int | Failure] = []
     maybeDeferred(node.recover, files).addBoth(outcome.append)

@@ -56,7 +56,7 @@ class _Ports:
 
     def __init__(self, node: SimulatedNode, clock: HeapClock) -> None:
         process, pipeline = node.process, node.node.pipeline
-        policy = ConnectionPolicy(node.node.counters, process.callLater, process.seconds)
+        policy = ConnectionPolicy(node.node.counters, process)
         self.clock, self.node = clock, node.node
         self.lines = TcpFactory(pipeline, policy)
         self.frames = WebSocketFactory(pipeline, policy, process)

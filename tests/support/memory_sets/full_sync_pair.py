@@ -140,7 +140,7 @@ class FullSyncPair:
             node.limits,
             lambda: NUMBER,
             self._to_secondary,
-            self.clock.callLater,
+            self.clock,
             lambda node: None,
         )
         assert isinstance(node.pipeline.journal.log, SetLog)
@@ -177,7 +177,7 @@ class FullSyncPair:
             self.installing,
             self._to_primary,
             self._note_placed,
-            self.clock.callLater,
+            self.clock,
         )
         self.incoming: LogReceiver | None = None
 
@@ -207,7 +207,7 @@ class FullSyncPair:
             NUMBER,
             lambda m: self._send(m, True),
             lambda: self.sender.offer(2),
-            lambda: 0.0,
+            self.clock,
         )
         self.receiver.follow(NUMBER)
         self.incoming = LogReceiver(self.following, NUMBER, self._to_primary)

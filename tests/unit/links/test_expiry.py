@@ -69,7 +69,7 @@ def test_a_read_just_after_the_deadline_does_not_miss_the_key() -> None:
     write(main, value="ann")
     write(ship, value="ben", ttl_ms=20_000)
     world.heal()
-    assert not main.database.is_overdue(b"seat", main.node.node.wall() + 30.0)
+    assert not main.database.is_overdue(b"seat", main.node.node.clock.wall() + 30.0)
 
 
 @pytest.mark.parametrize("method", ["set", "increment"])

@@ -25,7 +25,7 @@ from nuntwist.testing import MemoryNode, MemoryTransport
 def made(most: int = 3, most_of_one: int = 0) -> tuple[Clock, Counters, ConnectionPolicy]:
     clock, counters = Clock(), Counters()
     settings = PolicySettings(connections=most, per_address=most_of_one)
-    return clock, counters, ConnectionPolicy(counters, clock.callLater, clock.seconds, settings)
+    return clock, counters, ConnectionPolicy(counters, clock, settings)
 
 
 def limit(most: int = 3, most_of_one: int = 0) -> ConnectionLimit:
@@ -117,7 +117,7 @@ class Port:
         counters, clock = self.node.node.counters, self.node.clock
         self.peers: list[Protocol] = []
         settings = PolicySettings(connections=most)
-        policy = ConnectionPolicy(counters, clock.callLater, clock.seconds, settings)
+        policy = ConnectionPolicy(counters, clock, settings)
         factory = TcpFactory(self.node.node.pipeline, policy, self._peer)
         self.gated = PortFactory(factory, policy, spare=SPARE)
 

@@ -9,7 +9,7 @@ from nuntwist.net.connection_limits import LOG_SECONDS, MOST_REASONS, OTHER_REAS
 
 def test_each_reason_is_logged_once_a_minute_with_a_count() -> None:
     clock, logged = Clock(), list[tuple[int, str, str]]()
-    throttle = LogThrottle(clock.seconds, lambda *event: logged.append(event))
+    throttle = LogThrottle(clock, lambda *event: logged.append(event))
     for address in "abc":
         throttle.add(address, "slow")
     throttle.add("d", "loud")
@@ -21,7 +21,7 @@ def test_each_reason_is_logged_once_a_minute_with_a_count() -> None:
 
 def test_few_reasons_are_logged_separately() -> None:
     clock, logged = Clock(), list[tuple[int, str, str]]()
-    throttle = LogThrottle(clock.seconds, lambda *event: logged.append(event))
+    throttle = LogThrottle(clock, lambda *event: logged.append(event))
     for number in range(MOST_REASONS + 5):
         throttle.add("a", f"reason {number}")
     assert logged[MOST_REASONS:] == [(1, "a", OTHER_REASONS)]

@@ -9,6 +9,7 @@ import pytest
 
 from nuntwist.net import fast_reactor
 from nuntwist.net.fast_reactor import FastLoop, FastTransport
+from nuntwist.testing import HeapClock
 
 PEER, LATECOMER = 5_000, 5_001
 
@@ -36,7 +37,7 @@ def test_a_burst_delays_neither_peers_nor_timers_nor_later_clients(
         threadCallQueue=[],
         running=True,
     )
-    FastLoop(reactor, lambda *_: None).install()
+    FastLoop(reactor, HeapClock()).install()
     reactor.doIteration(0.0)
     assert PEER in read
     assert len(read) < 30

@@ -236,7 +236,7 @@ class Place:
         self.node = MemoryNode()
         clock, counters = self.node.clock, self.node.node.counters
         settings = PolicySettings(connections=most, per_address=most_of_one, proxies=proxies)
-        self.policy = ConnectionPolicy(counters, clock.callLater, clock.seconds, settings)
+        self.policy = ConnectionPolicy(counters, clock, settings)
         self.gate = self.policy.connections
         pipeline = self.node.node.pipeline
         self.factories: dict[str, Any] = {

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -17,20 +18,13 @@ from nuntwist.net.timeouts import CLOSING_SECONDS, EXPIRED_AT_ONCE, Closing, Tim
 from nuntwist.protocol.calls.call import Operation
 from nuntwist.testing import Connection, HeapClock, MemoryNode, MemoryTransport, client_frame
 
-
-def clock_of(clock: Clock) -> tuple[Any, Any]:
-    return clock.callLater, clock.seconds
-
-
 # -- timeouts --
 
 
 @given(st.lists(st.tuples(st.integers(0, 4), st.booleans(), st.integers(0, 700)), max_size=40))
 def test_each_has_its_time_and_little_more(steps: list[tuple[int, bool, int]]) -> None:
     clock, ended, began = HeapClock(), dict[int, float](), dict[int, float]()
-    timeout = Timeout(
-        10.0, clock.callLater, clock.seconds, lambda one: ended.setdefault(one, clock.seconds())
-    )
+    timeout = Timeout(10.0, clock, lambda one: ended.setdefault(one, clock.seconds()))
     for number, begins, hundredths in steps:
         if begins and number not in ended:
             timeout.start(number)
@@ -47,7 +41,7 @@ def test_each_has_its_time_and_little_more(steps: list[tuple[int, bool, int]]) -
 
 def test_there_is_one_timer_however_many_begin_anew() -> None:
     clock = Clock()
-    timeout = Timeout(60.0, *clock_of(clock), lambda one: timeout.start(one))
+    timeout = Timeout(60.0, clock, lambda one: timeout.start(one))
     for number in range(20):
         timeout.start(number)
         clock.advance(3)
@@ -63,7 +57,10 @@ def test_thousands_that_came_together_are_ended_a_few_at_a_time() -> None:
     clock, ended = Clock(), list[int]()
     # A clock would run what is due at once in the same go; a reactor has a round between.
     checks: list[Callable[[], None]] = []
-    timeout = Timeout(10.0, lambda _, check: checks.append(check) or 1, clock.seconds, ended.append)
+    held: Any = SimpleNamespace(
+        seconds=clock.seconds, callLater=lambda _, check: checks.append(check) or 1
+    )
+    timeout = Timeout(10.0, held, ended.append)
     for number in range(3 * EXPIRED_AT_ONCE):
         timeout.start(number)
     clock.advance(10.0)
@@ -85,7 +82,7 @@ class Transport(MemoryTransport):
 
 def test_whoever_takes_nothing_is_cut_off_and_whoever_takes_some_is_not() -> None:
     clock, transport, other, told = Clock(), Transport(), Transport(), list[str]()
-    closing = Closing(*clock_of(clock), told.append)
+    closing = Closing(clock, told.append)
     for one in (transport, other):
         closing.close(one)
         assert one.disconnecting

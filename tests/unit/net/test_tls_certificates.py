@@ -36,9 +36,10 @@ class Place:
         key, cert = self.signer.issue(where, begins, ends)
         self.endpoint = f"ssl:0:privateKey={key}:certKey={cert}"
         self.clock = Clock()
+        self.clock.wall = self.now
         # What is signed now begins a little later than the test does.
         self.began = datetime.now(UTC).timestamp() + 60.0
-        self.certificates = Certificates(self.now, authority)
+        self.certificates = Certificates(self.clock, authority)
         self.context = ReloadableContext(read_context(self.endpoint))
 
     def now(self) -> float:
@@ -68,7 +69,7 @@ def told() -> Iterator[list[str]]:
 def test_once_a_day_from_two_weeks_before_its_end(tmp_path: Path, told: list[str]) -> None:
     place = Place(tmp_path, WARNING + 2 * DAY + HOUR)
     place.keep()
-    place.certificates.start(place.clock)
+    place.certificates.start()
     place.days(2)
     assert told == []
     place.days(1)
@@ -97,7 +98,7 @@ def test_at_the_start(tmp_path: Path, told: list[str]) -> None:
 def test_a_new_one_ends_it(tmp_path: Path, told: list[str]) -> None:
     place = Place(tmp_path, DAY)
     place.keep()
-    place.certificates.start(place.clock)
+    place.certificates.start()
     place.signer.issue(tmp_path, ends=90 * DAY)
     place.days(1)
     # It is on the disk, and nobody has been told to read it.
@@ -124,7 +125,7 @@ def test_the_authority_of_the_nodes(tmp_path: Path, told: list[str]) -> None:
     assert line.endswith("; add a new one to it on all nodes, and send SIGHUP")
     # An old one beside a new one may end.
     (roots / "two.pem").write_bytes(Authority(tmp_path / "two", ends=90 * DAY).file.read_bytes())
-    place.certificates.start(place.clock)
+    place.certificates.start()
     place.days(3)
     assert len(told) == 1
     for file in roots.iterdir():

@@ -51,7 +51,7 @@ class Place:
         self.node = MemoryNode()
         clock, counters = self.node.clock, self.node.node.counters
         self.counters = counters
-        self.policy = ConnectionPolicy(counters, clock.callLater, clock.seconds)
+        self.policy = ConnectionPolicy(counters, clock)
         pipeline = self.node.node.pipeline
         factories: dict[str, Any] = {
             "TCP": TcpFactory(pipeline, self.policy, None, True),

@@ -348,7 +348,7 @@ def send_unread(page: PageConnection, *calls: tuple[str, dict]) -> None:
 def test_keys_that_were_collected_before_a_token_expired_are_not_sent_after_a_login() -> None:
     site = Site(BOARDS)
     site.set({MEMBER: True})
-    expires = site.node.node.access.wall() + 3
+    expires = site.node.node.access.clock.wall() + 3
     bob = site.node.page("d", signed(sub="bob", permissions=None, exp=expires))
     bob.call("watch", patterns=[BOARD + "*"])
     bob.protocol.pauseProducing()

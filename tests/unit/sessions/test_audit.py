@@ -198,7 +198,7 @@ def lines(path: Path) -> list[dict[str, Any]]:
 def test_a_line_of_json_each_and_nothing_else_in_it(tmp_path: Path) -> None:
     path = tmp_path / "audit.json"
     path.write_text('{"before": 1}\n')
-    file = AuditFile(str(path), Clock().seconds)
+    file = AuditFile(str(path), Clock())
     try:
         Logger(namespace="nuntwist.other").info("no part of it")
         audited().admin("create-db d hush").close()
@@ -221,10 +221,10 @@ def test_a_line_of_json_each_and_nothing_else_in_it(tmp_path: Path) -> None:
 
 
 def test_it_is_for_its_owner_alone(tmp_path: Path) -> None:
-    AuditFile(str(tmp_path / "new"), Clock().seconds).close()
+    AuditFile(str(tmp_path / "new"), Clock()).close()
     assert (tmp_path / "new").stat().st_mode & 0o777 == 0o600
     with pytest.raises(OSError, match="No such file"):
-        AuditFile(str(tmp_path / "not" / "there"), Clock().seconds)
+        AuditFile(str(tmp_path / "not" / "there"), Clock())
 
 
 def test_a_full_disk_is_told_of_and_no_trouble(
@@ -239,7 +239,7 @@ def test_a_full_disk_is_told_of_and_no_trouble(
     def full(*_: object) -> int:
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    file = AuditFile(str(tmp_path / "audit"), clock.seconds)
+    file = AuditFile(str(tmp_path / "audit"), clock)
     globalLogPublisher.addObserver(see)
     try:
         with monkeypatch.context() as patch:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Set
-from typing import Any
 
+from nuntwist.base.clock import IClock
 from nuntwist.cluster.bully.membership.members import Hello, Membership
 from nuntwist.cluster.bully.replication.sender import Progress
 from nuntwist.cluster.peers.table import Peers, SetOptions
@@ -25,7 +25,7 @@ class BullyPeers(Peers):
         self,
         me: int,
         options: SetOptions,
-        clock: Any,
+        clock: IClock,
         membership: Membership,
         on_in_sync: Callable[[], None],
     ) -> None:

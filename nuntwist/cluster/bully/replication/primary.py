@@ -171,7 +171,7 @@ class Primary:
             progress.summary = summary
             return
         send, lacks = partial(peers.send, node), partial(self._lacks, node)
-        stream = LogSender(self._voter.oplog, peers.number, send, lacks, peers.clock.seconds)
+        stream = LogSender(self._voter.oplog, peers.number, send, lacks, peers.clock)
         progress.stream, progress.summary = stream, None
         # The first records carry the commit index.
         stream.committed(self.committed)

@@ -69,7 +69,7 @@ class Secondary:
         if not peers.options.is_reader:
             integrity.check_log()
         self.full_sync = SyncReceiver(
-            scheduler, installer, self._send, self._installed, peers.clock.callLater
+            scheduler, installer, self._send, self._installed, peers.clock
         )
         peers.handlers[LogShortened] = lambda _, message: integrity.shortened(message.position)
         for kind in (Append, Truncate, LogRecovered, SyncNeeded, SyncBegin, SyncData):

@@ -24,6 +24,7 @@ from dataclasses import dataclass
 from io import BytesIO
 from typing import Final
 
+from nuntwist.base.clock import IClock
 from nuntwist.base.log_entry import NO_EPOCH, Position
 from nuntwist.cluster.bully.replication.messages import Append, AppendReply, LogSummary, Truncate
 from nuntwist.interfaces import IOplog
@@ -76,7 +77,6 @@ class LogSender:
     :param number: the number of the epoch.
     :param send: sends a message to the secondary.
     :param needs_full_sync: called when the secondary needs a full sync.
-    :param seconds: monotonic time, in seconds.
     :ivar is_streaming: whether the log of the secondary is a prefix of this one, which reaches back
         to its end.
     :ivar answered: the send time of the last acknowledged records, in seconds.
@@ -93,7 +93,7 @@ class LogSender:
         number: int,
         send: Callable[[object], None],
         needs_full_sync: Callable[[], object],
-        seconds: Callable[[], float],
+        clock: IClock,
         flow_limit: int = FLOW_LIMIT,
     ) -> None:
         self._log = log
@@ -101,7 +101,7 @@ class LogSender:
         self._send = send
         self._largest_flow_limit = self._flow_limit = flow_limit
         self._fastest = float("inf")
-        self._seconds = seconds
+        self._clock = clock
         self._in_flight: deque[tuple[int, int, float]] = deque()
         self.took = 0.0
         self.answered = float("-inf")
@@ -148,7 +148,7 @@ class LogSender:
         while self._in_flight and self._in_flight[0][0] <= self.appended:
             _, size, sent = self._in_flight.popleft()
             self._bytes -= size
-            self.answered, self.took = sent, self._seconds() - sent
+            self.answered, self.took = sent, self._clock.seconds() - sent
             self._adapt(size)
         self.flow()
 
@@ -206,7 +206,7 @@ class LogSender:
     def _send_records(self, last: int, data: bytes) -> None:
         before = self._position(self._sent)
         self._send(Append(self._number, before, self._committed, data))
-        self._in_flight.append((last, len(data), self._seconds()))
+        self._in_flight.append((last, len(data), self._clock.seconds()))
         self._bytes += len(data)
         self._sent = last
 

@@ -32,6 +32,7 @@ from nuntwist.testing import (
     MemoryOplog,
     memory_storage,
 )
+from nuntwist.testing.clock import SkewedClock
 from tests.support.memory_nodes.held_threads import LateNode
 from tests.support.memory_nodes.signed_tokens import NOW, SECRET, claims, node_with, signed
 from tests.support.memory_sets.forwarding_set import NO_DATABASE as NOT_SELECTED
@@ -375,8 +376,7 @@ def test_a_long_token_is_looked_at_and_goes_on(node: MemoryNode) -> None:
 
 def test_a_clock_that_is_set_is_noticed_within_a_minute(node: MemoryNode) -> None:
     client = using(node, signed(exp=NOW + 86_400))
-    wall = node.node.wall
-    node.node.access.wall = lambda: wall() + 90_000
+    node.node.access.clock = SkewedClock(node.clock, lambda: 90_000)
     node.clock.advance(60)
     assert client.received() == "token-expired d\n"
 
@@ -792,7 +792,7 @@ def test_who_was_signed_out_while_a_node_was_away_is_let_go_by_a_copy() -> None:
     pair.admin.ask(f"set-signing-keys keep {SECRET}")
     pair.connect()
     pair.run(20)
-    end = pair.secondary.node.wall() + 100_000
+    end = pair.secondary.node.clock.wall() + 100_000
     visitor, plain, other = pair.secondary.tcp(), pair.secondary.tcp(), pair.secondary.tcp()
     assert visitor.ask(f"use-db d jwt {signed(exp=end)}") == OK
     assert plain.ask("use-db d t") == OK

@@ -52,7 +52,7 @@ def test_any_text_has_an_address(peer: str) -> None:
 
 def failing(limit: int = 3, times: int = 0) -> tuple[Clock, LoginThrottle]:
     clock = Clock()
-    logins = LoginThrottle(limit, clock.seconds)
+    logins = LoginThrottle(limit, clock)
     for _ in range(times):
         logins.failed("a:1")
     return clock, logins

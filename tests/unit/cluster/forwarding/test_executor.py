@@ -190,7 +190,7 @@ def test_the_primary_audits_what_only_an_admin_may_forward(
     three: MemorySet, tmp_path: Path
 ) -> None:
     client, node = three.nodes[2].admin("use-db d t"), three.nodes[1].node
-    file = AuditFile(str(tmp_path / "audit"), three.clock.seconds, node)
+    file = AuditFile(str(tmp_path / "audit"), three.clock, node)
     node.pipeline.dispatcher.audit = Audit(node.catalogue, node.registry.operations, node)
     heard = answers(three, client, "rp 1 set k v")
     file.close()

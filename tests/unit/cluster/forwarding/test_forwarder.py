@@ -113,7 +113,7 @@ def test_a_conversation_reads_as_on_a_node_alone(seed: int) -> None:
     alone.admin("create-db d t")
     for node in (alone, *nodes.nodes.values()):
         # Their clocks do not go alike.
-        vars(node.node.login_throttle).update(vars(LoginThrottle(0, node.clock.seconds)))
+        vars(node.node.login_throttle).update(vars(LoginThrottle(0, node.clock)))
     here, there = at(nodes, 2), alone.tcp()
     there.ask("use-db d t")
     heard, expected = "", ""

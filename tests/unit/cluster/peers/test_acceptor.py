@@ -42,13 +42,13 @@ class Port:
         self.disconnected_nodes = 0
         self.messages: list[object] = []
         clock = self.node.clock
-        throttle = LoginThrottle(LIMIT, clock.seconds)
+        throttle = LoginThrottle(LIMIT, clock)
         self.doors = ConnectionManager(
             *(
                 Peer(1, "here:1"),
                 KEY,
                 self,
-                ConnectionTable(1, clock.seconds),
+                ConnectionTable(1, clock),
                 lambda address: None,
             ),
             *(clock, random.Random(1), 0.1, 0.5, throttle),

@@ -8,6 +8,7 @@ import pytest
 
 from nuntwist.cluster.peers.handshake import Peer
 from nuntwist.cluster.peers.table import COPY_SECONDS, ConnectionTable
+from nuntwist.testing import HeapClock
 
 
 class OneLink:
@@ -16,7 +17,7 @@ class OneLink:
 
 
 def table(me: int = 1) -> Any:
-    return ConnectionTable(me, lambda: 0.0)
+    return ConnectionTable(me, HeapClock())
 
 
 @pytest.mark.parametrize(
@@ -46,8 +47,8 @@ def test_of_two_connections_both_ends_close_the_same_one(
 
 
 def test_of_two_processes_the_first_one_stays() -> None:
-    now = [0.0]
-    connections: Any = ConnectionTable(1, lambda: now[0])
+    clock = HeapClock()
+    connections: Any = ConnectionTable(1, clock)
     connections[2] = OneLink(True, run=5)
     told: list[object] = []
     connections._logger = type(
@@ -57,7 +58,7 @@ def test_of_two_processes_the_first_one_stays() -> None:
     assert connections.stays(2, OneLink(True, run=6, address="c:1"))
     # It may have been restarted, and its connection be as good as closed.
     assert told == []
-    now[0] = COPY_SECONDS
+    clock.advance(COPY_SECONDS)
     for _ in range(2):
         assert connections.stays(2, OneLink(True, run=6, address="c:1"))
     assert told == [{"node": 2, "first": "b:1", "second": "c:1"}]

@@ -156,7 +156,7 @@ def test_snapshots_and_their_failures() -> None:
     admin.send("snapshot false d")
     figures = figures_of(node)
     assert figures["nuntwist_snapshots_total"] == 1
-    assert figures[last] == pytest.approx(node.node.wall(), abs=1.0)
+    assert figures[last] == pytest.approx(node.node.clock.wall(), abs=1.0)
     assert figures["nuntwist_snapshot_failures_total"] == 0
 
 

@@ -14,7 +14,7 @@ from tests.support.memory_sets.memory_set import MemorySet
 
 def removing(node: Any, clock: Any, kept: float = 600.0) -> DecidedConflicts:
     """Remove the decided conflicts of a node after some seconds."""
-    decided = DecidedConflicts(node.writer, node.journal, node.catalogue, node.wall, clock, kept)
+    decided = DecidedConflicts(node.writer, node.journal, node.catalogue, clock, kept)
     decided.start()
     return decided
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -23,7 +24,7 @@ from nuntwist.cluster.bully.replication.sender import LogSender, common_index, l
 from nuntwist.errors import CorruptData
 from nuntwist.interfaces import Received
 from nuntwist.storage.oplog.record import split
-from nuntwist.testing import MemoryOplog
+from nuntwist.testing import HeapClock, MemoryOplog
 from nuntwist.testing.conformance.oplog import all_of, op, run
 
 NUMBER = 9
@@ -163,7 +164,7 @@ class Stream:
             NUMBER,
             self.down.append,
             lambda: self.needs_full_sync.append(True),
-            lambda: 0.0,
+            HeapClock(),
             flow_limit,
         )
         self.incoming = LogReceiver(self.machine, NUMBER, self.up.append)
@@ -298,7 +299,12 @@ def test_the_window_is_as_large_as_is_acknowledged_soon(
         log.append(Epoch(NUMBER, 1), run(first, 100))
     sent: deque[tuple[float, Any]] = deque()
     outgoing = LogSender(
-        log, NUMBER, lambda one: sent.append((now[0], one)), lambda: None, lambda: now[0], 1 << 20
+        log,
+        NUMBER,
+        lambda one: sent.append((now[0], one)),
+        lambda: None,
+        SimpleNamespace(seconds=lambda: now[0]),
+        1 << 20,
     )
     outgoing.start_from(LogSummary(NUMBER, Position(NO_EPOCH, 0), ()))
     under_way: list[int] = []

@@ -1,0 +1,15 @@
+"""The interface through which a node reads the time and starts timers."""
+
+from __future__ import annotations
+
+from twisted.internet.interfaces import IReactorTime
+
+
+class IClock(IReactorTime):
+    """An ``IReactorTime`` whose ``seconds`` and ``callLater`` use monotonic time, plus wall time.
+
+    A real node uses :class:`nuntwist.net.clock.MonotonicClock`; tests use a simulated clock.
+    """
+
+    def wall() -> float:
+        """Return seconds since 1970. Unlike ``seconds``, this jumps when the clock is set."""
