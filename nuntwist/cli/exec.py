@@ -21,8 +21,8 @@ import click
 from nuntwist.cli.classic_client import INVALID, RemoteNode, word
 from nuntwist.cli.output import CliError, complain, interruptible, printable, say
 from nuntwist.errors import CommandError
-from nuntwist.protocol.classic.framing import split_commands
 from nuntwist.protocol.classic.parser import split
+from nuntwist.protocol.framing import split_commands
 
 STRATEGIES = click.Choice(["none", "newer", "arbiter"])
 LARGEST_KEYS: Final = 1 << 20

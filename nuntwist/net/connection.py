@@ -19,7 +19,7 @@ from nuntwist.net.fast_reactor import FastTransport
 from nuntwist.net.timeouts import unsent_bytes
 from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.protocol.classic.encoding import Encoding
-from nuntwist.protocol.classic.framing import Chunk
+from nuntwist.protocol.framing import Chunk
 from nuntwist.protocol.jsonrpc.encoding import JsonEncoding
 from nuntwist.sessions.session import Audience, Inputs, Session
 

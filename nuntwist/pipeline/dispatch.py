@@ -32,7 +32,7 @@ from nuntwist.pipeline.idempotency import IdempotencyTable
 from nuntwist.pipeline.registry import Registry
 from nuntwist.protocol.calls.call import INVALID, Call, Needs, Operation
 from nuntwist.protocol.classic import parser as classic
-from nuntwist.protocol.classic.framing import TOO_LONG
+from nuntwist.protocol.framing import TOO_LONG
 from nuntwist.protocol.jsonrpc import parser as jsonrpc
 from nuntwist.sessions.audit import Audit
 from nuntwist.sessions.session import Input, Session

@@ -11,7 +11,7 @@ One guard, :func:`fast_database`, stands before this fast path and that of the J
 it, this one takes lines only under these conditions, and stops before the first line that does not
 meet them; the general path then takes that line:
 
-- the chunk is plain (see :class:`nuntwist.protocol.classic.framing.Chunk`), so a line needs no
+- the chunk is plain (see :class:`nuntwist.protocol.framing.Chunk`), so a line needs no
   cleaning and its key is no ``$`` key;
 - the policy of the session allows everything;
 - for ``set``, writes are taken, the quota of the database has room, and the key is not too long;

@@ -10,8 +10,8 @@ from nuntwist.errors import CommandError
 from nuntwist.operations.connection import LONGEST_MS, parse_concern
 from nuntwist.protocol.classic import parser
 from nuntwist.protocol.classic.commands import BY_WORD, Kind
-from nuntwist.protocol.classic.framing import TOO_LONG, LineFramer, split_commands
 from nuntwist.protocol.classic.messages import write_concern
+from nuntwist.protocol.framing import TOO_LONG, LineFramer, split_commands
 from tests.fuzz.target import tried, ways_to_cut
 
 LIMIT = 64

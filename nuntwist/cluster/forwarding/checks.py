@@ -15,7 +15,7 @@ from nuntwist.pipeline.registry import Registry
 from nuntwist.protocol.calls.call import Call, Operation
 from nuntwist.protocol.calls.requests import Transaction, Write
 from nuntwist.protocol.classic.commands import BY_WORD, Kind
-from nuntwist.protocol.classic.framing import is_text
+from nuntwist.protocol.framing import is_text
 
 _NUMBERS: Final = (Kind.VERSION, Kind.NUMBER)
 

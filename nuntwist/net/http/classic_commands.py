@@ -19,7 +19,7 @@ from nuntwist.net.http.responses import (
 )
 from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.protocol.classic.encoding import MARKED, first_messages
-from nuntwist.protocol.classic.framing import TOO_LONG, parts_of, split_commands
+from nuntwist.protocol.framing import TOO_LONG, parts_of, split_commands
 from nuntwist.sessions.session import Session
 
 

@@ -17,7 +17,7 @@ from nuntwist.database.versions import VERSION_MAX, VERSION_MIN
 from nuntwist.errors import CommandError, shorten
 from nuntwist.protocol.calls.call import INVALID, Call
 from nuntwist.protocol.classic.commands import BY_WORD, Argument, Command, Kind
-from nuntwist.protocol.classic.framing import is_text
+from nuntwist.protocol.framing import is_text
 
 Value: TypeAlias = bytes | int
 

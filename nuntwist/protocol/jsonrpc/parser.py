@@ -16,7 +16,7 @@ from nuntwist.errors import CommandError, Error, ErrorKind, shorten
 from nuntwist.protocol.calls.call import INVALID, Call
 from nuntwist.protocol.classic import parser as classic
 from nuntwist.protocol.classic.commands import Command
-from nuntwist.protocol.classic.framing import is_text
+from nuntwist.protocol.framing import is_text
 from nuntwist.protocol.jsonrpc.methods import Method, Numbered, numbering_of
 from nuntwist.protocol.jsonrpc.queries import MISSING
 

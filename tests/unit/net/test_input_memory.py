@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from twisted.internet.address import IPv4Address
 
 from nuntwist.net.connection_limits import COUNTED_BYTES, BufferMemory, PolicySettings
-from nuntwist.protocol.classic.framing import MOST_PARTS, LineFramer
+from nuntwist.protocol.framing import MOST_PARTS, LineFramer
 from nuntwist.testing import Connection, MemoryNode, MemoryTransport, client_frame
 
 REQUEST = (

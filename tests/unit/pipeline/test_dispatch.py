@@ -16,7 +16,7 @@ from nuntwist.pipeline.registry import Registry
 from nuntwist.protocol.calls.call import Call, Needs, operation
 from nuntwist.protocol.classic.commands import command
 from nuntwist.protocol.classic.encoding import LINES
-from nuntwist.protocol.classic.framing import TOO_LONG
+from nuntwist.protocol.framing import TOO_LONG
 from nuntwist.protocol.jsonrpc.methods import Method, PluginParams
 from nuntwist.sessions.session import GONE, Session
 from nuntwist.testing import MemoryNode

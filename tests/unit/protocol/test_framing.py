@@ -8,7 +8,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from nuntwist.protocol.classic.framing import TOO_LONG, LineFramer, is_plain, split_commands
+from nuntwist.protocol.framing import TOO_LONG, LineFramer, is_plain, split_commands
 
 LIMIT = 8
 
