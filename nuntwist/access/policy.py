@@ -60,6 +60,11 @@ class Principal(Struct, frozen=True, array_like=True, gc=False):
     roles: tuple[bytes, ...] = ()
 
     @property
+    def is_visitor(self) -> bool:
+        """Whether the rules of the database decide its rights, instead of a permission list."""
+        return self.rules != b""
+
+    @property
     def name(self) -> str | None:
         """The user as text; None with the token of the database."""
         return None if self.user is None else self.user.decode("utf-8", "replace")
@@ -175,8 +180,8 @@ def policy_of(principal: Principal, lists: Mapping[bytes, bytes]) -> Policy:
     :param lists: the permission lists of its database, by the name of the user.
     """
     user, admin, text = principal.user, principal.admin, principal.rights
-    if admin or principal.rules:
-        return NO_RIGHTS if principal.rules else ADMIN
+    if admin or principal.is_visitor:
+        return NO_RIGHTS if principal.is_visitor else ADMIN
     if text is None:
         text = lists.get(user or ALL_USERS)
     if text is None:

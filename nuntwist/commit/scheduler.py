@@ -151,7 +151,7 @@ class Scheduler:
         principal, database = session.principal, session.database
         if not session.address or session.closed:
             return
-        if principal.admin or (database is not None and not principal.rules):
+        if principal.admin or (database is not None and not principal.is_visitor):
             session.account = None
         elif database is None:
             session.account = self.accounts.of(session.address)

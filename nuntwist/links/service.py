@@ -370,7 +370,7 @@ def _may_link(session: Session) -> bool:
     """Whether a session was given the right to link. It is not among the rights that come with the
     token of a database, because a link goes around rules, validators and quotas."""
     policy, principal = session.policy, session.principal
-    if principal.rules or principal.user is None or (policy.text is None and not policy.admin):
+    if principal.is_visitor or principal.user is None or (policy.text is None and not policy.admin):
         return False
     return policy.ranges(Action.SYNC, b"*") == (SHARED, True)
 

@@ -21,7 +21,7 @@ from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.protocol.classic.encoding import Encoding
 from nuntwist.protocol.framing import Chunk
 from nuntwist.protocol.jsonrpc.encoding import JsonEncoding
-from nuntwist.sessions.session import Audience, Inputs, Session
+from nuntwist.sessions.session import Inputs, Session
 
 LINE_BYTES: Final = 50
 """The memory of a command that waits, beside its text."""
@@ -118,7 +118,7 @@ class ClientConnection:
         """
         assert self.session is not None
         self.session.encoding = self._json = JsonEncoding(wrap)
-        self.session.audience = Audience(self._json.notify)
+        self.session.use_json(self._json.notify)
 
     def _messages(self, texts: list[bytes]) -> Chunk:
         """Return messages of that dialect as the pipeline takes them, and forget old ids."""

@@ -40,8 +40,7 @@ from nuntwist.net.tls import (
 )
 from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.protocol.classic.encoding import LINES
-from nuntwist.protocol.framing import LineFramer
-from nuntwist.protocol.jsonrpc.encoding import line
+from nuntwist.protocol.framing import LineFramer, line
 from nuntwist.sessions.session import Session
 
 PEER: Final = b"peer "

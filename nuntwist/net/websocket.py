@@ -36,8 +36,8 @@ from nuntwist.net.proxy import headers_in
 from nuntwist.net.timeouts import has_unread_input, set_socket_options
 from nuntwist.net.tls import NO_TLS, TLS_RECORD, TLS_SPOKEN
 from nuntwist.pipeline.pipeline import Pipeline
-from nuntwist.protocol.classic.encoding import FRAMES, frame
-from nuntwist.protocol.framing import is_plain, is_text, parts_of, split_commands
+from nuntwist.protocol.classic.encoding import FRAMES
+from nuntwist.protocol.framing import frame, is_plain, is_text, parts_of, split_commands
 from nuntwist.sessions.session import SIGNED_OUT, SILENT
 
 HEAD: Final = 6

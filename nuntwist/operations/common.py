@@ -72,7 +72,7 @@ def standing_of(session: Session) -> Standing:
         return "admin"
     if session.database is None:
         return "nobody"
-    if session.principal.rules:
+    if session.principal.is_visitor:
         return "visitor"
     return "token" if session.principal.user is None else "user"
 

@@ -104,14 +104,14 @@ class Logins:
         def logged_in(new_token: str | None) -> LoggedIn:
             database, principal = selected(session), session.principal
             self.presence.name(session, given.session)
-            rights = b"rules" if principal.rules else session.policy.text
+            rights = b"rules" if principal.is_visitor else session.policy.text
             return LoggedIn(
                 resumed=self.retries.find(database, session.kept_name) is not None,
                 time=int(self.access.clock.wall() * 1000.0),
                 message_limit=self.limits.line,
                 user=principal.name,
                 rights="rwix *" if rights is None else rights.decode("utf-8", "replace"),
-                roles=[role.decode() for role in principal.roles] if principal.rules else None,
+                roles=[role.decode() for role in principal.roles] if principal.is_visitor else None,
                 token=new_token,
             )
 

@@ -23,7 +23,7 @@ from nuntwist.errors import CommandError, ErrorKind
 from nuntwist.operations.common import depends_on_all, selected
 from nuntwist.protocol.calls.call import Needs, operation
 from nuntwist.protocol.calls.results import Counted, Entries, KeyLifetime
-from nuntwist.sessions.session import Audience, Session
+from nuntwist.sessions.session import Session
 from nuntwist.watches.order_cache import OrderCache
 from nuntwist.watches.resume import position_of
 
@@ -102,7 +102,7 @@ class Reads:
         if isinstance(selection, Deferred):
             return selection.addCallback(lambda _: self.query(session, query))
         session.needed = self.journal.index
-        position = position_of(self.journal, audience_of(session), self.journal.index)
+        position = position_of(self.journal, session.audience, self.journal.index)
         if query.count:
             return Counted(selection.count(), position)
         limit = min(query.limit, MOST_IN_WINDOW if query.shallow else MOST_LISTED)
@@ -120,12 +120,6 @@ class Reads:
                 size += _EACH + len(entry[KEY]) + len(entry[VALUE] or b"")
         last = names[taken - 1].removeprefix(selection.query.group) if taken < len(names) else None
         return Entries(entries, levels, last, position)
-
-
-def audience_of(session: Session) -> Audience:
-    """Return the audience of a session of the JSON dialect."""
-    assert session.audience is not None
-    return session.audience
 
 
 def check_length(limits: Limits, pattern: bytes) -> None:
@@ -174,7 +168,9 @@ def has_had_rights(session: Session, patterns: list[bytes], since: int) -> bool:
     if principal.admin or principal.rights is not None:
         # The rights in a signed token have no history, but a position is valid only with them.
         return True
-    source = RULES_KEY if principal.rules else PERMISSION_PREFIX + (principal.user or ALL_USERS)
+    source = (
+        RULES_KEY if principal.is_visitor else PERMISSION_PREFIX + (principal.user or ALL_USERS)
+    )
     entry = selected(session).find(source)
     if entry is not None and entry[INDEX] > since:
         return False

@@ -85,7 +85,7 @@ class Visitors:
         :param expires: when the token ends, in seconds since 1970.
         :raise CommandError: if there is no user, or the session is a classic one.
         """
-        if session.audience is None:
+        if not session.speaks_json:
             raise CommandError(NO_USE_DB)
         if user is None:
             raise CommandError(NO_SUBJECT)

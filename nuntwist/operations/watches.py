@@ -28,7 +28,6 @@ from nuntwist.errors import (
 )
 from nuntwist.operations.common import selected
 from nuntwist.operations.reads import (
-    audience_of,
     check_length,
     check_pattern,
     check_query,
@@ -125,7 +124,7 @@ class Watches:
     def _watch_patterns(
         self, session: Session, wanted: list[bytes], position: str
     ) -> Deferred[Watching]:
-        database, audience, journal = selected(session), audience_of(session), self.journal
+        database, audience, journal = selected(session), session.audience, self.journal
         patterns, until = Patterns(wanted, audience), journal.index
         since = self.history.find(audience, position)
         if since is not None and not has_had_rights(session, wanted, since):
@@ -161,7 +160,7 @@ class Watches:
         if not is_complete:
             raise CommandError(INTERRUPTED)
         index = session.needed = self.journal.index
-        return Watching(position_of(self.journal, audience_of(session), index), is_reset, window)
+        return Watching(position_of(self.journal, session.audience, index), is_reset, window)
 
     def _subscribe(self, session: Session, patterns: list[bytes]) -> None:
         """Subscribe to all patterns, or to none.
@@ -193,7 +192,7 @@ class Watches:
     def unwatch(self, session: Session, *patterns: bytes) -> None:
         """End subscriptions."""
         for pattern in patterns:
-            if session.audience is None:
+            if not session.speaks_json:
                 _refuse_other_pattern(b"unwatch", pattern)
             elif self.changes.catch_up.has_collected(session) and self.subscriptions.is_guarded(
                 session, pattern

@@ -71,7 +71,7 @@ class Batches:
     def answer(self, session: Session, call: Call, result: Any) -> None:
         """Add the result of a call, or its error, to a session's output."""
         journal, must_wait = self._journal, bool(session.parked)
-        if session.watch_count and session.audience is not None and not must_wait:
+        if session.watch_count and session.speaks_json and not must_wait:
             # During a stall no changes are sent, so an answer must not wait for them.
             is_done = not (isinstance(result, Error) or journal.is_stalled)
             has_written = is_done and self._operations[call.operation].writes
@@ -107,7 +107,6 @@ class Batches:
     def cut_off(self, session: Session) -> None:
         """End all watches of a session of the JSON dialect, and tell it that this node gets no more
         changes."""
-        assert session.audience is not None
         for database in tuple(session.watching):
             self._subscriptions.unsubscribe_all(session, database)
         # Another object interrupts a watch that is not answered yet.

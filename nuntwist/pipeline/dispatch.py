@@ -70,9 +70,9 @@ class Dispatcher:
             return item
         if item == TOO_LONG:
             return Call(INVALID, id=b"null", error=self._too_long)
-        if session.audience is None:
+        if not session.speaks_json:
             return classic.parse(item, self.registry.commands)
-        commands = {} if session.principal.rules else self.registry.commands
+        commands = {} if session.principal.is_visitor else self.registry.commands
         return jsonrpc.parse(item, self.registry.methods, commands)
 
     def outcome(self, session: Session, call: Call) -> Any:
@@ -87,7 +87,7 @@ class Dispatcher:
         elif outcome is None and operation.writes and refusal is not None:
             outcome = journal.log.forwarder.refusal(operation, refusal)
         elif outcome is None:
-            run = self._run_for_visitor if session.principal.rules else _run
+            run = self._run_for_visitor if session.principal.is_visitor else _run
             if call.numbering is None:
                 outcome = run(session, operation, call)
             else:

@@ -34,7 +34,8 @@ from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.database import MASK, Database
 from nuntwist.database.json_values import EMPTY
 from nuntwist.pipeline.idempotency import IdempotencyTable
-from nuntwist.protocol.classic.encoding import FRAMES, LINES, frame_head
+from nuntwist.protocol.classic.encoding import FRAMES, LINES
+from nuntwist.protocol.framing import frame_head
 from nuntwist.sessions.output import Delivery
 from nuntwist.sessions.session import ReadAnswers, Session
 from nuntwist.sessions.subscriptions import Subscriptions

@@ -176,13 +176,13 @@ class IdempotencyTable:
         if not (kept.answers or may_write) or (isinstance(result, Error) and result.retry):
             return result
         lowest, encoded = max(answered, once - UNANSWERED) + 1, encode_results([result])
-        if session.principal.rules and database.last_index == before:
+        if session.principal.is_visitor and database.last_index == before:
             unlogged = self._unlogged[place] = unlogged or Kept(kept.lowest, {})
             unlogged.add(once, lowest, encoded)
             unlogged.trim(VISITOR_BYTES)
         else:
             kept.add(once, lowest, encoded)
-            if session.principal.rules:
+            if session.principal.is_visitor:
                 kept.trim(VISITOR_BYTES)
             self.keep(database, name, kept)
             self._unlogged.pop(place, None)

@@ -190,7 +190,7 @@ class Pipeline:
             if isinstance(lines, list):
                 if plain:
                     at = fast_path.run(self, session, lines, at, stop)
-                elif session.audience is not None:
+                elif session.speaks_json:
                     at = fast_path_json.run(self, session, lines, at, stop)
             # The time is checked after each call, because a listing takes milliseconds.
             if at < stop and session.room >= 0 and not session.waiting:

@@ -89,8 +89,8 @@ class Access:
             session ends then.
         """
         before = session.principal
-        if session.database is not None and (before.rules or principal.rules):
-            is_same = before.user == principal.user and bool(before.rules) == bool(principal.rules)
+        if session.database is not None and (before.is_visitor or principal.is_visitor):
+            is_same = before.user == principal.user and before.is_visitor == principal.is_visitor
             if not is_same or session.database is not database:
                 session.has_left = True
                 self._connections.revoke(session)
@@ -106,10 +106,12 @@ class Access:
         session.drop_token(database)
         if principal.expires is not None:
             self._set_token(session, database, principal.expires)
-        if session.audience is not None:
+        if session.speaks_json:
             self._review_page(session)
             # Keys may still wait to be sent for watches that have ended, as with an expired token.
-            may_differ = principal.roles != before.roles or (principal.rules and not before.rules)
+            may_differ = principal.roles != before.roles or (
+                principal.is_visitor and not before.is_visitor
+            )
             if may_differ and (ended := self._subscriptions.end_all(session)):
                 self._batches.tell(session, RightsChanged(ended))
         elif principal.expires is not None or was_signed:
@@ -132,7 +134,7 @@ class Access:
         """End all watches of a session of the JSON dialect if its database or its rights have
         changed. With more rights its picture would lack keys; with fewer it would keep old ones."""
         before, database = session.audience, session.database
-        if before is None or database is None:
+        if not session.speaks_json or database is None:
             return
         policy = session.policy
         rights = b"*" if policy.text is None else policy.text
@@ -169,10 +171,12 @@ class Access:
             principal = session.watched_as.get(database, session.principal)
             # With rules, a signed token without a permission list is that of a visitor.
             is_signed = principal.expires is not None and principal.rights is None
-            if principal.rules and (rules is None or rules.digest != principal.rules):
+            if principal.is_visitor and (rules is None or rules.digest != principal.rules):
                 self._batches.tell(session, RightsChanged(self._subscriptions.end_all(session)))
             elif (
-                database.has_had_visitors and is_signed and not (principal.rules or principal.admin)
+                database.has_had_visitors
+                and is_signed
+                and not (principal.is_visitor or principal.admin)
             ):
                 self._connections.revoke(session)
 
@@ -180,7 +184,9 @@ class Access:
         """Check all sessions, after a full sync."""
         for database in self._catalogue.by_id.values():
             # The user of a signed token need not exist, and a visitor never does.
-            signed = [c for c in database.selected if database in c.tokens or c.principal.rules]
+            signed = [
+                c for c in database.selected if database in c.tokens or c.principal.is_visitor
+            ]
             for user in {session.principal.user for session in database.selected.keys() - signed}:
                 if user is not None and database.user_token(user) is None:
                     self._sign_out(database, user)
@@ -206,7 +212,7 @@ class Access:
 
     def _end_watches(self, database: Database, user: bytes | None) -> None:
         """End the subscriptions that a user (None: the database's own token) no longer allows."""
-        listed = [one for one in database.selected if not one.principal.rules]
+        listed = [one for one in database.selected if not one.principal.is_visitor]
         for session in [one for one in listed if one.principal.user == user]:
             before, watches = session.audience, session.watch_count
             self._review_page(session)
@@ -223,7 +229,7 @@ class Access:
                 # The rights of an admin, and those in a signed token, are not the user's.
                 watcher = session.watched_as[database]
                 is_affected = watcher.user == user and not watcher.admin and watcher.rights is None
-                if is_affected and session.audience is None:
+                if is_affected and not session.speaks_json:
                     self._end_watch(database, session, key)
 
     def _recheck_session(self, database: Database, session: Session) -> None:

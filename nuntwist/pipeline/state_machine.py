@@ -177,7 +177,7 @@ class StateMachine:
         self._batches.commit()
         for database in tuple(self._catalogue.by_id.values()):
             for session in tuple(database.selected):
-                if session.audience is None:
+                if not session.speaks_json:
                     continue
                 if session.held:
                     # Its output waits for a commit that may never come, and so would the message.

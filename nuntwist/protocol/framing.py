@@ -130,3 +130,25 @@ def split_commands(text: bytes) -> list[bytes]:
     if b";" not in text:
         return [text] if text.strip(b" ") else []
     return [part for part in text.split(b";") if part.strip(b" ")]
+
+
+_SMALL_HEADS = [bytes((0x81, n)) for n in range(126)]
+
+
+def frame_head(length: int) -> bytes:
+    """The head of a final, unmasked text frame with ``length`` bytes of payload."""
+    if length < 126:
+        return _SMALL_HEADS[length]
+    if length < 65536:
+        return b"\x81\x7e" + length.to_bytes(2, "big")
+    return b"\x81\x7f" + length.to_bytes(8, "big")
+
+
+def frame(message: bytes) -> bytes:
+    """A final, unmasked text frame."""
+    return frame_head(len(message)) + message
+
+
+def line(message: bytes) -> bytes:
+    """Return a JSON message as it is sent over TCP."""
+    return message + b"\n"

@@ -28,7 +28,7 @@ class Holder(NamedTuple):
 def holder_of(session: Session) -> Holder:
     """Return who holds the memory of a session."""
     principal = session.principal
-    has_token = session.database is not None and not principal.rules
+    has_token = session.database is not None and not principal.is_visitor
     rank = ADMIN if principal.admin else TOKEN if has_token else VISITOR
     return Holder(rank, session.address, principal.user)
 

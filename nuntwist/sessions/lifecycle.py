@@ -149,7 +149,7 @@ class Connections:
                     ended.update(sessions)
         for session in ended:
             self._subscriptions.unsubscribe_all(session, database)
-            if session.audience is not None or session.paused:
+            if session.speaks_json or session.paused:
                 # Nothing may follow, such as the position of an unfinished watch.
                 session.revoked = True
                 session.connection.abort("full sync")

@@ -178,6 +178,9 @@ class Audience:
         return self.policy.shows(key, is_named) and not key.startswith(SERVER_PREFIXES)
 
 
+_NO_SCOPE: Final = Audience(lambda method, position, fields: b"")
+
+
 @dataclass(slots=True)
 class SignedToken:
     """The end of a signed token, by which a session has access to a database.
@@ -208,7 +211,9 @@ class Session:
     :ivar principal: who it is in that database.
     :ivar name: its public name, a hash of the secret one in its login; empty if it has none.
     :ivar owner: its name with the address of its node, which owns its ephemeral keys.
-    :ivar audience: what a session of the JSON dialect is shown; None for a classic one. It changes
+    :ivar speaks_json: whether it uses the JSON dialect, as REST and plugins also do. False for the
+        classic dialect.
+    :ivar read_scope: the keys that it may be sent; unused in the classic dialect. It is replaced
         only while nothing is watched.
     :ivar has_left: whether its client has closed the connection in order.
     :ivar watching: the watched keys, by database.
@@ -258,7 +263,8 @@ class Session:
     principal: Principal = NOBODY
     name: bytes = b""
     owner: bytes = b""
-    audience: Audience | None = None
+    speaks_json: bool = False
+    audience: Audience = _NO_SCOPE
     has_left: bool = False
     watching: dict[Database, set[bytes]] = field(default_factory=dict)
     windows: dict[bytes, WindowTopic] = field(default_factory=dict)
@@ -296,6 +302,13 @@ class Session:
     def __post_init__(self) -> None:
         self.write = self.connection.write
 
+    def use_json(self, notify: Notify) -> None:
+        """Switch a new session to the JSON dialect.
+
+        :param notify: encodes a notification for its transport.
+        """
+        self.speaks_json, self.audience = True, Audience(notify)
+
     def detach(self) -> None:
         """Drop the references to the transport, so that no reference cycle is left."""
         self.connection = GONE
@@ -312,14 +325,14 @@ class Session:
         """The name under which the answers to its numbered writes are kept. That of a visitor's
         session has the user in it, because a session belongs to its user."""
         user = self.principal.user
-        return b"%b/%b" % (user, self.name) if user and self.principal.rules else self.name
+        return b"%b/%b" % (user, self.name) if user and self.principal.is_visitor else self.name
 
     @property
     def policy(self) -> Policy:
         """What it may do now with the keys of the selected database."""
         if self.database is None:
             return ADMIN if self.principal.admin else NO_RIGHTS
-        if self.principal.rules:
+        if self.principal.is_visitor:
             return VisitorPolicy(self.database, self.principal)
         return policy_of(self.principal, self.database.permissions)
 

@@ -80,7 +80,7 @@ def all_watchers(database: Database) -> dict[Session, None]:
 
 def _visitor(database: Database, principal: Principal) -> tuple[Database, bytes] | None:
     """Return the user for whom the limit of live queries counts a session, if it has one."""
-    return (database, principal.user) if principal.rules and principal.user else None
+    return (database, principal.user) if principal.is_visitor and principal.user else None
 
 
 class Subscriptions:
@@ -160,7 +160,7 @@ class Subscriptions:
         """
         if key in session.watching.get(database, ()):
             return
-        most = self._most_of_visitor_session if session.principal.rules else self._most
+        most = self._most_of_visitor_session if session.principal.is_visitor else self._most
         if session.watch_count >= most:
             raise CommandError(b"too many watches: the limit is %d" % most, ErrorKind.TOO_LARGE)
         session.watching.setdefault(database, set()).add(key)
@@ -170,7 +170,8 @@ class Subscriptions:
             if key.endswith(b"*"):
                 lengths = database.pattern_lengths
                 lengths[len(key)] = lengths.get(len(key), 0) + 1
-        database.watchers[key].setdefault(session.audience or session.encoding, {})[session] = None
+        group = session.audience if session.speaks_json else session.encoding
+        database.watchers[key].setdefault(group, {})[session] = None
         self.watchers += not session.watch_count
         session.watch_count += 1
         self.count += 1
@@ -211,7 +212,6 @@ class Subscriptions:
         self._counters.watches_taken += len(names)
         for database in tuple(session.watching):
             self.unsubscribe_all(session, database)
-        assert session.audience is not None
         # What is being sent belongs to this very object.
         session.audience = replace(session.audience)
         return names
@@ -222,7 +222,6 @@ class Subscriptions:
         :raise CommandError: if it has as many as it may.
         """
         name, audience = selection.query.name, session.audience
-        assert audience is not None
         if name not in session.windows and len(session.windows) >= self._most_windows:
             text = b"too many live queries: the limit is %d" % self._most_windows
             raise CommandError(text, ErrorKind.TOO_LARGE)
@@ -276,14 +275,15 @@ class Subscriptions:
         self.count -= 1
         self.watchers -= not session.watch_count
         self.charge(session, -EACH - len(key))
-        if session.watched_as[database].rules:
+        if session.watched_as[database].is_visitor:
             self._release_visitor(session, database, key)
         if not keys:
             del session.watching[database]
             del session.watched_as[database]
             if session.database is not database:
                 session.drop_token(database)
-        watchers, group = database.watchers[key], session.audience or session.encoding
+        watchers = database.watchers[key]
+        group = session.audience if session.speaks_json else session.encoding
         del watchers[group][session]
         session.windows.pop(key, None)
         if not watchers[group]:

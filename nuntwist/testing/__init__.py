@@ -42,7 +42,7 @@ from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.timeouts import Timeout
 from nuntwist.net.websocket import WebSocketFactory, frame_size
 from nuntwist.operations.in_process.local_database import LocalDatabase
-from nuntwist.protocol.classic.encoding import frame
+from nuntwist.protocol.framing import frame
 from nuntwist.server.node import Node
 from nuntwist.server.replicas import BullyReplicas, World
 from nuntwist.storage.files import Files, MemoryFiles

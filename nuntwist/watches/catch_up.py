@@ -202,7 +202,6 @@ class CatchUp:
         if one is not None and one.is_for(session):
             return one, False
         assert session.database is not None
-        assert session.audience is not None
         one = self.sessions[session] = _Behind(session.database, session.audience, session.known)
         return one, True
 

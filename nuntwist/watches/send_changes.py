@@ -361,7 +361,6 @@ class Changes:
                 changed[entry[KEY]] = entry
         text = b""
         if changed or windows:
-            assert session.audience is not None
             entries = map(encode_entry, changed.values())
             text = self.notifications.changes(session.audience, entries, windows)
         return _Message(text, self._tracker.sequence, [])

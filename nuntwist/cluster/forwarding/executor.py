@@ -115,7 +115,7 @@ class Executor:
                 self._wait(session, outcome, message, answer)
                 return
             results.append(outcome)
-            if session.principal.rules and isinstance(outcome, Error):
+            if session.principal.is_visitor and isinstance(outcome, Error):
                 # No rate limits the refusals of a visitor, so they take little room in the log.
                 to_keep.append(Error(outcome.kind, b"refused", retry=outcome.retry))
             else:

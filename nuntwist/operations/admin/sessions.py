@@ -84,7 +84,7 @@ def _report(session: Session, number: int, since: float, is_self: bool) -> Sessi
         id=number,
         address=session.peer,
         since=since,
-        dialect="classic" if session.audience is None else "json",
+        dialect="json" if session.speaks_json else "classic",
         database=None if session.database is None else shown(session.database.name),
         standing=standing_of(session),
         user=None if session.principal.user is None else shown(session.principal.user),

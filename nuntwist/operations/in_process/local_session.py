@@ -43,7 +43,8 @@ class LocalSession:
 
     def __init__(self, pipeline: Pipeline, peer: str, notify: Notify = _no_bytes) -> None:
         self.pipeline, self.notify = pipeline, notify
-        self.session = Session(self, self, peer, audience=Audience(notify))
+        self.session = Session(self, self, peer)
+        self.session.use_json(notify)
         self.receive: Callable[[Session, tuple[tuple[Call, ...], bool]], None] = pipeline.receive
         self._unsent: deque[tuple[Call, Any]] = deque()
         pipeline.connections.connect(self.session, self.is_own)

@@ -148,11 +148,11 @@ class Writes:
         try:
             text = self._checked_message(author, database, rules, as_set)
         except CommandError as error:
-            if rules is not None and author.principal.rules:
+            if rules is not None and author.principal.is_visitor:
                 size = len(key) + len(value)
                 self.writer.count_refusal(author, database, rules, error.error, size)
             raise
-        user = session.principal.name or "" if session.principal.rules else ""
+        user = session.principal.name or "" if session.principal.is_visitor else ""
         message = Published(session.name.decode(), Raw(to_json(text)), user)
         self.state.decide(PUBLISH, database.number, key, json.encode(message))
 
@@ -163,7 +163,7 @@ class Writes:
 
         :raise CommandError: if it is refused.
         """
-        key, sent, is_visitor = as_set.key, as_set.value or b"", bool(author.principal.rules)
+        key, sent, is_visitor = as_set.key, as_set.value or b"", author.principal.is_visitor
         if isinstance(author.policy, VisitorPolicy):
             author.policy.check_publish(key)
             author = structs.replace(author, policy=UNRESTRICTED)

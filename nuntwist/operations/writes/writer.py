@@ -159,7 +159,7 @@ class Writer:
         result = self._write(author, database, writes, plan)
         if (
             rules is not None
-            and author.principal.rules
+            and author.principal.is_visitor
             and isinstance(result, Error)
             and not plan.is_counted
         ):
@@ -181,7 +181,7 @@ class Writer:
         self, author: Author, database: Database, writes: Sequence[Write], plan: _Plan
     ) -> Written | Error:
         rules, index = plan.rules, None
-        limiting = rules if author.principal.rules else None
+        limiting = rules if author.principal.is_visitor else None
         try:
             if limiting is not None and len(writes) > FEW_WRITES:
                 self._spend(author, database, limiting, writes, {}, only_asks=True)
@@ -203,7 +203,7 @@ class Writer:
         changes, refusal = plan.changes, None
         if database.usage is not None and writes and not CONVENTIONS[writes[-1].source].is_decided:
             refusal = self._over_quota(database, list(changes.values()))
-        if refusal is None and rules is not None and author.principal.rules:
+        if refusal is None and rules is not None and author.principal.is_visitor:
             refusal = self._last_refusal(author, database, rules, writes, plan)
         if refusal is not None:
             return refusal
@@ -405,12 +405,12 @@ class Writer:
             return value
         # A trusted command of a plugin writes for a visitor, but with the policy of a back end.
         is_own = isinstance(author.policy, VisitorPolicy)
-        if author.principal.rules:
+        if author.principal.is_visitor:
             refuse_unbounded(rule, "write")
         value_checks.check(rule, value, "write", is_limited=is_own)
         if not rule.members:
             return value
-        user = author.principal.user if author.principal.rules else None
+        user = author.principal.user if author.principal.is_visitor else None
         return value_checks.with_fields(
             rule, database, key, value, old, user, self.clock.wall(), not is_own
         )
@@ -603,7 +603,7 @@ def _refuse_unsorted(author: Author, rules: Rules, writes: Sequence[Write]) -> N
     """
     for key in (write.key for write in writes):
         if (
-            author.principal.rules
+            author.principal.is_visitor
             or rules.of_key(key) in rules.counting
             or rules.counting_keys(key)
         ):

@@ -4,8 +4,6 @@ A command is answered with messages, then one closing line. An :class:`Encoding`
 transport: as lines (TCP), as one text frame each (WebSocket), or with marks between them (HTTP),
 because a request gets only the first message of each command. Encodings have no state; an event is
 encoded once for all watchers with the same encoding.
-
-Frames are those of RFC 6455 from a server: final, text, not masked.
 """
 
 from __future__ import annotations
@@ -22,6 +20,7 @@ from nuntwist.protocol.calls.results import (
     TokenExpired,
     TokenExpiring,
 )
+from nuntwist.protocol.framing import frame, frame_head
 
 _ERRORS: Final[dict[str, tuple[Sequence[bytes], bytes]]] = {
     "no_database": ((b"error no-db-selected\n",), b"error no-db-selected\n"),
@@ -84,23 +83,6 @@ class Encoding:
 
     def _event(self, message: bytes) -> bytes:
         return message
-
-
-SMALL_HEADS = [bytes((0x81, n)) for n in range(126)]
-
-
-def frame_head(length: int) -> bytes:
-    """The head of a final, unmasked text frame with ``length`` bytes of payload."""
-    if length < 126:
-        return SMALL_HEADS[length]
-    if length < 65536:
-        return b"\x81\x7e" + length.to_bytes(2, "big")
-    return b"\x81\x7f" + length.to_bytes(8, "big")
-
-
-def frame(message: bytes) -> bytes:
-    """A final, unmasked text frame."""
-    return frame_head(len(message)) + message
 
 
 class FrameEncoding(Encoding):

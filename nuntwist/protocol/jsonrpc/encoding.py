@@ -18,7 +18,7 @@ from nuntwist.protocol.calls.results import (
     TokenExpired,
     TokenExpiring,
 )
-from nuntwist.protocol.classic.encoding import frame
+from nuntwist.protocol.framing import frame, line
 
 _SPARE_IDS: Final = 64
 """Ids of sent answers that are dropped together."""
@@ -76,11 +76,6 @@ def notification_of(notice: Notice) -> tuple[bytes, bytes, bytes]:
         case _:
             return ended([b"*"], b"no primary")
     return b"event", b"", json.encode({"event": event, "text": text})[1:-1]
-
-
-def line(message: bytes) -> bytes:
-    """Return a message as it is sent over TCP."""
-    return message + b"\n"
 
 
 def _notifier(wrap: Callable[[bytes], bytes]) -> Notify:

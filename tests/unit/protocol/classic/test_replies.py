@@ -9,15 +9,8 @@ from hypothesis import strategies as st
 from nuntwist.errors import DENIED, NO_DATABASE, NOT_ADMIN, SECURE_KEY, Error, ErrorKind
 from nuntwist.protocol.calls.call import Call
 from nuntwist.protocol.calls.results import ConflictOpened
-from nuntwist.protocol.classic.encoding import (
-    FRAMES,
-    LINES,
-    MARKED,
-    Encoding,
-    first_messages,
-    frame,
-    frame_head,
-)
+from nuntwist.protocol.classic.encoding import FRAMES, LINES, MARKED, Encoding, first_messages
+from nuntwist.protocol.framing import frame, frame_head
 
 PLAIN = Call("ping")
 SHOWN = Call("get", encode=lambda messages: messages)
