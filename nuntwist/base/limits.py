@@ -109,7 +109,7 @@ class Limits:
     :ivar orders: orders by a member, for all databases.
     :ivar order_total: bytes of these; above it unused ones are dropped, and new ones refused.
     :ivar arbiters: arbiters of one node, for all its databases.
-    :ivar arbiter_window: undecided conflicts that one arbiter may have been sent.
+    :ivar arbiter_conflicts: undecided conflicts that one arbiter may have been sent.
     :ivar turn_seconds: how long one turn runs commands before the rest waits for the next.
     :ivar early_commit: sessions with output at which a batch is committed before its turn ends. It
         is low enough that clients work on their answers while the turn goes on, and high enough
@@ -148,7 +148,7 @@ class Limits:
     orders: int = 20_000
     order_total: int = 512 << 20
     arbiters: int = 100
-    arbiter_window: int = 500
+    arbiter_conflicts: int = 500
     turn_seconds: float = 0.004
     early_commit: int = 20
     slice_commands: int = 512

@@ -49,7 +49,7 @@ class Journal:
 
     :param oplog: open.
     :ivar log: the log of the set; :mod:`nuntwist.cluster.services` sets it after the recovery.
-    :ivar ops: the operations of the current batch; the fast path appends to it directly.
+    :ivar batch: the operations of the current batch; the fast path appends to it directly.
     :ivar majority: whether clients see only committed operations.
     :ivar is_stalled: whether they have waited too long for a commit; see ``stalls``.
     :ivar epoch: in which this node decides.
@@ -70,7 +70,7 @@ class Journal:
         self.index: int = oplog.last.index
         self.visible: int = self.index
         self.committed: int = self.index
-        self.ops: list[LogEntry] = []
+        self.batch: list[LogEntry] = []
         self.not_primary: Error | None = None
         self.congestion: str | None = None
         self.refusal: Error | None = None
@@ -96,19 +96,19 @@ class Journal:
         self.index += 1
         number = self.index if database is None else database
         entry: LogEntry = (value, version, self.index, self.stamps.next(), kind, number, key)
-        self.ops.append(entry)
+        self.batch.append(entry)
         return entry
 
     def write(self) -> None:
         """Write the current batch to the log, and begin a new one."""
-        entries, self.ops = self.ops, []
+        entries, self.batch = self.batch, []
         self.committed = self.log.append(self.epoch, entries, self.committed)
         self.update()
 
     @property
     def keeps_up(self) -> bool:
         """Whether all batches before the current one are visible."""
-        return self.index - len(self.ops) <= self.visible
+        return self.index - len(self.batch) <= self.visible
 
     # -- progress ----------------------------------------------------------------------------
 
@@ -152,7 +152,7 @@ class Journal:
         :param index: of its last operation.
         :param committed: up to which index it is known to be committed.
         """
-        self.ops, self._tombstones = [], []
+        self.batch, self._tombstones = [], []
         self.index = index
         self.visible = self.committed = min(committed, index)
         waiting, self._waiting = self._waiting, []

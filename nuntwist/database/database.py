@@ -95,7 +95,7 @@ class Database:
     :param strategy: for conflicts: ``none``, ``newer`` or ``arbiter``.
 
     :ivar order: its keys in order, for the scan of a range.
-    :ivar watchers: by key, then by encoding or audience, the sessions that watch the key.
+    :ivar watchers: by key, then by encoding or scope, the sessions that watch the key.
     :ivar pattern_lengths: how many watched keys are patterns (``x*``), by their length.
     :ivar selected: the sessions that have selected it, in order.
     :ivar permissions: the permission lists, by user name.

@@ -47,7 +47,7 @@ from nuntwist.links.site import Site, Sites
 from nuntwist.links.status import TIME_BYTES, LinkStatus
 from nuntwist.storage.backups.entries import printable
 from nuntwist.watches.order_cache import OrderCache
-from nuntwist.watches.resume import History
+from nuntwist.watches.resume import ChangeHistory
 
 PIECE_BYTES: Final = 32 << 10
 """Bytes of a piece. A line of 16 kbit/s still carries one before it counts as silent."""
@@ -83,7 +83,7 @@ class Parts:
 
     sites: Sites
     journal: Journal
-    history: History
+    history: ChangeHistory
     orders: OrderCache
     scheduler: Scheduler
     limit: int
@@ -253,7 +253,7 @@ class Exchange:
         self._call_later(0.0, self._wake)
 
     def _before_batch(self) -> int:
-        return self._journal.index - len(self._journal.ops)
+        return self._journal.index - len(self._journal.batch)
 
     async def _until_writable(self) -> None:
         while self._journal.refusal is not None or not can_count(self.site.database):

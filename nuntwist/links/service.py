@@ -317,7 +317,7 @@ class Links:
         def send(text: str) -> None:
             if not _may_link(session):
                 raise LinkEnded(NO_RIGHT, is_refusal=True)
-            self.batches.tell(session, LinkFrame(text))
+            self.batches.send_notice(session, LinkFrame(text))
 
         def ended(reason: LinkEnded) -> None:
             del self._exchanges[session]

@@ -27,7 +27,7 @@ from nuntwist.database.ranges import END, NEXT, clip
 from nuntwist.links.entries import beyond
 from nuntwist.links.messages import Bookmark, Cursor, Finish, LinkEnded, Page, Position
 from nuntwist.links.site import Site
-from nuntwist.watches.resume import BLOCK, MOST_READ, History
+from nuntwist.watches.resume import BLOCK, MOST_READ, ChangeHistory
 
 PAGE_ROWS: Final = 100
 PAGE_BYTES: Final = 64 << 10
@@ -74,7 +74,9 @@ class Round:
     """One round. Call either :meth:`send` or :meth:`resume`, once. A *level* is the place of a pass
     among the passes."""
 
-    def __init__(self, site: Site, journal: Journal, history: History, outlet: Outlet) -> None:
+    def __init__(
+        self, site: Site, journal: Journal, history: ChangeHistory, outlet: Outlet
+    ) -> None:
         self._site, self._journal, self._history, self._outlet = site, journal, history, outlet
         self._digest, self._passes = site.passes.digest, site.passes.in_order
         self._last = len(self._passes) - 1

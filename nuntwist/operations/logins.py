@@ -61,7 +61,7 @@ class Logins:
     throttle: LoginThrottle
     presence: Presence
     visitors: Visitors
-    retries: IdempotencyTable
+    idempotency: IdempotencyTable
     journal: Journal
     scheduler: Scheduler
     batches: Batches
@@ -106,7 +106,7 @@ class Logins:
             self.presence.name(session, given.session)
             rights = b"rules" if principal.is_visitor else session.policy.text
             return LoggedIn(
-                resumed=self.retries.find(database, session.kept_name) is not None,
+                resumed=self.idempotency.find(database, session.idempotency_name) is not None,
                 time=int(self.access.clock.wall() * 1000.0),
                 message_limit=self.limits.line,
                 user=principal.name,

@@ -102,7 +102,7 @@ class Reads:
         if isinstance(selection, Deferred):
             return selection.addCallback(lambda _: self.query(session, query))
         session.needed = self.journal.index
-        position = position_of(self.journal, session.audience, self.journal.index)
+        position = position_of(self.journal, session.read_scope, self.journal.index)
         if query.count:
             return Counted(selection.count(), position)
         limit = min(query.limit, MOST_IN_WINDOW if query.shallow else MOST_LISTED)

@@ -39,8 +39,8 @@ from nuntwist.protocol.calls.results import Watching
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import AT_ONCE, Subscriptions
 from nuntwist.watches.order_cache import OrderCache
-from nuntwist.watches.resume import STEP_KEYS, History, Keys, Patterns, position_of
-from nuntwist.watches.send_changes import Changes
+from nuntwist.watches.resume import STEP_KEYS, ChangeHistory, Keys, Patterns, position_of
+from nuntwist.watches.send_changes import ChangeSender
 
 INTERRUPTED: Final = Error(
     ErrorKind.UNAVAILABLE, b"the rights or the database have changed meanwhile", retry=True
@@ -52,8 +52,8 @@ class Watches:
     """The operations on the subscriptions of a session."""
 
     subscriptions: Subscriptions
-    changes: Changes
-    history: History
+    changes: ChangeSender
+    history: ChangeHistory
     orders: OrderCache
     journal: Journal
     scheduler: Scheduler
@@ -124,9 +124,9 @@ class Watches:
     def _watch_patterns(
         self, session: Session, wanted: list[bytes], position: str
     ) -> Deferred[Watching]:
-        database, audience, journal = selected(session), session.audience, self.journal
-        patterns, until = Patterns(wanted, audience), journal.index
-        since = self.history.find(audience, position)
+        database, scope, journal = selected(session), session.read_scope, self.journal
+        patterns, until = Patterns(wanted, scope), journal.index
+        since = self.history.find(scope, position)
         if since is not None and not has_had_rights(session, wanted, since):
             since = None
         are_few = since is not None or not patterns.prefixes
@@ -160,7 +160,7 @@ class Watches:
         if not is_complete:
             raise CommandError(INTERRUPTED)
         index = session.needed = self.journal.index
-        return Watching(position_of(self.journal, session.audience, index), is_reset, window)
+        return Watching(position_of(self.journal, session.read_scope, index), is_reset, window)
 
     def _subscribe(self, session: Session, patterns: list[bytes]) -> None:
         """Subscribe to all patterns, or to none.

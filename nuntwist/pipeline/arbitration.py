@@ -27,14 +27,14 @@ from nuntwist.protocol.calls.results import ConflictOpened
 from nuntwist.sessions.lifecycle import Connections
 from nuntwist.sessions.session import Session
 
-WINDOW_SHARE: Final = 4
+OUTPUT_DIVISOR: Final = 4
 """A window holds at most the output limit of a connection divided by this."""
 AT_ONCE: Final = 1_000
 """Conflicts that are checked in one turn."""
 
 
 @dataclass(slots=True)
-class _Window:
+class _Outbox:
     """The conflicts of one arbiter.
 
     :ivar sent: undecided conflicts that were sent, with their bytes; ``size`` is the sum of these.
@@ -59,9 +59,9 @@ class Arbitration:
         limits: Limits,
     ) -> None:
         self._journal, self._scheduler, self._batches = journal, scheduler, batches
-        self._most = limits.arbiter_window
-        self._bytes = limits.output_limit // WINDOW_SHARE
-        self._windows: dict[Session, _Window] = {}
+        self._most = limits.arbiter_conflicts
+        self._bytes = limits.output_limit // OUTPUT_DIVISOR
+        self._outboxes: dict[Session, _Outbox] = {}
         self._ready: dict[Session, None] = {}
         self._is_sending = False
         feed.of_keys.append((CONFLICT_PREFIX, self._conflict_changed))
@@ -70,12 +70,12 @@ class Arbitration:
     @property
     def count(self) -> int:
         """How many arbiters are connected to this node."""
-        return len(self._windows)
+        return len(self._outboxes)
 
     @property
     def databases(self) -> frozenset[int]:
         """The ids of the databases that have an arbiter connected to this node."""
-        return frozenset(c.database.number for c in self._windows if c.database is not None)
+        return frozenset(c.database.number for c in self._outboxes if c.database is not None)
 
     def has_arbiter(self, database: Database) -> bool:
         """Whether a database has an arbiter, on any node."""
@@ -84,7 +84,7 @@ class Arbitration:
     def begin(self, session: Session, database: Database) -> list[LogEntry]:
         """Make a session an arbiter, if it is none yet; return the first conflicts to send it."""
         if session not in database.arbiters:
-            database.arbiters[session], self._windows[session] = None, _Window()
+            database.arbiters[session], self._outboxes[session] = None, _Outbox()
             self._journal.log.arbiters_changed()
         self._offer(session, again=True)
         return self._take(session)
@@ -99,14 +99,14 @@ class Arbitration:
     def drop(self, session: Session, database: Database) -> None:
         """A session is no arbiter of a database any more, if it was one."""
         if session in database.arbiters:
-            del database.arbiters[session], self._windows[session]
+            del database.arbiters[session], self._outboxes[session]
             self._ready.pop(session, None)
             self._journal.log.arbiters_changed()
 
     def send_again(self) -> None:
         """Send all open conflicts again: answers of arbiters may be lost, or the state was
         replaced."""
-        for session in self._windows:
+        for session in self._outboxes:
             self._offer(session, again=True)
             self._send_later(session)
 
@@ -118,53 +118,53 @@ class Arbitration:
 
     def _offer(self, session: Session, again: bool) -> None:
         """Queue all open conflicts; without ``again`` only those that were not sent."""
-        window, database = self._windows[session], session.database
+        outbox, database = self._outboxes[session], session.database
         if again:
-            window.sent.clear()
-            window.size = 0
+            outbox.sent.clear()
+            outbox.size = 0
         conflicts = () if database is None else database.conflicts.values()
-        window.waiting = deque(conflict for pending in conflicts for conflict in pending)
+        outbox.waiting = deque(conflict for pending in conflicts for conflict in pending)
 
     def _conflict_changed(self, database: Database, entry: LogEntry) -> None:
         conflict, now_open = entry[KEY], _is_open(entry)
         for session in database.arbiters:
-            window = self._windows[session]
+            outbox = self._outboxes[session]
             if now_open:
-                window.waiting.append(conflict)
+                outbox.waiting.append(conflict)
                 self._send(session)
-            elif conflict in window.sent:
-                window.size -= window.sent.pop(conflict)
+            elif conflict in outbox.sent:
+                outbox.size -= outbox.sent.pop(conflict)
                 # After the answer to the command that decided it.
                 self._send_later(session)
 
     def _take(self, session: Session) -> list[LogEntry]:
-        """Remove and return the next conflicts that fit into an arbiter's window."""
-        window, database, taken = self._windows[session], session.database, list[LogEntry]()
+        """Remove and return the next conflicts that fit into an arbiter's outbox."""
+        outbox, database, taken = self._outboxes[session], session.database, list[LogEntry]()
         assert database is not None
-        for _ in range(min(len(window.waiting), AT_ONCE)):
-            conflict = window.waiting[0]
+        for _ in range(min(len(outbox.waiting), AT_ONCE)):
+            conflict = outbox.waiting[0]
             entry = database.find(conflict)
             if (
                 entry is not None
                 and _is_open(entry)
-                and conflict not in window.sent
+                and conflict not in outbox.sent
                 and session.policy.allows(Action.ARBITRATE, _key_of(conflict))
             ):
                 size = len(entry[VALUE] or b"")
-                is_full = len(window.sent) >= self._most or window.size + size > self._bytes
-                if window.sent and is_full:
+                is_full = len(outbox.sent) >= self._most or outbox.size + size > self._bytes
+                if outbox.sent and is_full:
                     return taken
-                window.sent[conflict] = size
-                window.size += size
+                outbox.sent[conflict] = size
+                outbox.size += size
                 taken.append(entry)
-            window.waiting.popleft()
-        if window.waiting:
+            outbox.waiting.popleft()
+        if outbox.waiting:
             self._send_later(session)
         return taken
 
     def _send(self, session: Session) -> None:
         for entry in self._take(session):
-            self._batches.tell(session, ConflictOpened(entry[VALUE] or b""), entry[INDEX])
+            self._batches.send_notice(session, ConflictOpened(entry[VALUE] or b""), entry[INDEX])
 
     def _send_later(self, session: Session) -> None:
         self._ready[session] = None

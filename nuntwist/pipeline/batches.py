@@ -28,7 +28,7 @@ from nuntwist.protocol.calls.results import CutOff, Notice
 from nuntwist.sessions.output import Delivery
 from nuntwist.sessions.session import ReadAnswers, Session
 from nuntwist.sessions.subscriptions import Subscriptions
-from nuntwist.watches.send_changes import Changes
+from nuntwist.watches.send_changes import ChangeSender
 
 
 class Batches:
@@ -47,7 +47,7 @@ class Batches:
         scheduler: Scheduler,
         delivery: Delivery,
         subscriptions: Subscriptions,
-        changes: Changes,
+        changes: ChangeSender,
         counters: Counters,
         operations: Mapping[str, Operation],
     ) -> None:
@@ -96,7 +96,7 @@ class Batches:
             self._delivery.dirty.append(session)
             self._scheduler.open_turn()
 
-    def tell(self, session: Session, notice: Notice, index: int = 0) -> None:
+    def send_notice(self, session: Session, notice: Notice, index: int = 0) -> None:
         """Add a notice to a session's output.
 
         :param index: of the operation that it tells of, if any.
@@ -110,8 +110,8 @@ class Batches:
         for database in tuple(session.watching):
             self._subscriptions.unsubscribe_all(session, database)
         # Another object interrupts a watch that is not answered yet.
-        session.audience = dataclasses.replace(session.audience)
-        self.tell(session, CutOff())
+        session.read_scope = dataclasses.replace(session.read_scope)
+        self.send_notice(session, CutOff())
 
     def notify(self, database: Database, entry: LogEntry) -> None:
         """Notify the watchers of a key of an operation, in the current batch."""
@@ -124,11 +124,11 @@ class Batches:
     def commit(self) -> None:
         """Write the batch to the log, then send the output that depends on it."""
         journal, delivery = self._journal, self._delivery
-        if journal.ops:
+        if journal.batch:
             journal.write()
             if journal.committed < journal.index:
                 journal.log.acknowledge()
-        if self._subscriptions.doubted:
+        if self._subscriptions.suspect_guards:
             self._changes.notifications.review()
         served = delivery.dirty
         if served:
@@ -174,12 +174,12 @@ class Batches:
         waiting = self._delivery.holding()
         for session in waiting:
             self._delivery.take_held(session)
-        tell = replace()
+        notify_watchers = replace()
         for session in waiting:
             session.needed = 0
-        told = tell()
+        changed = notify_watchers()
         self.commit()
         for session in waiting:
             self._delivery.wake(session)
         self.progress()
-        return told
+        return changed

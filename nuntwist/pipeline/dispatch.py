@@ -39,7 +39,7 @@ from nuntwist.sessions.session import Input, Session
 
 _ADMIN, _DATABASE = int(Needs.ADMIN), int(Needs.DATABASE)
 _ADMIN_OR_DATABASE = int(Needs.ADMIN_OR_DATABASE)
-_log = Logger()
+_logger = Logger()
 
 
 class Dispatcher:
@@ -53,14 +53,14 @@ class Dispatcher:
         self,
         registry: Registry,
         journal: Journal,
-        retries: IdempotencyTable,
+        idempotency: IdempotencyTable,
         counters: Counters,
         longest: int,
     ) -> None:
         self.registry = registry
         self.operations = registry.operations
         self.audit: Audit | None = None
-        self._journal, self._retries, self._counters = journal, retries, counters
+        self._journal, self._idempotency, self._counters = journal, idempotency, counters
         text = b"command too long: the limit is %d bytes" % longest
         self._too_long = Error(ErrorKind.TOO_LARGE, text)
 
@@ -91,7 +91,7 @@ class Dispatcher:
             if call.numbering is None:
                 outcome = run(session, operation, call)
             else:
-                outcome = self._retries.once(
+                outcome = self._idempotency.once(
                     session, call.numbering, lambda: run(session, operation, call)
                 )
             if operation.writes and session.needed < journal.index:
@@ -155,5 +155,5 @@ def error_of(reason: Failure) -> Error:
     """Return the error of an operation whose Deferred has failed; an unexpected one is logged."""
     if isinstance(reason.value, CommandError):
         return reason.value.error
-    _log.failure("unexpected error in a command", failure=reason)
+    _logger.failure("unexpected error in a command", failure=reason)
     return INTERNAL

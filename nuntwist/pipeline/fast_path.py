@@ -39,7 +39,7 @@ from nuntwist.protocol.framing import frame_head
 from nuntwist.sessions.output import Delivery
 from nuntwist.sessions.session import ReadAnswers, Session
 from nuntwist.sessions.subscriptions import Subscriptions
-from nuntwist.watches.send_changes import Changes
+from nuntwist.watches.send_changes import ChangeSender
 
 _G, _SPACE, DOLLAR = b"g $"
 _STARTING = Staleness.STARTING
@@ -55,8 +55,8 @@ class Core(Protocol):
     scheduler: Scheduler
     delivery: Delivery
     subscriptions: Subscriptions
-    changes: Changes
-    retries: IdempotencyTable
+    changes: ChangeSender
+    idempotency: IdempotencyTable
     validated: Set[bytes]
 
 
@@ -124,10 +124,10 @@ def _gets(
     shards, room, visible = database.shards, session.room, pipeline.journal.visible
     # If all operations are visible, the index of an entry need not be fetched from memory.
     is_ahead = pipeline.journal.index > visible
-    values, ending = [], database.lifetimes.by_key
+    values, expiring = [], database.lifetimes.by_key
     for line in lines:
         key = line.removeprefix(b"get ")
-        if key == line or (ending and key in ending):
+        if key == line or (expiring and key in expiring):
             break
         entry = shards[hash(key) & MASK].get(key)
         if entry is not None:
@@ -170,10 +170,10 @@ def _sets(pipeline: Core, session: Session, database: Database, lines: list[byte
     journal, limits, usage = pipeline.journal, pipeline.limits, database.usage
     if journal.refusal is not None:
         return 0
-    shards, watchers, entries = database.shards, database.watchers, journal.ops
+    shards, watchers, entries = database.shards, database.watchers, journal.batch
     order = database.order
     is_simple = not (usage or database.scans or database.pattern_lengths or order.followers)
-    ending, scheduler = database.lifetimes.by_key, pipeline.scheduler
+    expiring, scheduler = database.lifetimes.by_key, pipeline.scheduler
     encoding: Any = session.encoding
     index = answered = journal.index
     # The writes of a batch share a stamp: one each would take a seventh of a small key's memory.
@@ -183,7 +183,7 @@ def _sets(pipeline: Core, session: Session, database: Database, lines: list[byte
             word, key, value = line.split(b" ", 2)
         except ValueError:
             break
-        if word != b"set" or (ending and key in ending):
+        if word != b"set" or (expiring and key in expiring):
             break
         shard = shards[hash(key) & MASK]
         old, version = shard.get(key), 0

@@ -72,7 +72,7 @@ def run(pipeline: Core, session: Session, lines: list[bytes], at: int, stop: int
     pipeline.counters.sets += len(numbers)
     must_wait = False
     if session.watch_count:
-        written = [Write("json", "set", entry[KEY]) for entry in journal.ops[-len(numbers) - 2 :]]
+        written = [Write("json", "set", entry[KEY]) for entry in journal.batch[-len(numbers) - 2 :]]
         must_wait = pipeline.changes.before_answer(session, written, not journal.is_stalled)
     encoding.answered += numbers
     answers = list(map(encoding.wrap, map(_ANSWER.__mod__, zip(numbers, versions, strict=True))))
@@ -88,12 +88,12 @@ def _sets(
     pipeline: Core, session: Session, database: Database, lines: list[bytes]
 ) -> tuple[list[int], list[bytes]]:
     """Do the leading writes; return the id of each, and the version of each."""
-    journal, stamps, ending = pipeline.journal, pipeline.journal.stamps, database.lifetimes.by_key
+    journal, stamps, expiring = pipeline.journal, pipeline.journal.stamps, database.lifetimes.by_key
     policy, shards, longest = session.policy, database.shards, pipeline.limits.key
     numbers: list[int] = []
     versions: list[bytes] = []
     kept, has_added = None, False
-    if not journal.ops:
+    if not journal.batch:
         stamps.catch_up()
     for line in lines:
         try:
@@ -110,7 +110,7 @@ def _sets(
         old = shard.get(key)
         if old is not None:
             version, key = old[VERSION] + 1, old[KEY]
-        if version < 0 or key in ending or len(key) > longest or not 0 < message.id < _IDS:
+        if version < 0 or key in expiring or len(key) > longest or not 0 < message.id < _IDS:
             break
         if policy.text is not None and not policy.allows(Action.WRITE, key):
             break
@@ -118,7 +118,7 @@ def _sets(
         shown = b"%d-%x" % (index, stamp)
         if once:
             # The general path decides about a repeated write, and about the first of a session.
-            kept = kept or pipeline.retries.find(database, session.name)
+            kept = kept or pipeline.idempotency.find(database, session.name)
             if kept is None or params.again or once < kept.lowest or once in kept.answers:
                 break
             if not kept.follows(once, params.answered):
@@ -129,7 +129,7 @@ def _sets(
         shard[key] = entry = (value, version, index, stamp, SET, database.number, key)
         if not version or database.order.followers:
             database.order.note(key, old, entry)
-        journal.ops.append(entry)
+        journal.batch.append(entry)
         numbers.append(message.id)
         versions.append(shown)
         if database.watchers or database.order.followers:
@@ -137,5 +137,5 @@ def _sets(
             if pipeline.scheduler.turn_is_over():
                 break
     if kept is not None and has_added:
-        pipeline.retries.keep(database, session.name, kept)
+        pipeline.idempotency.keep(database, session.name, kept)
     return numbers, versions

@@ -78,7 +78,7 @@ _UNNAMED: Final = Error(ErrorKind.INVALID, b"`once` needs a session, named in th
 _MISSING: Final = b"write %d of this session is missing; repeat it first, or count it as `answered`"
 
 
-class Kept(Struct, array_like=True):
+class SavedAnswers(Struct, array_like=True):
     """What is known of a session.
 
     :ivar lowest: earlier requests are answered.
@@ -133,7 +133,7 @@ def _shortened(result: WriteResult) -> WriteResult:
     return structs.replace(result, current=None) if is_long else result
 
 
-_decode = json.Decoder(Kept).decode
+_decode = json.Decoder(SavedAnswers).decode
 
 
 class IdempotencyTable:
@@ -141,7 +141,7 @@ class IdempotencyTable:
 
     def __init__(self, state: StateMachine, clock: IClock) -> None:
         self._change, self._clock = state.change, clock
-        self._unlogged = Recent[tuple[int, bytes], Kept](UNLOGGED)
+        self._unlogged = Recent[tuple[int, bytes], SavedAnswers](UNLOGGED)
 
     def once(
         self, session: Session, numbering: Numbering, run: Callable[[], WriteResult]
@@ -153,9 +153,9 @@ class IdempotencyTable:
         database, once, answered = session.database, numbering.once, numbering.answered
         if database is None or not session.name:
             return NO_DATABASE if database is None else _UNNAMED
-        name, place = session.kept_name, (database.number, session.kept_name)
+        name, place = session.idempotency_name, (database.number, session.idempotency_name)
         may_write = session.policy.allows_any(Action.WRITE, Action.INCREMENT, Action.REMOVE)
-        kept = self.find(database, name) or Kept(1 if may_write else once, {})
+        kept = self.find(database, name) or SavedAnswers(1 if may_write else once, {})
         unlogged = self._unlogged.get(place)
         if unlogged is not None:
             kept.lowest = max(kept.lowest, unlogged.lowest)
@@ -177,7 +177,7 @@ class IdempotencyTable:
             return result
         lowest, encoded = max(answered, once - UNANSWERED) + 1, encode_results([result])
         if session.principal.is_visitor and database.last_index == before:
-            unlogged = self._unlogged[place] = unlogged or Kept(kept.lowest, {})
+            unlogged = self._unlogged[place] = unlogged or SavedAnswers(kept.lowest, {})
             unlogged.add(once, lowest, encoded)
             unlogged.trim(VISITOR_BYTES)
         else:
@@ -202,12 +202,12 @@ class IdempotencyTable:
         since = (self._clock.wall() - REPEAT_SECONDS) * 1000.0
         return any(one is not None and stamp_milliseconds(one[STAMP]) >= since for one in losses)
 
-    def find(self, database: Database, session: int | bytes) -> Kept | None:
+    def find(self, database: Database, session: int | bytes) -> SavedAnswers | None:
         """Return what is known of a session; None if it is not kept any more."""
         value = database.value(_key(session))
         return None if value is None else _decode(value)
 
-    def keep(self, database: Database, session: int | bytes, kept: Kept) -> None:
+    def keep(self, database: Database, session: int | bytes, kept: SavedAnswers) -> None:
         """Store what is known of a session, in the batch with the changes of its requests.
 
         :raise CommandError: if writes are refused.

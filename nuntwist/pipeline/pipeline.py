@@ -31,7 +31,7 @@ from nuntwist.sessions.lifecycle import Connections
 from nuntwist.sessions.output import Delivery
 from nuntwist.sessions.session import Input, Inputs, Session
 from nuntwist.sessions.subscriptions import Subscriptions
-from nuntwist.watches.send_changes import Changes
+from nuntwist.watches.send_changes import ChangeSender
 
 _SAMPLED: Final = 128
 """One of this many reads is timed."""
@@ -72,7 +72,9 @@ class Pipeline:
         )
         delivery = self.delivery = Delivery(limits, counters, scheduler.enqueue)
         watches = self.subscriptions = Subscriptions(limits, counters, delivery)
-        changes = self.changes = Changes(journal, scheduler, delivery, watches, limits, counters)
+        changes = self.changes = ChangeSender(
+            journal, scheduler, delivery, watches, limits, counters
+        )
         batches = self.batches = Batches(
             journal, scheduler, delivery, watches, changes, counters, registry.operations
         )
@@ -90,8 +92,8 @@ class Pipeline:
         self.state = StateMachine(
             catalogue, journal, scheduler, batches, changes, watches, self.connections
         )
-        self.retries = IdempotencyTable(self.state, clock)
-        self.dispatcher = Dispatcher(registry, journal, self.retries, counters, limits.line)
+        self.idempotency = IdempotencyTable(self.state, clock)
+        self.dispatcher = Dispatcher(registry, journal, self.idempotency, counters, limits.line)
         long_answers = LongAnswers(scheduler, delivery, journal)
         self._blocking = BlockingCalls(self.dispatcher, batches, long_answers, journal, scheduler)
         self._until_timed = 1
@@ -141,7 +143,7 @@ class Pipeline:
             journal = self.journal
             if scheduler.deadline is NO_TURN:
                 scheduler.open_turn()
-            if not journal.ops or (len(dirty) >= self.limits.early_commit and journal.keeps_up):
+            if not journal.batch or (len(dirty) >= self.limits.early_commit and journal.keeps_up):
                 self.batches.commit()
 
     def time_next_read(self) -> None:

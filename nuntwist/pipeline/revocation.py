@@ -54,7 +54,7 @@ from nuntwist.pipeline.state_machine import Feed
 from nuntwist.protocol.calls.results import RightsChanged, TokenExpired, TokenExpiring
 from nuntwist.protocol.classic.encoding import MARKED
 from nuntwist.sessions.lifecycle import Connections
-from nuntwist.sessions.session import Audience, Session, SignedToken
+from nuntwist.sessions.session import ReadScope, Session, SignedToken
 from nuntwist.sessions.subscriptions import Subscriptions, all_watchers
 
 CHECK_SECONDS: Final = 60.0
@@ -76,7 +76,7 @@ class Access:
     _counters: Counters
     clock: IClock
 
-    _log = Logger()
+    _logger = Logger()
 
     def __post_init__(self) -> None:
         for prefix in (PERMISSION_PREFIX, USER_PREFIX, SIGNED_OUT_PREFIX, *_OF_RULES):
@@ -107,13 +107,13 @@ class Access:
         if principal.expires is not None:
             self._set_token(session, database, principal.expires)
         if session.speaks_json:
-            self._review_page(session)
+            self._update_read_scope(session)
             # Keys may still wait to be sent for watches that have ended, as with an expired token.
             may_differ = principal.roles != before.roles or (
                 principal.is_visitor and not before.is_visitor
             )
             if may_differ and (ended := self._subscriptions.end_all(session)):
-                self._batches.tell(session, RightsChanged(ended))
+                self._batches.send_notice(session, RightsChanged(ended))
         elif principal.expires is not None or was_signed:
             self._recheck_session(database, session)
         self._arbitration.review(session, database)
@@ -126,28 +126,28 @@ class Access:
             session.watched_as[database] = structs.replace(principal, admin=True)
         if session.database is not None:
             self._arbitration.review(session, session.database)
-            self._review_page(session)
+            self._update_read_scope(session)
 
     # -- changed rights ----------------------------------------------------------------------
 
-    def _review_page(self, session: Session) -> None:
+    def _update_read_scope(self, session: Session) -> None:
         """End all watches of a session of the JSON dialect if its database or its rights have
         changed. With more rights its picture would lack keys; with fewer it would keep old ones."""
-        before, database = session.audience, session.database
+        before, database = session.read_scope, session.database
         if not session.speaks_json or database is None:
             return
         policy = session.policy
         rights = b"*" if policy.text is None else policy.text
-        scope = b"%d %d %b" % (database.number, policy.admin, rights)
-        if scope == before.scope:
+        fingerprint = b"%d %d %b" % (database.number, policy.admin, rights)
+        if fingerprint == before.fingerprint:
             if database in session.watching:
                 session.watched_as[database] = session.principal
             return
         for watched, patterns in tuple(session.watching.items()):
             self._counters.watches_taken += len(patterns)
-            self._batches.tell(session, RightsChanged(sorted(patterns)))
+            self._batches.send_notice(session, RightsChanged(sorted(patterns)))
             self._subscriptions.unsubscribe_all(session, watched)
-        session.audience = Audience(before.notify, scope, policy)
+        session.read_scope = ReadScope(before.notify, fingerprint, policy)
 
     def _apply_change(self, database: Database, entry: LogEntry) -> None:
         """An operation was applied: end the sessions and subscriptions that it no longer allows."""
@@ -172,7 +172,9 @@ class Access:
             # With rules, a signed token without a permission list is that of a visitor.
             is_signed = principal.expires is not None and principal.rights is None
             if principal.is_visitor and (rules is None or rules.digest != principal.rules):
-                self._batches.tell(session, RightsChanged(self._subscriptions.end_all(session)))
+                self._batches.send_notice(
+                    session, RightsChanged(self._subscriptions.end_all(session))
+                )
             elif (
                 database.has_had_visitors
                 and is_signed
@@ -192,7 +194,7 @@ class Access:
                     self._sign_out(database, user)
             self._rules_changed(database)
             for session in tuple(database.selected):
-                self._review_page(session)
+                self._update_read_scope(session)
             for user in {session.watched_as[database].user for session in all_watchers(database)}:
                 self._end_watches(database, user)
         self._arbitration.send_again()
@@ -214,11 +216,11 @@ class Access:
         """End the subscriptions that a user (None: the database's own token) no longer allows."""
         listed = [one for one in database.selected if not one.principal.is_visitor]
         for session in [one for one in listed if one.principal.user == user]:
-            before, watches = session.audience, session.watch_count
-            self._review_page(session)
-            if session.audience is not before and not watches:
+            before, watches = session.read_scope, session.watch_count
+            self._update_read_scope(session)
+            if session.read_scope is not before and not watches:
                 # A watch that was refused may be allowed now.
-                self._batches.tell(session, RightsChanged([]))
+                self._batches.send_notice(session, RightsChanged([]))
         for session in tuple(database.arbiters):
             if session.principal.user == user:
                 self._recheck_arbiter(database, session)
@@ -247,12 +249,12 @@ class Access:
     def _end_watch(self, database: Database, session: Session, key: bytes) -> None:
         self._subscriptions.unsubscribe(session, database, key)
         self._counters.watches_taken += 1
-        self._batches.tell(session, RightsChanged([key]))
+        self._batches.send_notice(session, RightsChanged([key]))
 
     def _recheck_arbiter(self, database: Database, session: Session) -> None:
         if not session.policy.allows_any(Action.ARBITRATE):
             self._arbitration.drop(session, database)
-            self._log.warn(
+            self._logger.warn(
                 "the permissions of the arbiter at {peer} were changed: it gets no more conflicts;"
                 " give it the permission a again, or connect another arbiter",
                 peer=session.peer,
@@ -261,12 +263,14 @@ class Access:
     def _sign_out(self, database: Database, user: bytes | None) -> None:
         """Close the sessions of a user, or those with a signed token, except for admins."""
         for session in tuple(database.selected):
-            if not session.admin and _is(session, database, session.principal.user, user):
+            if not session.admin and _is_signed_out(
+                session, database, session.principal.user, user
+            ):
                 self._counters.signed_out += 1
                 self._connections.revoke(session)
         for session in all_watchers(database):
             # The session has selected another database since, and keeps that.
-            if not session.admin and _is(
+            if not session.admin and _is_signed_out(
                 session, database, session.watched_as[database].user, user
             ):
                 for key in tuple(session.watching[database]):
@@ -279,11 +283,11 @@ class Access:
         signed = session.tokens[database] = SignedToken(expires)
         if session.encoding is not MARKED:
             left = expires - self.clock.wall()
-            signed.told_at = expires - min(self._limits.token_warning, left / 2.0)
+            signed.warn_at = expires - min(self._limits.token_warning, left / 2.0)
         self._wait(session, database, signed)
 
     def _wait(self, session: Session, database: Database, signed: SignedToken) -> None:
-        until = signed.expires if signed.told_at is None else signed.told_at
+        until = signed.expires if signed.warn_at is None else signed.warn_at
         seconds = min(max(0.0, until - self.clock.wall()), CHECK_SECONDS)
         signed.timer = self.clock.callLater(seconds, self._check, session, database, signed)
 
@@ -295,23 +299,25 @@ class Access:
             session.drop_token(database)
             return
         if signed.expires <= now:
-            self._end(session, database)
+            self._expire(session, database)
             return
-        if signed.told_at is not None and signed.told_at <= now:
-            signed.told_at = None
+        if signed.warn_at is not None and signed.warn_at <= now:
+            signed.warn_at = None
             left = math.ceil(signed.expires - now)
-            self._batches.tell(session, TokenExpiring(left))
+            self._batches.send_notice(session, TokenExpiring(left))
         self._wait(session, database, signed)
 
-    def _end(self, session: Session, database: Database) -> None:
+    def _expire(self, session: Session, database: Database) -> None:
         self._counters.tokens_expired += 1
         self._subscriptions.unsubscribe_all(session, database)
         if session.encoding is not MARKED:
-            self._batches.tell(session, TokenExpired(database.name))
+            self._batches.send_notice(session, TokenExpired(database.name))
         session.drop_token(database)
         if session.database is database:
             self._connections.deselect(session)
 
 
-def _is(session: Session, database: Database, has: bytes | None, user: bytes | None) -> bool:
+def _is_signed_out(
+    session: Session, database: Database, has: bytes | None, user: bytes | None
+) -> bool:
     return database in session.tokens if user == SIGNED else has == user

@@ -42,7 +42,7 @@ from nuntwist.errors import CommandError
 from nuntwist.pipeline.batches import Batches
 from nuntwist.sessions.lifecycle import Connections
 from nuntwist.sessions.subscriptions import Subscriptions
-from nuntwist.watches.send_changes import Changes
+from nuntwist.watches.send_changes import ChangeSender
 
 
 @dataclass(eq=False)
@@ -69,12 +69,12 @@ class StateMachine:
     _journal: Journal
     _scheduler: Scheduler
     _batches: Batches
-    _changes: Changes
+    _changes: ChangeSender
     _subscriptions: Subscriptions
     _connections: Connections
     feed: Feed = field(default_factory=Feed)
 
-    _log = Logger()
+    _logger = Logger()
 
     def change(
         self,
@@ -166,7 +166,7 @@ class StateMachine:
                     self.decide(DROP_DATABASE, database.number, database.name)
                 except CommandError:
                     return
-                self._log.info("dropped a database of an unfinished restore")
+                self._logger.info("dropped a database of an unfinished restore")
 
     def end_json_watches(self) -> None:
         """Tell the sessions of the JSON dialect that this node gets no more changes.

@@ -70,7 +70,7 @@ from nuntwist.storage.files import Files
 from nuntwist.storage.recovery import Recovery
 from nuntwist.storage.snapshots.snapshotter import Snapshotter
 from nuntwist.watches.order_cache import OrderCache
-from nuntwist.watches.resume import History
+from nuntwist.watches.resume import ChangeHistory
 
 
 class Node:
@@ -143,7 +143,7 @@ class Node:
     def _add_links(self, dial: dialer.Dial) -> None:
         """Build what exchanges writes with other sites."""
         pipeline, journal, state, counters = self.pipeline, self.journal, self.state, self.counters
-        self._history = History(journal, counters)
+        self._history = ChangeHistory(journal, counters)
         sites = Sites(state, journal, self.secrets.random_bytes)
         parts = Parts(
             sites, journal, self._history, self.orders, pipeline.scheduler, self.limits.line
@@ -264,7 +264,7 @@ class Node:
                 self.login_throttle,
                 self.presence,
                 Visitors(self.access, self.allowances, self.secrets.random_bytes),
-                pipeline.retries,
+                pipeline.idempotency,
                 journal,
                 scheduler,
                 batches,

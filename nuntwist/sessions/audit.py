@@ -54,7 +54,7 @@ class Audit:
     def __init__(
         self, catalogue: Catalogue, operations: Mapping[str, Operation], source: object = None
     ) -> None:
-        self._log = Logger(namespace=NAMESPACE, source=source)
+        self._logger = Logger(namespace=NAMESPACE, source=source)
         self._catalogue = catalogue
         self._operations = operations
 
@@ -71,7 +71,7 @@ class Audit:
 
         def log(result: Any) -> Any:
             who, database = _identity(session) if call.operation in _LOGINS else before
-            self._log.info(
+            self._logger.info(
                 "{peer} ({who}, {database}): {command} {arguments}: {outcome}",
                 peer=session.peer,
                 who=who,

@@ -23,7 +23,7 @@ class Guard:
 
     :param wanted: the key, or a pattern for any key below.
     :param found: whether it existed when the watches were allowed.
-    :param doubt: is called when that may have changed.
+    :param on_change: is called when that may have changed.
     :ivar watches: how many subscriptions depend on it.
     """
 
@@ -33,10 +33,10 @@ class Guard:
         policy: VisitorPolicy,
         wanted: bytes,
         found: bool,
-        doubt: Callable[[Guard], None],
+        on_change: Callable[[Guard], None],
     ) -> None:
         self.session, self.wanted, self.found, self.watches = session, wanted, found, 0
-        self._policy, self._doubt, self._order = policy, doubt, policy.database.order
+        self._policy, self._on_change, self._order = policy, on_change, policy.database.order
         self._order.follow(wanted.removesuffix(b"*"), self)
 
     def holds(self) -> bool:
@@ -54,4 +54,4 @@ class Guard:
         """A key below the prefix was written. If it only begins like the key that is wanted, the
         guard is checked without need, which does no harm."""
         if (old is None) != (new is None):
-            self._doubt(self)
+            self._on_change(self)

@@ -32,7 +32,7 @@ from nuntwist.sessions.session import (
     FULL_SYNC,
     REPLACED,
     SIGNED_OUT,
-    Audience,
+    ReadScope,
     Session,
 )
 from nuntwist.sessions.subscriptions import AT_ONCE, Subscriptions, all_watchers
@@ -145,7 +145,7 @@ class Connections:
         ended: dict[Session, None] = {}
         for key, encodings in database.watchers.items():
             for encoding, sessions in encodings.items():
-                if isinstance(encoding, Audience) or key.endswith(b"*"):
+                if isinstance(encoding, ReadScope) or key.endswith(b"*"):
                     ended.update(sessions)
         for session in ended:
             self._subscriptions.unsubscribe_all(session, database)

@@ -32,7 +32,7 @@ class Delivery:
     :ivar dirty: the sessions that the current batch sends something to.
     """
 
-    _log = Logger()
+    _logger = Logger()
 
     def __init__(
         self, limits: Limits, counters: Counters, resume: Callable[[Session], None]
@@ -307,7 +307,7 @@ class Delivery:
 
     def _cut_off(self, session: Session, limit: int, of_all: str = "") -> None:
         self._counters.watchers_closed += 1
-        self._log.warn(
+        self._logger.warn(
             "closed {peer}: {unsent} bytes wait for it, the limit is {limit}{of_all}; the client"
             " reads too slowly for the keys it watches",
             peer=session.peer,

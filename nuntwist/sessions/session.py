@@ -162,23 +162,23 @@ class ForwardedCommands:
 
 
 @dataclass(frozen=True, slots=True)
-class Audience:
+class ReadScope:
     """What a session of the JSON dialect is shown. Watchers with equal ones share their messages.
 
     :ivar notify: lays out a notification for the transport.
-    :ivar scope: names the database and the policy.
+    :ivar fingerprint: names the database and the policy.
     """
 
     notify: Notify
-    scope: bytes = b""
+    fingerprint: bytes = b""
     policy: Policy = field(default=NO_RIGHTS, compare=False)
 
-    def sees(self, key: bytes, is_named: bool) -> bool:
+    def shows(self, key: bytes, is_named: bool) -> bool:
         """Whether a key is shown, as :meth:`Policy.shows` says. The server's records never are."""
         return self.policy.shows(key, is_named) and not key.startswith(SERVER_PREFIXES)
 
 
-_NO_SCOPE: Final = Audience(lambda method, position, fields: b"")
+_NO_SCOPE: Final = ReadScope(lambda method, position, fields: b"")
 
 
 @dataclass(slots=True)
@@ -186,11 +186,11 @@ class SignedToken:
     """The end of a signed token, by which a session has access to a database.
 
     :ivar expires: in seconds since 1970.
-    :ivar told_at: when ``token-expiring`` is due, likewise; None if it was sent.
+    :ivar warn_at: when ``token-expiring`` is due, likewise; None if it was sent.
     """
 
     expires: float
-    told_at: float | None = None
+    warn_at: float | None = None
     timer: IDelayedCall | None = None
 
 
@@ -264,7 +264,7 @@ class Session:
     name: bytes = b""
     owner: bytes = b""
     speaks_json: bool = False
-    audience: Audience = _NO_SCOPE
+    read_scope: ReadScope = _NO_SCOPE
     has_left: bool = False
     watching: dict[Database, set[bytes]] = field(default_factory=dict)
     windows: dict[bytes, WindowTopic] = field(default_factory=dict)
@@ -307,7 +307,7 @@ class Session:
 
         :param notify: encodes a notification for its transport.
         """
-        self.speaks_json, self.audience = True, Audience(notify)
+        self.speaks_json, self.read_scope = True, ReadScope(notify)
 
     def detach(self) -> None:
         """Drop the references to the transport, so that no reference cycle is left."""
@@ -321,7 +321,7 @@ class Session:
         return self.principal.admin
 
     @property
-    def kept_name(self) -> bytes:
+    def idempotency_name(self) -> bytes:
         """The name under which the answers to its numbered writes are kept. That of a visitor's
         session has the user in it, because a session belongs to its user."""
         user = self.principal.user
@@ -332,7 +332,7 @@ class Session:
         """What it may do now with the keys of the selected database."""
         if self.database is None:
             return ADMIN if self.principal.admin else NO_RIGHTS
-        if self.principal.is_visitor:
+        if self.principal.rules:  # is_visitor, inlined because the fast paths come through here
             return VisitorPolicy(self.database, self.principal)
         return policy_of(self.principal, self.database.permissions)
 

@@ -38,7 +38,7 @@ from nuntwist.errors import CommandError, ErrorKind
 from nuntwist.sessions.eviction import holder_of, victims
 from nuntwist.sessions.guards import Guard
 from nuntwist.sessions.output import Delivery
-from nuntwist.sessions.session import Audience, Session
+from nuntwist.sessions.session import ReadScope, Session
 from nuntwist.sessions.topics import ChangeTracker, KeyTopic, WindowGroup, WindowTopic
 
 AT_ONCE: Final = 1_000
@@ -47,10 +47,10 @@ EACH: Final = 300
 """Bytes of a subscription beside its key (measured, rounded down)."""
 GUARD: Final = 1_000
 """Bytes of the guard of a subscription."""
-_log = Logger()
+_logger = Logger()
 
 Watchers: TypeAlias = dict[Any, dict[Session, None]]
-"""The watchers of a key or pattern, by the encoding of their events or by their audience."""
+"""The watchers of a key or pattern, by the encoding of their events or by their scope."""
 
 
 def watchers_of(database: Database, key: bytes) -> list[Watchers]:
@@ -87,7 +87,7 @@ class Subscriptions:
     """The subscriptions of all sessions of a node.
 
     :ivar tracker: the changes that :mod:`nuntwist.watches.send_changes` has yet to send.
-    :ivar doubted: the guards of visitors that have to be checked before more is sent.
+    :ivar suspect_guards: the guards of visitors that have to be checked before more is sent.
     :ivar total: bytes of all subscriptions.
     :ivar count: how many subscriptions there are; ``watchers`` is how many sessions have some.
     """
@@ -106,7 +106,7 @@ class Subscriptions:
         # The guards of each subscription, and each guard by its session and what it has found.
         self._guards: dict[tuple[Session, bytes], list[Guard]] = {}
         self._shared_guards: dict[tuple[Session, bytes, bool], Guard] = {}
-        self.doubted: dict[Guard, None] = {}
+        self.suspect_guards: dict[Guard, None] = {}
         self.total = self.count = self.watchers = 0
 
     def notify(self, database: Database, entry: LogEntry) -> None:
@@ -115,12 +115,12 @@ class Subscriptions:
         if key[:2] == b"$$" and value is not None and is_secret(key):
             value = HIDDEN
         found, lists = watchers_of(database, key), database.permissions
-        told: set[Session] = set()
+        notified: set[Session] = set()
         for watchers in found:
             is_named = watchers is database.watchers.get(key)
             for encoding, sessions in watchers.items():
-                if type(encoding) is Audience:
-                    if encoding.sees(key, is_named):
+                if type(encoding) is ReadScope:
+                    if encoding.shows(key, is_named):
                         self.tracker.record(sessions, entry)
                     continue
                 # A session may watch a key by several patterns, some of whose keys it may not read.
@@ -128,11 +128,11 @@ class Subscriptions:
                     sessions = {
                         session: None
                         for session in sessions
-                        if session not in told
+                        if session not in notified
                         and policy_of(session.watched_as[database], lists).shows(key, False)
                     }
                 if len(found) > 1:
-                    told.update(sessions)
+                    notified.update(sessions)
                 if value is None:
                     event = encoding.removed(key)
                 else:
@@ -149,7 +149,7 @@ class Subscriptions:
             for database, names in session.watching.items()
             # The order of a set differs between processes, and that of the changes should not.
             for name in sorted(names)
-            if (topic := topics.get(id(database.watchers[name][session.audience])))
+            if (topic := topics.get(id(database.watchers[name][session.read_scope])))
             and topic.last > known
         ]
 
@@ -170,7 +170,7 @@ class Subscriptions:
             if key.endswith(b"*"):
                 lengths = database.pattern_lengths
                 lengths[len(key)] = lengths.get(len(key), 0) + 1
-        group = session.audience if session.speaks_json else session.encoding
+        group = session.read_scope if session.speaks_json else session.encoding
         database.watchers[key].setdefault(group, {})[session] = None
         self.watchers += not session.watch_count
         session.watch_count += 1
@@ -192,7 +192,7 @@ class Subscriptions:
             found = policy.exists(wanted)
             guard = self._shared_guards.get((session, wanted, found))
             if guard is None:
-                guard = Guard(session, policy, wanted, found, self.doubted.setdefault)
+                guard = Guard(session, policy, wanted, found, self.suspect_guards.setdefault)
                 self._shared_guards[session, wanted, found] = guard
             guard.watches += 1
             self._guards.setdefault((session, name), []).append(guard)
@@ -213,7 +213,7 @@ class Subscriptions:
         for database in tuple(session.watching):
             self.unsubscribe_all(session, database)
         # What is being sent belongs to this very object.
-        session.audience = replace(session.audience)
+        session.read_scope = replace(session.read_scope)
         return names
 
     def open_window(self, session: Session, database: Database, selection: Selection) -> None:
@@ -221,7 +221,7 @@ class Subscriptions:
 
         :raise CommandError: if it has as many as it may.
         """
-        name, audience = selection.query.name, session.audience
+        name, scope = selection.query.name, session.read_scope
         if name not in session.windows and len(session.windows) >= self._most_windows:
             text = b"too many live queries: the limit is %d" % self._most_windows
             raise CommandError(text, ErrorKind.TOO_LARGE)
@@ -231,11 +231,11 @@ class Subscriptions:
             text = b"too many live queries: the limit is %d for a user" % self._most_of_visitor
             raise CommandError(text, ErrorKind.TOO_LARGE)
         self.subscribe(session, database, name)
-        topic = self._windows.get((database, name, audience))
+        topic = self._windows.get((database, name, scope))
         if topic is None:
-            sessions, group = database.watchers[name][audience], self._group_of(selection)
+            sessions, group = database.watchers[name][scope], self._group_of(selection)
             topic = WindowTopic(sessions, Window(database, selection), group)
-            self._windows[database, name, audience], group.topics[topic] = topic, None
+            self._windows[database, name, scope], group.topics[topic] = topic, None
             self.total += topic.window.growth()
         if name not in session.windows:
             session.windows[name] = topic
@@ -283,7 +283,7 @@ class Subscriptions:
             if session.database is not database:
                 session.drop_token(database)
         watchers = database.watchers[key]
-        group = session.audience if session.speaks_json else session.encoding
+        group = session.read_scope if session.speaks_json else session.encoding
         del watchers[group][session]
         session.windows.pop(key, None)
         if not watchers[group]:
@@ -303,7 +303,7 @@ class Subscriptions:
             guard.watches -= 1
             if not guard.watches:
                 guard.close()
-                self.doubted.pop(guard, None)
+                self.suspect_guards.pop(guard, None)
                 del self._shared_guards[session, guard.wanted, guard.found]
         visitor = _visitor(database, session.watched_as[database])
         if visitor is not None and name in session.windows:
@@ -348,7 +348,7 @@ class Subscriptions:
     def _close(self, session: Session, size: int) -> None:
         # Visitors can cause this at will, so only the first of them is logged.
         if session.account is None or not self._counters.watches_closed:
-            _log.warn(
+            _logger.warn(
                 "closed {peer}: its {count} watches take {size} bytes, and all together may take"
                 " {limit}; see what its address watches, or raise NUN_MAX_CONNECTIONS. The metric"
                 " connections_closed counts further ones",

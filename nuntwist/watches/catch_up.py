@@ -29,7 +29,7 @@ from nuntwist.database.database import Database
 from nuntwist.database.json_values import encode_entry
 from nuntwist.database.queries.window import UNKNOWN
 from nuntwist.sessions.output import Delivery
-from nuntwist.sessions.session import Audience, Session
+from nuntwist.sessions.session import ReadScope, Session
 from nuntwist.sessions.subscriptions import Subscriptions
 from nuntwist.sessions.topics import KeyTopic
 from nuntwist.watches.notifications import BEHIND, Notifications
@@ -51,14 +51,14 @@ STARVED_SECONDS: Final = 10.0
 _EACH: Final = 100
 """Bytes of a collected key, beside its name."""
 
-_log = Logger()
+_logger = Logger()
 
 
 @dataclass(slots=True)
 class _Behind:
     """What a session is still to be sent.
 
-    :ivar audience: with whose rights the keys were chosen.
+    :ivar scope: with whose rights the keys were chosen.
     :ivar since: the sequence number up to which the session knew its windows when it fell behind.
         While it is behind, ``Session.known`` covers only its keys and patterns.
     :ivar collected: for each window whose changes were collected since, up to which number.
@@ -76,7 +76,7 @@ class _Behind:
     """
 
     database: Database
-    audience: Audience
+    scope: ReadScope
     since: int
     collected: dict[bytes, int] = field(default_factory=dict)
     keys: dict[bytes, bool] = field(default_factory=dict)
@@ -93,7 +93,7 @@ class _Behind:
 
     def is_for(self, session: Session) -> bool:
         """Whether a session still has that database and those rights."""
-        is_same = session.database is self.database and session.audience is self.audience
+        is_same = session.database is self.database and session.read_scope is self.scope
         return is_same and not session.revoked
 
     def entry(self, key: bytes) -> bytes:
@@ -180,7 +180,7 @@ class CatchUp:
             return not (may_work and session.direct and self._step(session, one))
         if own := [key for key in written if key in one.keys]:
             one.has_sent = True
-            text = self._notifications.changes(one.audience, map(one.entry, own), (), False)
+            text = self._notifications.changes(one.scope, map(one.entry, own), (), False)
             self._notifications.write((session,), text)
         return False
 
@@ -202,7 +202,7 @@ class CatchUp:
         if one is not None and one.is_for(session):
             return one, False
         assert session.database is not None
-        one = self.sessions[session] = _Behind(session.database, session.audience, session.known)
+        one = self.sessions[session] = _Behind(session.database, session.read_scope, session.known)
         return one, True
 
     # -- collecting ----------------------------------------------------------------------------
@@ -272,7 +272,7 @@ class CatchUp:
     def _close(self, session: Session, why: str) -> None:
         if not session.revoked:
             self._counters.watchers_closed += 1
-            _log.warn("closed {peer}: {why}", peer=session.peer, why=why)
+            _logger.warn("closed {peer}: {why}", peer=session.peer, why=why)
             session.revoked = True
             session.connection.abort("output limit")
 
@@ -298,7 +298,7 @@ class CatchUp:
             elif self._step(session, one):
                 return
         except Exception:
-            _log.failure("unexpected error in a watch")
+            _logger.failure("unexpected error in a watch")
             session.connection.abort("internal error")
             self._end(session, one, False)
             return
@@ -365,7 +365,7 @@ class CatchUp:
         has_position = is_last and one.done is None and (one.has_sent or bool(entries or windows))
         if entries or windows or has_position:
             one.has_sent = True
-            text = self._notifications.changes(one.audience, entries, windows, has_position)
+            text = self._notifications.changes(one.scope, entries, windows, has_position)
             self._notifications.write((session,), text)
         return is_last
 

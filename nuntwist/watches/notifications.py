@@ -17,7 +17,7 @@ from nuntwist.database.json_values import encode_key
 from nuntwist.protocol.calls.requests import Published
 from nuntwist.protocol.calls.results import RightsChanged
 from nuntwist.sessions.output import Delivery
-from nuntwist.sessions.session import Audience, Session
+from nuntwist.sessions.session import ReadScope, Session
 from nuntwist.sessions.subscriptions import Subscriptions, watchers_of
 from nuntwist.sessions.topics import WindowTopic
 from nuntwist.watches.resume import position_of
@@ -40,7 +40,7 @@ class Notifications:
 
     def changes(
         self,
-        audience: Audience,
+        scope: ReadScope,
         entries: Iterable[bytes],
         windows: Collection[bytes],
         has_position: bool = True,
@@ -50,11 +50,11 @@ class Notifications:
         :param has_position: whether its receivers then know everything up to the present.
         """
         journal = self._journal
-        position = position_of(journal, audience, journal.index) if has_position else b""
-        members = b'"changes":[%b]' % b",".join(entries)
+        position = position_of(journal, scope, journal.index) if has_position else b""
+        fields = b'"changes":[%b]' % b",".join(entries)
         if windows:
-            members += b',"windows":[%b]' % b",".join(windows)
-        return audience.notify(b"changes", position, members)
+            fields += b',"windows":[%b]' % b",".join(windows)
+        return scope.notify(b"changes", position, fields)
 
     def write(self, sessions: Collection[Session], text: bytes) -> None:
         """Add a message to the output of sessions. It leaves when the current state is visible."""
@@ -80,27 +80,27 @@ class Notifications:
         message = json.decode(entry[VALUE] or b"", type=Published)
         key, name, text = entry[KEY], message.session.encode(), b'"key":%b,"value":%b,"from":%b'
         sender = json.encode(message.user or message.session)
-        members = text % (encode_key(key), message.value, sender)
-        audiences: dict[Audience, dict[Session, None]] = {}
+        fields = text % (encode_key(key), message.value, sender)
+        scopes: dict[ReadScope, dict[Session, None]] = {}
         for watchers in watchers_of(database, key):
             is_named = watchers is database.watchers.get(key)
-            for audience, sessions in watchers.items():
-                if isinstance(audience, Audience) and audience.sees(key, is_named):
-                    audiences.setdefault(audience, {}).update(sessions)
-        for audience, sessions in audiences.items():
+            for scope, sessions in watchers.items():
+                if isinstance(scope, ReadScope) and scope.shows(key, is_named):
+                    scopes.setdefault(scope, {}).update(sessions)
+        for scope, sessions in scopes.items():
             others = [c for c in sessions if not name or c.name != name]
             ready = [c for c in others if not c.paused and c.unsent <= BEHIND]
             self._counters.messages_dropped += len(others) - len(ready)
-            self.write(ready, audience.notify(b"message", b"", members))
+            self.write(ready, scope.notify(b"message", b"", fields))
 
     # -- rights that depend on keys ----------------------------------------------------------
 
     def review(self) -> None:
         """End the watches that depend on a key which has come or gone. This comes before anything
         is sent, and never within a transaction."""
-        doubted = self._subscriptions.doubted
-        while doubted:
-            guard, _ = doubted.popitem()
+        suspect_guards = self._subscriptions.suspect_guards
+        while suspect_guards:
+            guard, _ = suspect_guards.popitem()
             if not guard.holds():
                 self.end_watches(guard.session)
 

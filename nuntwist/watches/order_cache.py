@@ -60,7 +60,7 @@ _STEPS_AT_ONCE: Final = 2
 """Steps of a build that run within the request: one that reads keys, and one that finds no more."""
 _RIGHTS_PER_KEY: Final = 40
 """To check a key against so many bytes of a permission list is as much work as to add it."""
-_log = Logger()
+_logger = Logger()
 
 
 class _Identity(NamedTuple):
@@ -314,7 +314,7 @@ class OrderCache:
     def _refusal(self, text: bytes, kind: ErrorKind) -> CommandError:
         self._counters.orders_refused += 1
         if self._counters.orders_refused == 1:
-            _log.warn(
+            _logger.warn(
                 "refused a query with `order_by` ({why}); see which queries your pages make, or"
                 " spread them over more nodes. The metric orders_refused counts further ones",
                 why=text.decode(),

@@ -37,7 +37,7 @@ from nuntwist.commit.journal import Journal
 from nuntwist.database.database import CONNECTIONS_KEY, Database
 from nuntwist.database.ranges import Ranges, union
 from nuntwist.errors import CorruptData
-from nuntwist.sessions.session import Audience
+from nuntwist.sessions.session import ReadScope
 
 MOST_READ: Final = 100_000
 """Log entries that a client may have missed; after more it gets the whole state."""
@@ -57,10 +57,10 @@ Keys: TypeAlias = Iterator[Sequence[bytes]]
 """Names of keys, in steps of about a millisecond of work."""
 
 
-def position_of(journal: Journal, audience: Audience, index: int) -> bytes:
+def position_of(journal: Journal, scope: ReadScope, index: int) -> bytes:
     """The position of an applied entry, as a session is told it."""
     epoch = journal.oplog.epoch_at(index) or journal.epoch
-    check = blake2s(b"%d %d %b" % (epoch.origin, index, audience.scope), digest_size=4)
+    check = blake2s(b"%d %d %b" % (epoch.origin, index, scope.fingerprint), digest_size=4)
     return b"%d-%d-%b" % (epoch.number, index, check.hexdigest().encode())
 
 
@@ -91,21 +91,21 @@ class Patterns:
     :ivar prefixes: of the patterns.
     """
 
-    def __init__(self, patterns: Sequence[bytes], audience: Audience) -> None:
+    def __init__(self, patterns: Sequence[bytes], scope: ReadScope) -> None:
         self.exact = dict.fromkeys(one for one in patterns if not one.endswith(b"*"))
         self.prefixes = tuple(one[:-1] for one in patterns if one.endswith(b"*"))
         self._special = tuple(one for one in self.prefixes if one.startswith(b"$"))
         self._secure = tuple(one for one in self._special if one.startswith(b"$$"))
-        self._audience = audience
+        self._scope = scope
 
     def choose(self, keys: Sequence[bytes]) -> list[bytes]:
         """The keys that match and may be read."""
-        exact, prefixes, sees = self.exact, self.prefixes, self._audience.sees
+        exact, prefixes, shows = self.exact, self.prefixes, self._scope.shows
         return [
             key
             for key in keys
             if (key in exact or (key.startswith(prefixes) and self._reaches(key)))
-            and sees(key, key in exact)
+            and shows(key, key in exact)
         ]
 
     def _reaches(self, key: bytes) -> bool:
@@ -116,7 +116,7 @@ class Patterns:
 
     def ranges(self) -> Ranges:
         """Return ranges that hold the keys of the prefixes, as far as they may be read."""
-        shown = self._audience.policy.shown_ranges
+        shown = self._scope.policy.shown_ranges
         return union(one for prefix in self.prefixes for one in shown(prefix + b"*")[0])
 
     def all_keys(self, database: Database) -> Keys:
@@ -161,10 +161,10 @@ class _Block:
         return found
 
 
-class History:
+class ChangeHistory:
     """The recent changes of a node's databases."""
 
-    _log = Logger()
+    _logger = Logger()
 
     def __init__(self, journal: Journal, counters: Counters) -> None:
         self._counters = counters
@@ -181,14 +181,14 @@ class History:
             journal.visible,
         )
 
-    def find(self, audience: Audience, position: str) -> int | None:
+    def find(self, scope: ReadScope, position: str) -> int | None:
         """The index of a position; None if the client has to get the whole state."""
         found, journal = _POSITION.fullmatch(position), self._journal
         index = 0 if found is None else int(found[2])
         if found is None or not journal.index - MOST_READ <= index <= journal.index:
             return None
         is_known = journal.oplog.epoch_at(index) is not None
-        is_same = position_of(journal, audience, index) == position.encode()
+        is_same = position_of(journal, scope, index) == position.encode()
         return index if is_known and is_same else None
 
     def changes_since(
@@ -264,7 +264,7 @@ class History:
         except (OSError, CorruptData) as error:
             self._counters.resumes_failed += 1
             if self._counters.resumes_failed == 1:
-                self._log.error(
+                self._logger.error(
                     "the log cannot be read ({error}): returning pages get their whole state; take"
                     " a snapshot, and check the disk",
                     error=error,

@@ -7,7 +7,7 @@ lack the same changes share one message.
 
 A pass over many sessions runs in slices, after the passes that have just begun. Then the topic
 *rests* for at least twice as long as the pass took, and the changes of that time are merged into
-the next pass. So a large audience takes a bounded share of the node, and delays no small one. A
+the next pass. So a large scope takes a bounded share of the node, and delays no small one. A
 writer that watches is served alone before its answer.
 
 Work for few sessions, such as refreshing a window of their own, is charged to them. A pass does
@@ -58,11 +58,11 @@ LONGEST_LIVE: Final = 256 << 10
 FEW_WINDOWS: Final = 16
 FEW_TOPICS: Final = 256
 """The windows, and the keys and patterns, of one session that a pass looks at."""
-LARGE_AUDIENCE: Final = 64
+LARGE_TOPIC: Final = 64
 """Sessions above which the work for a topic counts as shared."""
 SHARED_MESSAGES: Final = 4
-"""Different messages in one slice of a large audience that count as shared."""
-PRIVATE_SHARE: Final = 0.25
+"""Different messages in one slice of a large scope that count as shared."""
+PRIVATE_FRACTION: Final = 0.25
 PRIVATE_BURST: Final = 0.01
 """The share of the node, and the seconds at once, that passes spend on work that is not shared."""
 
@@ -109,7 +109,7 @@ def _written_keys(arguments: Sequence[object]) -> Iterator[bytes]:
                 yield write.key
 
 
-class Changes:
+class ChangeSender:
     """Sends changes to the sessions of a node."""
 
     def __init__(
@@ -192,7 +192,7 @@ class Changes:
         else:
             assert isinstance(source, Topic)
             followers = list(source.sessions)
-        if isinstance(source, WindowTopic) and len(followers) > LARGE_AUDIENCE:
+        if isinstance(source, WindowTopic) and len(followers) > LARGE_TOPIC:
             if source.match():
                 self.notifications.refresh(source)
             # The refresh has found no difference since the last pass, so nobody lacks anything.
@@ -241,7 +241,7 @@ class Changes:
         :return: how many of them there was time for.
         """
         scheduler, watching, behind = self._scheduler, topic.sessions, self.catch_up.sessions
-        is_large, visited = len(watching) > LARGE_AUDIENCE, len(sessions)
+        is_large, visited = len(watching) > LARGE_TOPIC, len(sessions)
         messages: _Messages = {}
         # Sessions with equal watches that know the same get the same message, without a look at
         # their topics. If no other source has news, their other watches make no difference.
@@ -307,7 +307,7 @@ class Changes:
         topics: list[Topic] = [*self._subscriptions.changed_for(session)] if looked_at else []
         for window in session.windows.values():
             if window.match():
-                is_free = is_own_turn or len(window.sessions) > LARGE_AUDIENCE
+                is_free = is_own_turn or len(window.sessions) > LARGE_TOPIC
                 if not (is_free or self._may_work_for(session)):
                     return None
                 began = scheduler.seconds()
@@ -330,12 +330,12 @@ class Changes:
 
     def _may_work_for(self, session: Session) -> bool:
         scheduler = self._scheduler
-        has_time = self._private_until <= scheduler.seconds() + PRIVATE_BURST / PRIVATE_SHARE
+        has_time = self._private_until <= scheduler.seconds() + PRIVATE_BURST / PRIVATE_FRACTION
         return has_time and not scheduler.is_heavy(session.account)
 
     def _spend(self, seconds: float) -> None:
         now = self._scheduler.seconds()
-        self._private_until = max(self._private_until, now) + seconds / PRIVATE_SHARE
+        self._private_until = max(self._private_until, now) + seconds / PRIVATE_FRACTION
 
     def _compose(self, session: Session, missing: _Missing) -> _Message | None:
         changed: dict[bytes, LogEntry] = {}
@@ -362,5 +362,5 @@ class Changes:
         text = b""
         if changed or windows:
             entries = map(encode_entry, changed.values())
-            text = self.notifications.changes(session.audience, entries, windows)
+            text = self.notifications.changes(session.read_scope, entries, windows)
         return _Message(text, self._tracker.sequence, [])

@@ -118,7 +118,7 @@ class SimulatedNode:
     ) -> None:
         self.place = place
         self.engine = engine
-        self.limits = Limits(arbiter_window=2)
+        self.limits = Limits(arbiter_conflicts=2)
         self.address = address_of(place)
         self.identity_files = MemoryFiles()
         self.disk = MemoryFiles()

@@ -45,17 +45,17 @@ from nuntwist.interfaces import IOplog, Received
 from nuntwist.net.tcp import TcpProtocol
 from nuntwist.operations.writes.conflicts import Conflicts
 from nuntwist.pipeline.arbitration import Arbitration
-from nuntwist.pipeline.idempotency import Kept
+from nuntwist.pipeline.idempotency import SavedAnswers
 from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.pipeline.state_machine import StateMachine
 from nuntwist.protocol.calls.call import Operation
-from nuntwist.sessions.session import Audience, Session
+from nuntwist.sessions.session import ReadScope, Session
 from nuntwist.storage.files import Files, MemoryFiles
 from nuntwist.storage.oplog.segment import Segment
 from nuntwist.storage.recovery import Recovery
 from nuntwist.testing.engine import StoredLog
 from nuntwist.watches.notifications import Notifications
-from nuntwist.watches.resume import History
+from nuntwist.watches.resume import ChangeHistory
 from tests.simulation.clients.pages import Page
 from tests.simulation.plan import PLANS, Plan
 from tests.simulation.run import Run, simulate
@@ -233,7 +233,7 @@ def forward_twice(patch: Patch) -> None:
 
     usual = Executor.run
     patch.setattr(Executor, "run", run)
-    patch.setattr(Kept, "add", lambda self, *args: None)
+    patch.setattr(SavedAnswers, "add", lambda self, *args: None)
 
 
 def reveal_before_commit(patch: Patch) -> None:
@@ -364,28 +364,30 @@ def revive_the_lease(patch: Patch) -> None:
 
 def ignore_the_position(patch: Patch) -> None:
     """A page that returns is taken to be current."""
-    patch.setattr(History, "find", lambda self, _, since: self._journal.index if since else None)
+    patch.setattr(
+        ChangeHistory, "find", lambda self, _, since: self._journal.index if since else None
+    )
 
 
 def compare_no_epochs(patch: Patch) -> None:
     """A position counts although it is from a part of the log that was cut."""
     patch.setattr(
-        History, "find", lambda self, _, since: int(since.split("-")[1]) if since else None
+        ChangeHistory, "find", lambda self, _, since: int(since.split("-")[1]) if since else None
     )
 
 
 def run_writes_in_any_order(patch: Patch) -> None:
     """A numbered write runs although an earlier one may still come."""
-    patch.setattr(Kept, "follows", lambda *_: True)
+    patch.setattr(SavedAnswers, "follows", lambda *_: True)
 
 
 def send_a_page_twice(patch: Patch) -> None:
     """A message with changes is sent again after the next one."""
     usual, last = Notifications.changes, dict[Any, bytes]()
 
-    def changes(self: Notifications, audience: Audience, *arguments: Any) -> bytes:
-        text, before = usual(self, audience, *arguments), last.get((self, audience), b"")
-        last[self, audience] = text
+    def changes(self: Notifications, scope: ReadScope, *arguments: Any) -> bytes:
+        text, before = usual(self, scope, *arguments), last.get((self, scope), b"")
+        last[self, scope] = text
         return text + before
 
     patch.setattr(Notifications, "changes", changes)
@@ -393,7 +395,7 @@ def send_a_page_twice(patch: Patch) -> None:
 
 def show_all_keys(patch: Patch) -> None:
     """The rights of a page are not checked."""
-    patch.setattr(Audience, "sees", lambda self, key, is_named: True)
+    patch.setattr(ReadScope, "shows", lambda self, key, is_named: True)
 
 
 def split_a_transaction(patch: Patch) -> None:

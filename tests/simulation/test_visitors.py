@@ -11,7 +11,7 @@ import pytest
 
 from nuntwist.operations.admin.rules import RuleOperations
 from nuntwist.operations.writes.writer import NODE, Writer
-from nuntwist.pipeline.idempotency import Kept
+from nuntwist.pipeline.idempotency import SavedAnswers
 from nuntwist.sessions.guards import Guard
 from tests.simulation.clients.visitors import Visitor
 from tests.simulation.plan import PLANS, Plan
@@ -64,7 +64,7 @@ def overlook_a_removal(patch: Patch) -> None:
 
 def run_writes_in_any_order(patch: Patch) -> None:
     """A write does not wait for the one before it."""
-    patch.setattr(Kept, "follows", lambda *_: True)
+    patch.setattr(SavedAnswers, "follows", lambda *_: True)
 
 
 @pytest.mark.parametrize(

@@ -29,7 +29,7 @@ from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.errors import CommandError, Error, ErrorKind
 from nuntwist.pipeline.dispatch import Dispatcher, error_of
-from nuntwist.pipeline.idempotency import IdempotencyTable, Kept, encode_results
+from nuntwist.pipeline.idempotency import IdempotencyTable, SavedAnswers, encode_results
 from nuntwist.protocol.calls.results import WriteResult, Written
 from nuntwist.protocol.classic.encoding import LINES
 from nuntwist.sessions.session import GONE, Session
@@ -51,13 +51,13 @@ class Executor:
     def __init__(
         self,
         dispatcher: Dispatcher,
-        retries: IdempotencyTable,
+        idempotency: IdempotencyTable,
         catalogue: Catalogue,
         journal: Journal,
         scheduler: Scheduler,
         limits: Limits,
     ) -> None:
-        self._dispatcher, self._retries, self._catalogue = dispatcher, retries, catalogue
+        self._dispatcher, self._idempotency, self._catalogue = dispatcher, idempotency, catalogue
         self._journal, self._scheduler, self._limits = journal, scheduler, limits
         self._checker = CallChecker(dispatcher.registry)
         # Requests that wait for a hash, with the client.
@@ -79,7 +79,7 @@ class Executor:
         session, number = message.session, message.request
         if session == 0:
             try:
-                self._retries.keep(admin, session := journal.index + 1, Kept(1, {}))
+                self._idempotency.keep(admin, session := journal.index + 1, SavedAnswers(1, {}))
             except CommandError as error:
                 # A primary that hands over stays silent: the request is sent to the next one.
                 if journal.not_primary is None:
@@ -87,7 +87,7 @@ class Executor:
                 return
             answer(session, journal.index, (), ())
             return
-        kept = self._retries.find(admin, session)
+        kept = self._idempotency.find(admin, session)
         if kept is None:
             answer(0, journal.index, (), ())
         elif number in kept.answers:
@@ -153,9 +153,9 @@ class Executor:
         """Send results. ``to_keep`` is their form for the table; empty if nothing has changed."""
         if to_keep:
             admin = self._catalogue.admin
-            kept = self._retries.find(admin, message.session) or Kept(1, {})
+            kept = self._idempotency.find(admin, message.session) or SavedAnswers(1, {})
             kept.add(message.request, message.lowest, encode_results(to_keep))
-            self._retries.keep(admin, message.session, kept)
+            self._idempotency.keep(admin, message.session, kept)
         self._scheduler.open_turn()
         answer(message.session, self._journal.index, tuple(results), tuple(microseconds))
 

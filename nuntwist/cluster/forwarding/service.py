@@ -48,7 +48,7 @@ class ForwardingService:
         self._scheduler = pipeline.scheduler
         self._executor = Executor(
             pipeline.dispatcher,
-            pipeline.retries,
+            pipeline.idempotency,
             catalogue,
             pipeline.journal,
             pipeline.scheduler,

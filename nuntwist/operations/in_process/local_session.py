@@ -20,7 +20,7 @@ from nuntwist.protocol.calls.call import Call
 from nuntwist.protocol.calls.results import Notice
 from nuntwist.protocol.classic.encoding import LINES
 from nuntwist.protocol.jsonrpc.encoding import Notify, notification_of
-from nuntwist.sessions.session import Audience, Session
+from nuntwist.sessions.session import ReadScope, Session
 
 _ANSWER: Final = b"\xff"
 """Stands for an answer in the output of the session. No text in UTF-8 has this byte."""
@@ -127,7 +127,7 @@ class NodeSession(LocalSession):
         """Use a database for the calls that have not run yet."""
         if self.session.database is not database:
             self.session.database = database
-            self.session.audience = Audience(self.notify, b"%d" % database.number, UNRESTRICTED)
+            self.session.read_scope = ReadScope(self.notify, b"%d" % database.number, UNRESTRICTED)
 
     def ask(self, call: Call) -> Deferred[Any]:
         """Make a call, after all earlier ones.

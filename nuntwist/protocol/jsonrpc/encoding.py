@@ -32,11 +32,11 @@ _CODES: Final = {
 
 Notify: TypeAlias = Callable[[bytes, bytes, bytes], bytes]
 """Lays out a notification for a transport. It takes the method, the position or nothing, and the
-other members of the parameters as JSON text. Sessions with the same function share the bytes."""
+other fields of the parameters as JSON text. Sessions with the same function share the bytes."""
 
 
 def error_fields(error: Error) -> bytes:
-    """Return what an error says beside its message, as members of a JSON object."""
+    """Return what an error says beside its message, as fields of a JSON object."""
     parts = [b'"kind":"%b"' % error.kind.value.encode()]
     if error.retry:
         parts.append(b'"retry":true')
@@ -79,9 +79,9 @@ def notification_of(notice: Notice) -> tuple[bytes, bytes, bytes]:
 
 
 def _notifier(wrap: Callable[[bytes], bytes]) -> Notify:
-    def notify(method: bytes, position: bytes, members: bytes) -> bytes:
+    def notify(method: bytes, position: bytes, fields: bytes) -> bytes:
         known = b'"position":"%b",' % position if position else b""
-        return wrap(b'{"jsonrpc":"2.0","method":"%b","params":{%b%b}}' % (method, known, members))
+        return wrap(b'{"jsonrpc":"2.0","method":"%b","params":{%b%b}}' % (method, known, fields))
 
     return notify
 

@@ -58,7 +58,7 @@ def executor_of(node: MemoryNode) -> Executor:
     pipeline = node.node.pipeline
     return Executor(
         pipeline.dispatcher,
-        pipeline.retries,
+        pipeline.idempotency,
         node.node.catalogue,
         pipeline.journal,
         pipeline.scheduler,

@@ -153,7 +153,7 @@ def test_too_many_arbiters_are_refused() -> None:
 
 
 def test_the_next_conflict_follows_the_answer_that_makes_room() -> None:
-    case = Case(Limits(arbiter_window=2))
+    case = Case(Limits(arbiter_conflicts=2))
     first, second = case.arbiter(), case.arbiter()
     case.conflicts("a", "b", "c", "a")
     messages = first.received()

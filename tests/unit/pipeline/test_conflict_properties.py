@@ -96,7 +96,7 @@ class Case:
         self._connect()
 
     def _begin(self) -> None:
-        self.node = start(self.files, limits=Limits(arbiter_window=self.window))
+        self.node = start(self.files, limits=Limits(arbiter_conflicts=self.window))
 
     def _connect(self) -> None:
         self.writer: LineConnection = self.node.tcp()

@@ -176,7 +176,7 @@ def test_sessions_that_have_seen_different_states_all_get_the_present_windows(
     monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     chance, hall, data = random.Random(seed), Hall(monkeypatch), dict[str, Any]()
-    for name, value in {"SLICE": 2, "LARGE_AUDIENCE": 2, "FEW_WINDOWS": 2}.items():
+    for name, value in {"SLICE": 2, "LARGE_TOPIC": 2, "FEW_WINDOWS": 2}.items():
         monkeypatch.setattr(send_changes, name, value)
     monkeypatch.setattr(window, "SPARE_NAMES", 0)
     monkeypatch.setattr(window, "SPARE_ITEMS", 0)

@@ -66,10 +66,10 @@ class Primary:
         self.executor.run("x", Forward(0, 0, 0, 0, ()), lambda session, *_: opened.append(session))
         return opened[0]
 
-    def kept(self, session: int) -> idempotency.Kept | None:
+    def kept(self, session: int) -> idempotency.SavedAnswers | None:
         """What the table holds of a session."""
         node = self.node.node
-        return node.pipeline.retries.find(node.catalogue.admin, session)
+        return node.pipeline.idempotency.find(node.catalogue.admin, session)
 
     def run(self, request: int, *texts: bytes, lowest: int = 1) -> tuple[WriteResult, ...] | None:
         """Run a request of commands; gives the results, or None if there are none yet."""

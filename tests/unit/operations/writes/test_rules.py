@@ -289,7 +289,7 @@ def test_a_refused_write_is_not_logged_and_keeps_its_place_in_the_order(site: Si
     assert page.call("transaction", operations=[], once=3)["version"] is None
     assert journal.index == index
     assert "version" in page.call("set", key="questions/2", value={"text": ""}, once=4)
-    site.node.node.pipeline.retries._unlogged.clear()
+    site.node.node.pipeline.idempotency._unlogged.clear()
     assert kind(page.call("set", **vote, once=1, again=True)) == "forbidden"
 
 
