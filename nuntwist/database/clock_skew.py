@@ -28,7 +28,7 @@ class ForeignStamps:
     :param counters: ``stamps_ahead`` is counted there.
     """
 
-    _log = Logger()
+    _logger = Logger()
 
     def __init__(self, stamps: StampClock, counters: Counters) -> None:
         self._stamps = stamps
@@ -45,12 +45,12 @@ class ForeignStamps:
         if stamp <= latest:
             if self._is_ahead:
                 self._is_ahead = False
-                self._log.info("the clocks of the primary and of this node agree again")
+                self._logger.info("the clocks of the primary and of this node agree again")
             return
         self._counters.stamps_ahead += sum(entry[STAMP] > latest for entry in entries)
         if not self._is_ahead:
             self._is_ahead = True
-            self._log.warn(
+            self._logger.warn(
                 "the clock of the primary is {ahead:.0f} s ahead of the clock of this node; no data"
                 " is lost, but one of the two is wrong: set both by NTP",
                 ahead=(stamp - latest + AHEAD) / (1000 << 16),

@@ -187,7 +187,7 @@ class Database:
         for scan in self.scans:
             scan.before_replace(shard_number, old)
         shard[key] = entry
-        self.order.note(key, old, entry)
+        self.order.on_change(key, old, entry)
         if self.usage is not None and not key.startswith(SERVER_PREFIXES):
             self.usage.note(old, entry)
         if entry[INDEX] > self.last_index:
@@ -224,7 +224,7 @@ class Database:
         for scan in self.scans:
             scan.before_replace(shard_number, old)
         self.shards[shard_number].pop(key, None)
-        self.order.note(key, old, None)
+        self.order.on_change(key, old, None)
         self.removed_from.add(partition_of(key, self.partitions))
 
     def entries(self, shard_number: int) -> list[LogEntry]:

@@ -45,7 +45,7 @@ _AS_STEPS: Final = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")
 _NO_BRACKETS: Final = bytes(set(range(256)) - set(b"[{]}"))
 _QUOTE, _BACKSLASH, _DELETE, _RETURN = b'"\\\x7f\r'
 _LARGEST: Final = int(1.7976931348623157e308)
-_members = json.Decoder(dict[str, Raw]).decode
+_fields = json.Decoder(dict[str, Raw]).decode
 
 
 def is_json(text: bytes) -> bool:
@@ -71,19 +71,19 @@ def parsed(text: bytes) -> Any:
 
 
 def plain_field(text: bytes, name: str) -> str | int | None:
-    """Return a member of a stored object if it is a string or a whole number; else None. The other
-    members are skipped, which is many times faster than decoding them."""
+    """Return a field of a stored object if it is a string or a whole number; else None. The other
+    fields are skipped, which is many times faster than decoding them."""
     if text[:1] == b"{" and text[-1:] == b"}":
         with suppress(MsgspecError, ValueError, RecursionError):
-            member: str | int | None = _member_decoder(name).decode(text).member
-            return member
+            field: str | int | None = _field_decoder(name).decode(text).field
+            return field
     return None
 
 
 @lru_cache(maxsize=1_024)
-def _member_decoder(name: str) -> json.Decoder[Any]:
-    fields: list[Any] = [("member", str | int | None, None)]
-    return json.Decoder(defstruct("Member", fields, rename={"member": name}))
+def _field_decoder(name: str) -> json.Decoder[Any]:
+    fields: list[Any] = [("field", str | int | None, None)]
+    return json.Decoder(defstruct("Field", fields, rename={"field": name}))
 
 
 def without_strings(text: bytes) -> bytes:
@@ -112,7 +112,7 @@ def to_json(text: bytes) -> bytes:
 
 
 def fields_of(entry: LogEntry) -> bytes:
-    """The members ``value`` and ``version`` for an entry."""
+    """The fields ``value`` and ``version`` for an entry."""
     value = HIDDEN if is_secret(entry[KEY]) else entry[VALUE] or b""
     return b'"value":%b,"version":"%b"' % (to_json(value), version_of(entry))
 
@@ -185,15 +185,15 @@ def merge(value: bytes, patch: bytes) -> bytes:
     """Merge a patch into a value, as of RFC 7396. Both are JSON that :func:`is_json` accepts."""
     if patch[:1] != b"{":
         return patch
-    merged = _members(value) if value[:1] == b"{" else {}
-    for name, member in _members(patch).items():
-        new = bytes(member)
+    merged = _fields(value) if value[:1] == b"{" else {}
+    for name, field in _fields(patch).items():
+        new = bytes(field)
         if new == b"null":
             merged.pop(name, None)
         elif new[:1] == b"{":
             merged[name] = Raw(merge(bytes(merged.get(name, b"null")), new))
         else:
-            merged[name] = member
+            merged[name] = field
     return json.encode(merged)
 
 

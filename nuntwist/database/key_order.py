@@ -42,7 +42,7 @@ class _Items(SortedList[bytes]):
 class Follower(Protocol):
     """Something that is told of the writes below a prefix."""
 
-    def note(self, key: bytes, old: LogEntry | None, new: LogEntry | None) -> None:
+    def on_change(self, key: bytes, old: LogEntry | None, new: LogEntry | None) -> None:
         """A key has changed; ``old`` or ``new`` is None if it had or has no value."""
 
 
@@ -94,7 +94,7 @@ class Order:
                 self._items.pop()
             yield None
 
-    def _note_size(self, size: int) -> None:
+    def _freeze_if_grown(self, size: int) -> None:
         # Only growth counts. A freeze also keeps the cycles of other code in the process that are
         # alive at that moment, so it must not recur while the data stay the same size.
         if size > self._frozen_size + _FREEZE_AFTER:
@@ -131,7 +131,7 @@ class KeyOrder(Order):
         self.listings = 0
         self.is_complete = True
 
-    def note(self, key: bytes, old: LogEntry | None, new: LogEntry | None) -> None:
+    def on_change(self, key: bytes, old: LogEntry | None, new: LogEntry | None) -> None:
         """An entry was replaced. Without followers, the call may be left out for an overwrite."""
         if key.startswith(self._left_out) or (self._takes is not None and not self._takes(key)):
             return
@@ -148,7 +148,7 @@ class KeyOrder(Order):
         for length in lengths if len(lengths) <= len(key) else range(len(key) + 1):
             if length <= len(key) and length in lengths:
                 for follower in self.followers.get(key[:length], ()):
-                    follower.note(key, old, new)
+                    follower.on_change(key, old, new)
 
     def follow(self, prefix: bytes, follower: Follower) -> None:
         """Tell a follower of each write to a key that begins with a prefix."""
@@ -198,7 +198,7 @@ class KeyOrder(Order):
                     if is_shown and (takes is None or takes(key)):
                         buckets[bisect(bounds, key)].append(key)
                 yield None
-            self._note_size(sum(map(len, buckets)))
+            self._freeze_if_grown(sum(map(len, buckets)))
         self._frozen_size = 0
         for bucket in buckets:
             self._merge(dict.fromkeys(bucket, True))
@@ -228,4 +228,4 @@ class KeyOrder(Order):
                 add(key)
             else:
                 discard(key)
-        self._note_size(len(self._items))
+        self._freeze_if_grown(len(self._items))

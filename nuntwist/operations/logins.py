@@ -16,9 +16,10 @@ from nuntwist.access.policy import Principal
 from nuntwist.access.rules.definitions import SIGNED_USER
 from nuntwist.access.rules.parser import rules_of
 from nuntwist.access.tokens import openid, user_ids
-from nuntwist.access.tokens.jwt import Key, Keys, SigningKeys, check
+from nuntwist.access.tokens.jwt import Keys, SigningKeys, check
 from nuntwist.access.tokens.login_throttle import REFUSAL_SECONDS, Login, LoginThrottle, address_of
 from nuntwist.access.tokens.secrets import ScryptSecrets
+from nuntwist.access.tokens.verifier import Key
 from nuntwist.base.limits import TELL_SECONDS, Limits
 from nuntwist.base.metrics import Counters, NodeInfo
 from nuntwist.commit.journal import Journal, Staleness
@@ -41,7 +42,7 @@ from nuntwist.sessions.session import Session
 INVALID_TOKEN = Error(ErrorKind.UNAUTHORIZED, b"Invalid token")
 TOO_MANY_FAILURES = b"too many failed logins from this address: try again later"
 ADMINS_CONNECTION = b"the admin has logged in on this connection: open another one"
-_log = Logger()
+_logger = Logger()
 
 
 @dataclass(eq=False)
@@ -300,9 +301,9 @@ class Logins:
 
     def _count_failure(self, session: Session) -> None:
         self.counters.failed_logins += 1
-        _log.info("wrong credentials from {peer}", peer=session.peer)
+        _logger.info("wrong credentials from {peer}", peer=session.peer)
         if self.throttle.failed(session.peer):
-            _log.warn(
+            _logger.warn(
                 "{count} logins in a row failed from the address of {peer}: further ones are"
                 " delayed, longer with each failure; if these are your own clients, give them the"
                 " right token",
@@ -317,7 +318,7 @@ class Logins:
         counters.refused_logins += 1
         if now >= self._logged_at + TELL_SECONDS:
             self._logged_at = now
-            _log.warn(
+            _logger.warn(
                 "logins are refused because too many tokens wait to be checked ({count} since the"
                 " start): many clients log in for the first time, or tokens are being guessed; see"
                 " the addresses of wrong credentials in this log, and block them",

@@ -63,7 +63,7 @@ class Presence:
         self._without_primary_since: float | None = None
         # The connected sessions, by the owner of their ephemeral keys.
         self._connected: dict[bytes, Session] = {}
-        self._seen: dict[bytes, float] = {}
+        self._last_alive: dict[bytes, float] = {}
         self._timer: IDelayedCall | None = None
         self._has_stopped = False
         pipeline.connections.closed_listeners.append(self._left)
@@ -110,7 +110,7 @@ class Presence:
         del self._connected[session.owner]
         for database in tuple(self._catalogue.by_id.values()):
             if session.owner in database.lifetimes.by_owner:
-                self._seen[session.owner] = self._pipeline.scheduler.seconds()
+                self._last_alive[session.owner] = self._pipeline.scheduler.seconds()
                 if session.has_left:
                     self._end(database, session.owner)
 
@@ -135,7 +135,7 @@ class Presence:
             for database in self._catalogue.by_id.values()
             for owner in sorted(database.lifetimes.by_owner.keys() - self._connected.keys())
         ]
-        earlier, self._seen, work = self._seen, {}, 0
+        earlier, self._last_alive, work = self._last_alive, {}, 0
         for database, owner in owners:
             if work >= SLICE:
                 work = 0
@@ -150,7 +150,7 @@ class Presence:
                 is_alive, grace = node in reachable, self._grace + NODE_SECONDS
             else:
                 continue
-            seen = self._seen.setdefault(owner, now if is_alive else earlier.get(owner, now))
+            seen = self._last_alive.setdefault(owner, now if is_alive else earlier.get(owner, now))
             is_gone = not is_alive and now - seen >= grace
             if is_gone and self._catalogue.by_id.get(database.number) is database:
                 work += END_COST

@@ -146,7 +146,7 @@ def check_query(limits: Limits, session: Session, query: Query) -> None:
     :raise CommandError: if the query is refused.
     """
     check_pattern(limits, session, query.pattern)
-    if query.member is not None:
+    if query.field is not None:
         # The dialect has checked the other bounds. A cursor is a sort key, followed by a key.
         longest = len(query.after) - _LONGEST_SORT_KEY
     else:

@@ -10,7 +10,7 @@ from typing import Final
 from nuntwist.access.policy import Principal
 from nuntwist.access.rules.definitions import Rules
 from nuntwist.access.rules.parser import rules_of
-from nuntwist.access.rules.rate_limits import Allowances
+from nuntwist.access.rules.rate_limits import TokenBuckets
 from nuntwist.access.rules.visitor_policy import rule_error
 from nuntwist.access.tokens import user_ids
 from nuntwist.access.tokens.login_throttle import address_of
@@ -38,7 +38,7 @@ class Visitors:
     """
 
     access: Access
-    allowances: Allowances
+    buckets: TokenBuckets
     random: Callable[[int], bytes]
 
     def admit_anonymous(
@@ -62,7 +62,7 @@ class Visitors:
         right = user_ids.anonymous_token(secret, database.user_token(None) or b"")
         if not hmac.compare_digest(token, right):
             address = database.number, address_of(session.peer)
-            if lack := self.allowances.spend({("anonymous", address): (rules.anonymous, 1)}):
+            if lack := self.buckets.spend({("anonymous", address): (rules.anonymous, 1)}):
                 why = f"an address may have {rules.anonymous.text} new anonymous users"
                 kind = ErrorKind.RATE_LIMITED
                 raise CommandError(rule_error(None, "login", why, kind, retry_after_ms=lack[1]))

@@ -14,7 +14,7 @@ from typing import Any
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from nuntwist.access.rules.parser import rules_of
+from nuntwist.access.rules.visitor_policy import NO_RULES, VisitorPolicy
 from nuntwist.base.metrics import Counters
 from nuntwist.commit.journal import Journal, Staleness
 from nuntwist.errors import (
@@ -104,8 +104,8 @@ class Dispatcher:
         database = session.database
         assert database is not None
         if operation.needs is not Needs.NOTHING:
-            rules = rules_of(database)
-            if rules is None or rules.digest != session.principal.rules:
+            policy = session.policy
+            if not isinstance(policy, VisitorPolicy) or policy.rules is NO_RULES:
                 return RULES_CHANGED
             # The rules may have looked at any key.
             session.needed = max(session.needed, database.last_index)

@@ -197,7 +197,7 @@ def _sets(pipeline: Core, session: Session, database: Database, lines: list[byte
         if is_simple and key not in watchers:
             shard[key] = entry
             if not version:
-                order.note(key, old, entry)
+                order.on_change(key, old, entry)
         else:
             if usage and usage.refusal((old, key, value)):
                 break
@@ -209,7 +209,7 @@ def _sets(pipeline: Core, session: Session, database: Database, lines: list[byte
                 database.store(entry)
             else:
                 shard[key] = entry
-                order.note(key, old, entry)
+                order.on_change(key, old, entry)
             if is_watched:
                 # This client may watch the key itself: the answers before the event come first.
                 session.out.append(encoding.ok * (index - answered))
@@ -251,7 +251,7 @@ def apply_sets(
         old = shard.get(key)
         shard[key] = entry = entries.popleft()
         if old is None or old[VALUE] is None:
-            order.note(key, old, entry)
+            order.on_change(key, old, entry)
         applied = index
     if applied:
         journal.index = database.last_index = applied

@@ -128,7 +128,7 @@ def _sets(
         journal.index, stamps.last = index, stamp
         shard[key] = entry = (value, version, index, stamp, SET, database.number, key)
         if not version or database.order.followers:
-            database.order.note(key, old, entry)
+            database.order.on_change(key, old, entry)
         journal.batch.append(entry)
         numbers.append(message.id)
         versions.append(shown)

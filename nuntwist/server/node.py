@@ -12,7 +12,7 @@ from typing import Any
 
 from twisted.logger import Logger
 
-from nuntwist.access.rules.rate_limits import Allowances
+from nuntwist.access.rules.rate_limits import TokenBuckets
 from nuntwist.access.tokens.jwt import SigningKeys
 from nuntwist.access.tokens.login_throttle import LoginThrottle
 from nuntwist.access.tokens.openid import Fetch, ProviderKeys, no_network
@@ -177,8 +177,8 @@ class Node:
             catalogue, self.storage, journal, scheduler, batches.commit, limits, counters
         )
         state.feed.of_drops.append(self.snapshots.drop)
-        self.allowances = Allowances(clock)
-        parts = state, self.links.parts.sites, self.arbitration, validators, self.allowances
+        self.buckets = TokenBuckets(clock)
+        parts = state, self.links.parts.sites, self.arbitration, validators, self.buckets
         self.writer = Writer(catalogue, *parts, stamps, limits, counters, clock)
         self.rules = RuleOperations(catalogue, self.writer, self.orders, journal, scheduler)
         self.expiry = Expiry(state.feed, self.writer, journal, scheduler, catalogue, clock)
@@ -263,7 +263,7 @@ class Node:
                 self.access,
                 self.login_throttle,
                 self.presence,
-                Visitors(self.access, self.allowances, self.secrets.random_bytes),
+                Visitors(self.access, self.buckets, self.secrets.random_bytes),
                 pipeline.idempotency,
                 journal,
                 scheduler,

@@ -50,7 +50,7 @@ class Guard:
         """Stop following the key."""
         self._order.unfollow(self.wanted.removesuffix(b"*"), self)
 
-    def note(self, key: bytes, old: LogEntry | None, new: LogEntry | None) -> None:
+    def on_change(self, key: bytes, old: LogEntry | None, new: LogEntry | None) -> None:
         """A key below the prefix was written. If it only begins like the key that is wanted, the
         guard is checked without need, which does no harm."""
         if (old is None) != (new is None):

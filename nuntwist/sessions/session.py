@@ -261,6 +261,7 @@ class Session:
     account: Account | None = None
     database: Database | None = None
     principal: Principal = NOBODY
+    _visitor_policy: VisitorPolicy | None = field(default=None, init=False)
     name: bytes = b""
     owner: bytes = b""
     speaks_json: bool = False
@@ -333,12 +334,20 @@ class Session:
         if self.database is None:
             return ADMIN if self.principal.admin else NO_RIGHTS
         if self.principal.rules:  # is_visitor, inlined because the fast paths come through here
-            return VisitorPolicy(self.database, self.principal)
+            policy = self._visitor_policy
+            if (
+                policy is None
+                or policy.principal is not self.principal
+                or not policy.is_current_for(self.database)
+            ):
+                policy = self._visitor_policy = VisitorPolicy(self.database, self.principal)
+            return policy
         return policy_of(self.principal, self.database.permissions)
 
     def forget_database(self) -> None:
         """Select no database, and be nobody in it; an admin stays one."""
         self.database, self.principal = None, Principal(admin=self.admin)
+        self._visitor_policy = None
 
     def drop_token(self, database: Database) -> None:
         """End the access that it has to a database by a signed token, if any."""

@@ -186,8 +186,10 @@ class Subscriptions:
         if not isinstance(policy, VisitorPolicy) or (session, name) in self._guards:
             return
         looked_up = policy.looked_up = set()
-        policy.check(Action.LIST, pattern)
-        policy.looked_up = None
+        try:
+            policy.check(Action.LIST, pattern)
+        finally:
+            policy.looked_up = None
         for wanted in looked_up:
             found = policy.exists(wanted)
             guard = self._shared_guards.get((session, wanted, found))

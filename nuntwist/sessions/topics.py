@@ -160,7 +160,7 @@ class WindowTopic(Topic):
         group, window = self.group, self.window
         if self.matched < group.last:
             was_stale = window.is_stale
-            window.note(group.items_since(self.matched))
+            window.on_writes(group.items_since(self.matched))
             self.matched = group.last
             # A stale window was announced already, and each of its sessions will refresh it.
             if window.is_stale and not was_stale:
@@ -191,11 +191,11 @@ class WindowGroup(Source):
         self._items: dict[bytes, int] = {}
         self._sorted: dict[int, list[bytes]] = {}
 
-    def note(self, key: bytes, old: LogEntry | None, new: LogEntry | None) -> None:
+    def on_change(self, key: bytes, old: LogEntry | None, new: LogEntry | None) -> None:
         """A key has changed in the order of keys."""
-        self.note_items(None, key if old or new else None)
+        self.on_item_change(None, key if old or new else None)
 
-    def note_items(self, old: bytes | None, new: bytes | None) -> None:
+    def on_item_change(self, old: bytes | None, new: bytes | None) -> None:
         """The key of an item was written; ``old`` or ``new`` is None if it came or went."""
         tracker, items = self.tracker, self._items
         self.last = tracker.sequence = tracker.sequence + 1

@@ -160,9 +160,9 @@ class OrderCache:
             policy.check_query(query)
             return self._select_for_visitor(session, database, policy.rules, query)
         ranges, is_exact = policy.shown_ranges(query.pattern)
-        if not ranges or (is_exact and query.member is None):
+        if not ranges or (is_exact and query.field is None):
             return Selection(query, database.order, ranges)
-        identity = _Identity(database.order, ranges, None if is_exact else policy, query.member)
+        identity = _Identity(database.order, ranges, None if is_exact else policy, query.field)
         cached = self._cached.get(identity) or self._begin(session, database, identity)
         cached.used = self._scheduler.seconds()
         self._cached.move_to_end(identity)
@@ -178,8 +178,8 @@ class OrderCache:
     def _select_for_visitor(
         self, session: Session, database: Database, rules: Rules, query: Query
     ) -> Selection | Deferred[None]:
-        depth = 0 if query.member is None else query.prefix.count(b"/")
-        identity = _VisitorsOrder(database, database.order, rules, query.member, depth)
+        depth = 0 if query.field is None else query.prefix.count(b"/")
+        identity = _VisitorsOrder(database, database.order, rules, query.field, depth)
         order = self._of_visitors.get(identity)
         if order is None:
             order = self._of_visitors[identity] = _new_order(identity)
@@ -189,7 +189,7 @@ class OrderCache:
             else:
                 self._start(order, steps)
             self._timer = self._timer or self._scheduler.call_later(SWEEP_SECONDS, self._sweep)
-        if query.member is None:
+        if query.field is None:
             return self._when_built(order, session) or Selection(
                 query, order, matched_by(query.pattern)
             )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 
-from nuntwist.access.tokens import secrets as security
+from nuntwist.access.tokens import secrets
 from nuntwist.base.log_entry import IN_RESOLUTION, KEY, SET, VALUE, VERSION, LogEntry
 from nuntwist.errors import CorruptData
 from nuntwist.storage.backups import sources
@@ -72,7 +72,7 @@ def _entries(pieces: list[Piece]) -> list[object]:
 def restore(data: bytes) -> None:
     """An archive that an admin sends to a node: it comes in whole, or nothing of it does; and
     whatever came in can be worked with, and survives a restart."""
-    with nothing_fails(), put(security, HIGHEST_COST=CHEAP):
+    with nothing_fails(), put(secrets, HIGHEST_COST=CHEAP):
         for mode in ("new", "force", "merge"):
             kept = MemoryFiles()
             node = MemoryNode(oplog=FileOplog(kept, 7))

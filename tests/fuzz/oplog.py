@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nuntwist.access.tokens import secrets as security
+from nuntwist.access.tokens import secrets
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import (
     BEGIN_EPOCH,
@@ -91,7 +91,7 @@ def start(data: bytes) -> None:
     """
     files = _files(data)
     log = FileOplog(files, 7)
-    with nothing_fails(), put(security, HIGHEST_COST=CHEAP):
+    with nothing_fails(), put(secrets, HIGHEST_COST=CHEAP):
         if tried((CorruptData, StartError), lambda: log.open() or True) is None:
             return
         found = tried(CorruptData, lambda: [op for ops in log.read(0) for op in ops])
@@ -110,7 +110,7 @@ def start(data: bytes) -> None:
 def admin(data: bytes) -> None:
     """Commands of an admin, over TCP: each is answered, and a start from the log and the snapshots
     gives what they have made."""
-    with nothing_fails(), put(security, HIGHEST_COST=CHEAP):
+    with nothing_fails(), put(secrets, HIGHEST_COST=CHEAP):
         files = MemoryFiles()
         node = MemoryNode(oplog=FileOplog(files, 7), limits=LIMITS)
         node.admin("create-db d t", "use-db d t", "set a 1").close()

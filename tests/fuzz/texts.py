@@ -7,7 +7,7 @@ import math
 import re
 from typing import Any
 
-from nuntwist.access.tokens import secrets as security
+from nuntwist.access.tokens import secrets
 from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.base.addresses import (
     client_endpoint,
@@ -63,17 +63,17 @@ def secret(data: bytes) -> None:
 
     def derive(secret: bytes, **costs: Any) -> bytes:
         asked.append(costs["n"])
-        assert costs["n"] <= 1 << security.HIGHEST_COST
+        assert costs["n"] <= 1 << secrets.HIGHEST_COST
         assert (costs["r"], costs["p"]) == (8, 1)
         return hashlib.sha256(secret + costs["salt"]).digest()
 
-    with put(security, hashlib=_Hashing(derive)):
-        assert security.check_secret(b"token", data) in (False, True)
-        assert security.unseal(data, b"token") is None
+    with put(secrets, hashlib=_Hashing(derive)):
+        assert secrets.check_secret(b"token", data) in (False, True)
+        assert secrets.unseal(data, b"token") is None
     if asked:
         assert re.match(rb"\$(scrypt|sealed)\$ln=[0-9]{1,2},r=8,p=1\$", data)
     else:
-        assert not security.check_secret(b"token", data)
+        assert not secrets.check_secret(b"token", data)
 
 
 class _Hashing:

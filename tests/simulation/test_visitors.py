@@ -10,7 +10,8 @@ from typing import Any
 import pytest
 
 from nuntwist.operations.admin.rules import RuleOperations
-from nuntwist.operations.writes.writer import NODE, Writer
+from nuntwist.operations.writes.plan import NODE
+from nuntwist.operations.writes.writer import Writer
 from nuntwist.pipeline.idempotency import SavedAnswers
 from nuntwist.sessions.guards import Guard
 from tests.simulation.clients.visitors import Visitor

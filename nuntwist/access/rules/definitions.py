@@ -56,11 +56,11 @@ class KeyRule:
     """The rules for the keys of one template.
 
     :ivar conditions: by action, those of which one must hold. ``read`` has those of ``list`` too.
-    :ivar owner: the member in which the node keeps who has created the key.
-    :ivar created: the member in which it keeps when, in milliseconds since 1970.
-    :ivar counts: by member, the pattern whose keys the node counts in it.
-    :ivar order_by: the members by which visitors may order, each as its path.
-    :ivar members: the names of all members that the node writes.
+    :ivar owner: the field in which the node keeps who has created the key.
+    :ivar created: the field in which it keeps when, in milliseconds since 1970.
+    :ivar counts: by field, the pattern whose keys the node counts in it.
+    :ivar order_by: the fields by which visitors may order, each as its path.
+    :ivar node_fields: the names of all fields that the node writes.
     """
 
     template: Template
@@ -73,10 +73,10 @@ class KeyRule:
     rate: Rate = DEFAULT_RATE
     max_bytes: int = DEFAULT_MAX_BYTES
     ephemeral: bool = False
-    members: tuple[str, ...] = field(init=False)
+    node_fields: tuple[str, ...] = field(init=False)
 
     def __post_init__(self) -> None:
-        self.members = (*filter(None, (self.owner, self.created)), *self.counts)
+        self.node_fields = (*filter(None, (self.owner, self.created)), *self.counts)
 
 
 class Role(NamedTuple):
@@ -142,7 +142,9 @@ class Rules:
         """Return the keys that have a count which changes when a key comes or goes."""
         segments = key.split(b"/")
         forms = ((form, rule) for rule in self.counting for form in rule.counts.values())
-        return [found for form, rule in forms if (found := form.origin(segments, rule.template))]
+        return [
+            found for form, rule in forms if (found := form.counting_key(segments, rule.template))
+        ]
 
 
 def ranges_of(rules: Sequence[KeyRule]) -> Ranges:

@@ -41,10 +41,10 @@ _PERIODS: Final = {"second": 1, "minute": 60, "hour": 3_600, "day": 86_400}
 _UNITS: Final = {"": 1, "B": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
 _SIZE: Final = re.compile(r"([1-9][0-9]{0,11}) ?(|B|KiB|MiB|GiB)")
 _NAME: Final = re.compile(r"[A-Za-z][\w-]{0,31}", re.ASCII)
-_NOT_IN_MEMBERS: Final = re.compile(r'["\\\x00-\x1f]')
+_NOT_IN_FIELDS: Final = re.compile(r'["\\\x00-\x1f]')
 _WRITES: Final = ("create", "update", "delete")
 _Value = TypeVar("_Value")
-_log = Logger()
+_logger = Logger()
 
 
 def rules_of(database: Database) -> Rules | None:
@@ -58,7 +58,7 @@ def rules_of(database: Database) -> Rules | None:
     except (CommandError, ValueError, AttributeError) as error:
         # A later version may have stored them.
         rules = Rules(b"unreadable")
-        _log.error(
+        _logger.error(
             "the rules of the database {name} cannot be read ({error}), so visitors may do nothing"
             " and values are not checked: set them again",
             name=database.name.decode(),
@@ -66,7 +66,7 @@ def rules_of(database: Database) -> Rules | None:
         )
     for rule in rules.keys:
         if rule.schema is not None and rule.schema.unbounded:
-            _log.error(
+            _logger.error(
                 'visitors cannot write to "{template}" in the database {name}: its schema could'
                 " take too long to check, because {why}; simplify it, and set the rules again",
                 template=rule.template.text,
@@ -265,16 +265,16 @@ def _key_rule(text: str, table: _Table, is_stored: bool) -> KeyRule:
         owner=owner,
         created=table.get("created", _text),
         counts=table.get("counts", partial(_counts, template)) or {},
-        order_by=table.get("order_by", _members) or frozenset(),
+        order_by=table.get("order_by", _fields) or frozenset(),
         rate=table.get("rate", _rate) or DEFAULT_RATE,
         max_bytes=table.get("max_bytes", _size) or DEFAULT_MAX_BYTES,
         ephemeral=table.get("ephemeral", partial(_typed, bool, "true or false")) or False,
     )
     table.finish()
-    if any(_NOT_IN_MEMBERS.search(one or "") for one in (rule.owner, rule.created)):
+    if any(_NOT_IN_FIELDS.search(one or "") for one in (rule.owner, rule.created)):
         table.fail("", "owner and created have no quotes, backslashes or control characters")
-    if len(set(rule.members)) < len(rule.members):
-        table.fail("", "owner, created and counts must name different members")
+    if len(set(rule.node_fields)) < len(rule.node_fields):
+        table.fail("", "owner, created and counts must name different fields")
     return rule
 
 
@@ -318,8 +318,8 @@ _SIMPLE: Final = {one.kind: one for one in (Term("anyone"), Term("signed-in"), T
 
 def _counts(template: Template, value: object) -> dict[str, KeyForm]:
     counts = {}
-    for member, text in _typed(dict, 'a table such as { votes = "votes/{id}/*" }', value).items():
-        form = counts[member] = KeyForm.parse(_text(text), template)
+    for field, text in _typed(dict, 'a table such as { votes = "votes/{id}/*" }', value).items():
+        form = counts[field] = KeyForm.parse(_text(text), template)
         places = {part for part in form.parts if isinstance(part, int)}
         # Otherwise one counted key would change many keys, or none.
         if form.parts[-1] != b"*" or ME in places or len(places) < len(template.places):
@@ -329,10 +329,10 @@ def _counts(template: Template, value: object) -> dict[str, KeyForm]:
     return counts
 
 
-def _members(value: object) -> frozenset[tuple[str, ...]]:
+def _fields(value: object) -> frozenset[tuple[str, ...]]:
     paths = frozenset(() if text == "." else tuple(text.split(".")) for text in _texts(value))
     if not all(map(all, paths)):
-        raise ValueError('this must be a list of members, such as "votes" or "a.b", or "."')
+        raise ValueError('this must be a list of fields, such as "votes" or "a.b", or "."')
     return paths
 
 

@@ -15,13 +15,13 @@ from nuntwist.access.rules.definitions import KeyRule, Rate, Rules
 from nuntwist.access.rules.visitor_policy import rule_error
 from nuntwist.access.tokens.secrets import Recent
 from nuntwist.base.clock import IClock
-from nuntwist.errors import CommandError, ErrorKind
+from nuntwist.errors import CommandError, Error, ErrorKind
 
 REMEMBERED: Final = 200_000
 """Rates that are followed; the one that was used longest ago starts afresh."""
 
 
-class Allowances:
+class TokenBuckets:
     """The rates of one node."""
 
     def __init__(self, clock: IClock) -> None:
@@ -29,12 +29,12 @@ class Allowances:
         self._full_at = Recent[Hashable, float](REMEMBERED)
 
     def spend(
-        self, costs: Mapping[Hashable, tuple[Rate, int]], only_asks: bool = False
+        self, costs: Mapping[Hashable, tuple[Rate, int]], dry_run: bool = False
     ) -> tuple[Hashable, int] | None:
-        """Take amounts from some allowances: from all of them, or from none.
+        """Take amounts from some buckets: from all of them, or from none.
 
         :param costs: by the name of the allowance, its rate and the amount.
-        :param only_asks: whether to take nothing, even if all have their amounts.
+        :param dry_run: whether to take nothing, even if all have their amounts.
         :return: None if they were taken; else the name of one that lacks its amount, and the
             milliseconds to wait.
         """
@@ -45,15 +45,19 @@ class Allowances:
             # The margin makes up for rounding, which would refuse the last one of a burst.
             if (wait := full_at - rate.seconds - now) > 1e-6:
                 return name, math.ceil(min(wait, rate.seconds) * 1000)
-        for name_and_rate, full_at in () if only_asks else after.items():
+        for name_and_rate, full_at in () if dry_run else after.items():
             self._full_at[name_and_rate] = full_at
         return None
 
-    def spend_refused(self, database: int, rules: Rules, visitor: Principal, size: int) -> None:
+    def spend_refused(
+        self, database: int, rules: Rules, visitor: Principal, error: Error, size: int
+    ) -> None:
         """Count the bytes of a visitor's refused request against what is left of ``upload``.
 
         :param database: its id.
         """
+        if error.kind is ErrorKind.RATE_LIMITED or error.retry:
+            return
         rate, now = rules.upload, self._clock.seconds()
         name = (database, visitor.user), rate
         full_at = max(now, self._full_at.get(name, now)) + size * rate.seconds / rate.amount
@@ -64,23 +68,23 @@ class Allowances:
         database: int,
         rules: Rules,
         visitor: Principal,
-        writes: Iterable[tuple[bytes, int]],
+        writes: Iterable[tuple[KeyRule | None, int]],
         action: str = "write",
-        only_asks: bool = False,
+        dry_run: bool = False,
     ) -> None:
         """Count the writes or the message of a visitor against ``rate`` and ``upload``.
 
         :param database: its id.
-        :param writes: each as its key and the bytes of its value.
-        :param only_asks: whether to count nothing, even if they are allowed.
+        :param writes: for each write, the rule of its key, and the bytes of its key and value.
+        :param dry_run: whether to count nothing, even if they are allowed.
         :raise CommandError: if one of them is used up; then nothing is counted.
         """
         counts: dict[KeyRule, int] = {}
         size = 0
-        for key, length in writes:
-            if (rule := rules.of_key(key)) is not None:
+        for rule, length in writes:
+            if rule is not None:
                 counts[rule] = counts.get(rule, 0) + 1
-                size += len(key) + length
+                size += length
         if not counts:
             return
         names = {(database, visitor.user, rule.template.text): rule for rule in counts}
@@ -88,7 +92,7 @@ class Allowances:
         costs: dict[Hashable, tuple[Rate, int]]
         costs = {name: (rule.rate, counts[rule]) for name, rule in limited.items()}
         costs[database, visitor.user] = rules.upload, size
-        if (lack := self.spend(costs, only_asks)) is not None:
+        if (lack := self.spend(costs, dry_run)) is not None:
             name, wait = lack
             rule = next((one for its, one in names.items() if its == name), None)
             what = "a user may write" if rule is None else f'the rate for "{rule.template.text}" is'

@@ -120,7 +120,7 @@ class KeyForm:
                 filled.append(user if part == ME else segments[part])
         return b"/".join(filled)
 
-    def origin(self, segments: Sequence[bytes], template: Template) -> bytes | None:
+    def counting_key(self, segments: Sequence[bytes], template: Template) -> bytes | None:
         """Find the key of a template whose pattern has a given key; None if there is none.
 
         This must be a pattern, and have each variable of the template.

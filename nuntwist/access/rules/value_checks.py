@@ -1,6 +1,6 @@
-"""Makes a value what the rules ask for: it checks the schema, and writes the node's own members.
+"""Makes a value what the rules ask for: it checks the schema, and writes the node's own fields.
 
-This holds for all writers, also for the back end. Members stay JSON text, so numbers keep their
+This holds for all writers, also for the back end. Fields stay JSON text, so numbers keep their
 digits.
 """
 
@@ -26,13 +26,13 @@ _DECODING_STEPS: Final = 2
 """Steps to decode one item or field."""
 _MERGING_STEPS: Final = 64
 """Steps to merge one object of a patch."""
-_MEMBER_BYTES: Final = 512
-"""Bytes that one of the node's members takes at most."""
+_FIELD_BYTES: Final = 512
+"""Bytes that one of the node's fields takes at most."""
 _SMALL: Final = 256
 """Bytes that are decoded in no time, whatever they hold."""
 _LONGEST_REASON: Final = 200
 _AS_ZEROS: Final = bytes.maketrans(b"123456789", b"0" * 9)
-_members = json.Decoder(dict[str, Raw]).decode
+_fields = json.Decoder(dict[str, Raw]).decode
 
 
 def _checked_form(text: bytes) -> Any:
@@ -40,7 +40,7 @@ def _checked_form(text: bytes) -> Any:
 
     Clients read them as doubles, and the library would take long to compare them exactly.
 
-    :raise ValueError: if an object has a member twice. Both would be stored, and only one checked.
+    :raise ValueError: if an object has a field twice. Both would be stored, and only one checked.
     """
     value = parsed(text)
     if isinstance(value, str):
@@ -52,10 +52,10 @@ def _checked_form(text: bytes) -> Any:
 
 
 def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    members = dict(pairs)
-    if len(members) < len(pairs):
-        raise ValueError("an object has a member twice")
-    return members
+    fields = dict(pairs)
+    if len(fields) < len(pairs):
+        raise ValueError("an object has a field twice")
+    return fields
 
 
 def _number(text: str) -> int | float:
@@ -64,15 +64,15 @@ def _number(text: str) -> int | float:
 
 
 def failure_of(rule: KeyRule, text: bytes, action: str) -> Error | None:
-    """Check a stored text without the node's members; return the error if it is invalid."""
+    """Check a stored text without the node's fields; return the error if it is invalid."""
     value, failure = None, None
     try:
         value = _checked_form(text)
     except ValueError as error:
         failure = "", str(error)
-    if failure is None and rule.members and action != "publish":
+    if failure is None and rule.node_fields and action != "publish":
         if isinstance(value, dict):
-            for name in rule.members:
+            for name in rule.node_fields:
                 value.pop(name, None)
         else:
             failure = "", 'it is not of type "object"'
@@ -93,7 +93,7 @@ def check(rule: KeyRule, text: bytes, action: str, is_limited: bool) -> None:
     """
     if is_limited and len(text) > rule.max_bytes and _own_size(rule, text) > rule.max_bytes:
         raise _too_long(rule, action)
-    if rule.members or rule.schema is not None:
+    if rule.node_fields or rule.schema is not None:
         error = failure_of(rule, text, action)
         if error is not None:
             raise CommandError(error)
@@ -118,7 +118,7 @@ class Meter:
         :raise CommandError: if it cannot fit ``max_bytes``, or the request would take too long.
         """
         # A patch may also name each old field, in order to remove it.
-        room = rule.max_bytes + _MEMBER_BYTES * len(rule.members) + 2 * len(held or b"") + _SMALL
+        room = rule.max_bytes + _FIELD_BYTES * len(rule.node_fields) + 2 * len(held or b"") + _SMALL
         if len(sent) > room and _least_stored(sent) > room:
             raise _too_long(rule, action)
         for text in (sent, held):
@@ -143,13 +143,13 @@ def _least_stored(sent: bytes) -> int:
 
 
 def _own_size(rule: KeyRule, text: bytes) -> int:
-    """Return the bytes of a value without the node's members, which an update sends back."""
-    # These members are short, so a much longer value need not be parsed.
-    if not rule.members or len(text) > rule.max_bytes + _MEMBER_BYTES * len(rule.members):
+    """Return the bytes of a value without the node's fields, which an update sends back."""
+    # These fields are short, so a much longer value need not be parsed.
+    if not rule.node_fields or len(text) > rule.max_bytes + _FIELD_BYTES * len(rule.node_fields):
         return len(text)
     if not isinstance(parsed(text), dict):
         return len(text)
-    return len(json.encode({k: v for k, v in _members(text).items() if k not in rule.members}))
+    return len(json.encode({k: v for k, v in _fields(text).items() if k not in rule.node_fields}))
 
 
 def with_fields(
@@ -162,28 +162,28 @@ def with_fields(
     now: float,
     is_back_end: bool,
 ) -> bytes:
-    """Return a value that has passed :func:`check`, with the members that the node writes.
+    """Return a value that has passed :func:`check`, with the fields that the node writes.
 
     :param old: the entry that it replaces; None if the key is created.
     :param user: the visitor who writes; None if it is no visitor.
     :param now: wall time in seconds since 1970.
     :param is_back_end: whether it may name another owner, and was not checked as a visitor.
     """
-    members: dict[str, Any] = _members(text)
+    fields: dict[str, Any] = _fields(text)
     before = b"" if old is None else old[VALUE] or b""
     if rule.owner is not None:
         owner = plain_field(before, rule.owner) if old else user and user.decode()
-        named = json.decode(members.get(rule.owner, b"null")) if is_back_end else None
-        members[rule.owner] = next((one for one in (named, owner) if isinstance(one, str)), None)
+        named = json.decode(fields.get(rule.owner, b"null")) if is_back_end else None
+        fields[rule.owner] = next((one for one in (named, owner) if isinstance(one, str)), None)
     if rule.created is not None:
         # A value from before the rules has only the time of its last write.
         first = int(now * 1000) if old is None else stamp_milliseconds(old[STAMP])
         kept = plain_field(before, rule.created)
-        members[rule.created] = kept if type(kept) is int else first
+        fields[rule.created] = kept if type(kept) is int else first
     # A visitor may create a key only while its counts are zero, and its policy has checked that.
     are_zero = old is None and not is_back_end
     counts = dict.fromkeys(rule.counts, 0) if are_zero else _counts(rule, database, key)
-    return json.encode(members | counts)
+    return json.encode(fields | counts)
 
 
 def recounted(rule: KeyRule, database: Database, key: bytes) -> bytes | None:
@@ -204,15 +204,15 @@ def with_counts(rule: KeyRule, database: Database, key: bytes, text: bytes) -> b
     counts = _counts(rule, database, key)
     if all(type(value.get(name)) is int and value[name] == n for name, n in counts.items()):
         return text
-    return json.encode({**_members(text), **counts})
+    return json.encode({**_fields(text), **counts})
 
 
 def without_counts(rule: KeyRule, text: bytes) -> bytes:
     """Return a text without its counted fields."""
-    members = _members(text) if isinstance(parsed(text), dict) else {}
-    if members.keys().isdisjoint(rule.counts):
+    fields = _fields(text) if isinstance(parsed(text), dict) else {}
+    if fields.keys().isdisjoint(rule.counts):
         return text
-    return json.encode({name: one for name, one in members.items() if name not in rule.counts})
+    return json.encode({name: one for name, one in fields.items() if name not in rule.counts})
 
 
 def _counts(rule: KeyRule, database: Database, key: bytes) -> dict[str, int]:

@@ -73,20 +73,26 @@ class VisitorPolicy(Policy):
     """What one visitor may do. It allows nothing if the rules have changed since its login, because
     its roles may be others then.
 
+    :ivar built_from: the rules that the database had when this policy was created.
+    :ivar rules: the rules that it applies; ``NO_RULES`` if they have changed since the login.
     :ivar looked_up: if this is a set, it gets each key and pattern that a term looks for.
     :ivar since: if this is a log index, a term holds only if it is known to have held since then.
     """
 
-    __slots__ = ("database", "looked_up", "principal", "rules", "since", "text")
+    __slots__ = ("built_from", "database", "looked_up", "principal", "rules", "since", "text")
     admin = False
 
     def __init__(self, database: Database, principal: Principal) -> None:
-        rules = rules_of(database)
+        self.built_from = rules = rules_of(database)
         self.rules = rules if rules is not None and rules.digest == principal.rules else NO_RULES
         self.database, self.principal = database, principal
         self.text = b"rules " + self.rules.digest
         self.looked_up: set[bytes] | None = None
         self.since: int | None = None
+
+    def is_current_for(self, database: Database) -> bool:
+        """Whether this policy was created for a database, and for the rules that it has now."""
+        return database is self.database and database.rules is self.built_from
 
     # -- conditions ----------------------------------------------------------------------------
 
@@ -206,17 +212,17 @@ class VisitorPolicy(Policy):
 
         :raise CommandError: if visitors may not use them.
         """
-        if not query.shallow and query.member is None:
+        if not query.shallow and query.field is None:
             return
         reached, _ = self.rules.reached_by(query.prefix)
         if query.shallow:
             raise CommandError(rule_error(reached[0], "list", "visitors cannot use `shallow`"))
-        # So the rules bound the number of orders: one for each member and number of segments.
+        # So the rules bound the number of orders: one for each field and number of segments.
         if query.pattern != b"*" and not query.pattern.endswith(b"/*"):
             why = "with `order_by`, the pattern of a visitor ends in /*"
             raise CommandError(rule_error(reached[0], "list", why))
         for rule in reached:
-            if query.member not in rule.order_by:
+            if query.field not in rule.order_by:
                 why = f'the rules for "{rule.template.text}" do not list this `order_by`'
                 raise CommandError(rule_error(rule, "list", why))
 

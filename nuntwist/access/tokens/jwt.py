@@ -28,7 +28,7 @@ The claims of a token:
 In a database with rules, a token without ``permissions`` is that of a visitor. Its ``sub`` may then
 be any text, and its ``roles`` count. After the rules are removed, such a token is refused.
 
-Other claims are ignored. Signatures are checked by PyJWT.
+Other claims are ignored.
 
 Keys that contain a secret are stored sealed. Unsealing takes as long as a login, in a thread. So
 ``SigningKeys`` caches unsealed keys, and concurrent requests for the same keys share one unsealing.
@@ -39,55 +39,41 @@ from __future__ import annotations
 import contextlib
 import json
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 import jwt
-from cryptography.exceptions import UnsupportedAlgorithm
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
 
 from nuntwist.access.permissions import check_list
 from nuntwist.access.tokens.secrets import Results, ScryptSecrets
+from nuntwist.access.tokens.verifier import (
+    SMALLEST_RSA,
+    UNREADABLE,
+    Key,
+    as_list,
+    check_audience,
+    checked_expiry,
+    is_usable_rsa,
+    json_object,
+    signed_claims,
+)
 from nuntwist.database.database import RESERVED_NAMES
 from nuntwist.errors import CommandError
 
 AUDIENCE: Final = "nuntwist"
-LONGEST_TOKEN: Final = 8 << 10
-"""Bytes of a token that is checked: as many as the headers of an HTTP request may have."""
 MOST_KEYS: Final = 16
 """The number of keys that a database may have."""
 LONGEST_SECRET: Final = 4 << 10
 SHORTEST_SECRET: Final = 32
 """A secret must have at least as many bytes as the hash of HS256 (RFC 7518, 3.2)."""
-SMALLEST_RSA: Final = 2048
-"""The smallest size of an RSA key, in bits (RFC 7518, 3.3)."""
-LEEWAY_SECONDS: Final = 5.0
-"""How far the clock of the token's issuer may be ahead of this one, for ``nbf``."""
 REMEMBERED: Final = 1_000
 """How many databases have cached keys; the least recently used are dropped first."""
 _PLAIN: Final = b"{"
 _ALGORITHMS: Final = {"oct": "HS256", "RSA": "RS256", "EC": "ES256"}
 _NAME: Final = re.compile(r"[^\s;|,]{1,256}")
 _PRIVATE: Final = frozenset("dpq")
-_SIGNATURES: Final = jwt.PyJWS(algorithms=list(_ALGORITHMS.values()))
-# The parsers of PyJWT and JSON raise these for an invalid text.
-UNREADABLE: Final = (
-    *(jwt.PyJWTError, UnsupportedAlgorithm),
-    *(ValueError, TypeError, KeyError, RecursionError),
-)
-
-
-class Key(NamedTuple):
-    """One key.
-
-    :ivar name: its ``kid``; None if it has none.
-    :ivar material: the key as PyJWT takes it.
-    """
-
-    name: str | None
-    algorithm: str
-    material: Any
 
 
 class Keys(NamedTuple):
@@ -151,14 +137,6 @@ def _refuse_size(secret: bytes) -> None:
         )
 
 
-def json_object(text: bytes) -> dict[str, Any] | None:
-    """Parse a JSON object; return None for any other text."""
-    with contextlib.suppress(*UNREADABLE):
-        if isinstance(found := json.loads(text), dict):
-            return found
-    return None
-
-
 def _key_of(jwk: Mapping[str, Any]) -> Key:
     algorithm = _ALGORITHMS.get(str(jwk.get("kty")))
     if algorithm is None:
@@ -184,11 +162,6 @@ def _key_of(jwk: Mapping[str, Any]) -> Key:
     return Key(name, algorithm, material)
 
 
-def is_usable_rsa(material: Any) -> bool:
-    """Whether an RSA key is large enough to be safe, and small enough to be fast."""
-    return bool(SMALLEST_RSA <= material.key_size <= 4 * SMALLEST_RSA)
-
-
 def _is_name(text: str) -> bool:
     return bool(_NAME.fullmatch(text)) and text.isprintable()
 
@@ -203,14 +176,10 @@ def check(
     :return: its claims; None if no key has signed it.
     :raise CommandError: if the signature is right, but the token is not valid here or now.
     """
-    payload = _signed(token, keys)
-    if payload is None:
-        return None
-    claims = json_object(payload)
+    claims = signed_claims(token, _candidates(token, keys.keys))
     if claims is None:
-        raise CommandError(b"the claims of the token are not JSON")
-    if AUDIENCE not in as_list(claims.get("aud", AUDIENCE)):
-        raise CommandError(b"the token is for another audience than " + AUDIENCE.encode())
+        return None
+    check_audience(claims, AUDIENCE, default=AUDIENCE)
     if database.decode() not in as_list(claims.get("db")):
         raise CommandError(b"the token is for another database")
     expires = checked_expiry(claims, now)
@@ -223,53 +192,18 @@ def check(
     return Claims(subject.encode(), expires, None, tuple(roles))
 
 
-def checked_expiry(claims: Mapping[str, Any], now: float) -> float:
-    """Return when a token expires. Both times are seconds since 1970.
-
-    :raise CommandError: if its ``exp`` or ``nbf`` says that it is not valid now.
-    """
-    expires = _time(claims, "exp")
-    if expires is None:
-        raise CommandError(b"the token has no exp")
-    if expires <= now:
-        raise CommandError(b"the token has expired")
-    if (_time(claims, "nbf") or 0.0) > now + LEEWAY_SECONDS:
-        raise CommandError(b"the token does not count yet")
-    return expires
-
-
-def _signed(token: bytes, keys: Keys) -> bytes | None:
-    """The payload of a token, if one of the keys has signed it."""
-    if len(token) > LONGEST_TOKEN:
-        return None
-    for key in keys.keys if len(keys.keys) == 1 else _chosen(token, keys.keys):
-        with contextlib.suppress(*UNREADABLE):
-            return bytes(_SIGNATURES.decode(token, key.material, algorithms=[key.algorithm]))
-    return None
-
-
-def _chosen(token: bytes, keys: Sequence[Key]) -> list[Key]:
-    """The keys that may have signed a token, by its header."""
+def _candidates(token: bytes, keys: Sequence[Key]) -> Iterator[Key]:
+    """Yield the keys that may have signed a token, according to its header. This is a generator so
+    that the header of an oversized token is never parsed."""
+    if len(keys) == 1:
+        yield keys[0]
+        return
     try:
-        head = jwt.get_unverified_header(token)
+        header = jwt.get_unverified_header(token)
     except UNREADABLE:
-        return []
-    named = [key for key in keys if key.name is not None and key.name == head.get("kid")]
-    return [key for key in named or keys if key.algorithm == head.get("alg")]
-
-
-def as_list(claim: object) -> list[object]:
-    """Return the values of a claim that may be one value or a list."""
-    return claim if isinstance(claim, list) else [claim]
-
-
-def _time(claims: Mapping[str, Any], name: str) -> float | None:
-    value = claims.get(name)
-    if value is None:
-        return None
-    if type(value) in (int, float) and abs(value) <= 1e15:
-        return float(value)
-    raise CommandError(f"{name} of the token is no time in seconds".encode())
+        return
+    named = [key for key in keys if key.name is not None and key.name == header.get("kid")]
+    yield from (key for key in named or keys if key.algorithm == header.get("alg"))
 
 
 def _subject(claims: Mapping[str, Any]) -> bytes:
@@ -300,7 +234,7 @@ class SigningKeys:
     :param secrets: seals and unseals.
     """
 
-    _log = Logger()
+    _logger = Logger()
 
     def __init__(self, secrets: ScryptSecrets) -> None:
         self._secrets = secrets
@@ -326,7 +260,7 @@ class SigningKeys:
             # reveal it.
             if not (keys.secret and kept.startswith(_PLAIN)):
                 return keys
-        self._log.error(
+        self._logger.error(
             "the signing keys of the database {name} cannot be used, so its signed tokens are"
             " refused: the credentials or NUN_CLUSTER_SECRET were others when they were set, or"
             " they came in clear; set them again (set-signing-keys)",

@@ -2,7 +2,7 @@
 
 The keys of a provider are fetched when its first token arrives. After that, a login waits only if
 its token names an unknown key. Old keys are refreshed in the background, and they stay in use for
-as long as the provider is down. Signatures are checked by PyJWT.
+as long as the provider is down.
 """
 
 from __future__ import annotations
@@ -20,14 +20,19 @@ from twisted.python.failure import Failure
 
 from nuntwist.access.rules.definitions import Provider, Role
 from nuntwist.access.rules.parser import is_safe_url
-from nuntwist.access.tokens.jwt import (
-    LONGEST_TOKEN,
+from nuntwist.access.tokens.verifier import (
+    ALGORITHM_BY_CURVE,
+    PUBLIC_KEY_ALGORITHMS,
+    RSA_ALGORITHMS,
     UNREADABLE,
     Key,
     as_list,
+    check_audience,
     checked_expiry,
     is_usable_rsa,
     json_object,
+    signed_claims,
+    unverified,
 )
 from nuntwist.base.clock import IClock
 from nuntwist.base.metrics import Counters
@@ -53,16 +58,7 @@ NO_KEY: Final = Error(
     b"the key of this token could not be fetched from its provider yet: try again soon",
     retry=True,
 )
-_RSA: Final = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512")
-_BY_CURVE: Final = {
-    ("EC", "P-256"): "ES256",
-    ("EC", "P-384"): "ES384",
-    ("EC", "P-521"): "ES512",
-    ("OKP", "Ed25519"): "EdDSA",
-}
-_ALGORITHMS: Final = (*_RSA, *_BY_CURVE.values())
-_SIGNATURES: Final = jwt.PyJWS(algorithms=_ALGORITHMS)
-_log = Logger()
+_logger = Logger()
 
 
 class FetchError(Exception):
@@ -89,7 +85,6 @@ class Token(NamedTuple):
     text: bytes
     provider: Provider
     header: Mapping[str, Any]
-    claims: Mapping[str, Any]
 
 
 class SignedIn(NamedTuple):
@@ -106,16 +101,12 @@ class SignedIn(NamedTuple):
 
 def token_of(text: bytes, providers: Sequence[Provider]) -> Token | None:
     """Read a token without verifying it; return None unless its ``iss`` is one of the providers."""
-    if not providers or len(text) > LONGEST_TOKEN:
+    if not providers or (parts := unverified(text)) is None:
         return None
-    try:
-        parts = _SIGNATURES.decode_complete(text, options={"verify_signature": False})
-    except UNREADABLE:
-        return None
-    claims = json_object(parts["payload"]) or {}
+    header, claims = parts
     for provider in providers:
         if claims.get("iss") == provider.issuer:
-            return Token(text, provider, parts["header"], claims)
+            return Token(text, provider, header)
     return None
 
 
@@ -127,22 +118,13 @@ def verify(token: Token, keys: Sequence[Key], now: float) -> SignedIn | None:
     :return: its user; None if none of the keys has signed it.
     :raise CommandError: if the signature is right, but the token is not valid here or now.
     """
-    if not any(_has_signed(key, token) for key in keys):
+    claims, provider = signed_claims(token.text, keys), token.provider
+    if claims is None:
         return None
-    claims, provider = token.claims, token.provider
-    if provider.audience not in as_list(claims.get("aud", claims.get("azp"))):
-        raise CommandError(b"the token is for another audience than " + provider.audience.encode())
+    check_audience(claims, provider.audience, default=claims.get("azp"))
     subject = claims.get("sub")
     roles = [name for name, role in provider.roles.items() if _has_role(claims, role)]
     return SignedIn(subject if isinstance(subject, str) else "", roles, checked_expiry(claims, now))
-
-
-def _has_signed(key: Key, token: Token) -> bool:
-    try:
-        _SIGNATURES.decode(token.text, key.material, algorithms=[key.algorithm])
-    except UNREADABLE:
-        return False
-    return True
 
 
 def _has_role(claims: Mapping[str, Any], role: Role) -> bool:
@@ -159,7 +141,7 @@ def _keys_of(jwk: object) -> list[Key]:
         return []
     with contextlib.suppress(*UNREADABLE):
         is_rsa = jwk["kty"] == "RSA"
-        allowed = _RSA if is_rsa else (_BY_CURVE[jwk["kty"], jwk["crv"]],)
+        allowed = RSA_ALGORITHMS if is_rsa else (ALGORITHM_BY_CURVE[jwk["kty"], jwk["crv"]],)
         material = jwt.PyJWK(jwk, allowed[0]).key
         if not is_rsa or is_usable_rsa(material):
             names = [one for one in allowed if jwk.get("alg", one) == one]
@@ -204,7 +186,7 @@ class ProviderKeys:
         :return: fires with the keys, or with none if the provider has no such key. It fails with a
             ``CommandError`` of the kind ``unavailable`` if that cannot be known now.
         """
-        if token.header.get("alg") not in _ALGORITHMS:
+        if token.header.get("alg") not in PUBLIC_KEY_ALGORITHMS:
             return succeed([])
         cached, now = self._cached(token.provider), self._clock.seconds()
         known = cached.named_by(token)
@@ -251,7 +233,7 @@ class ProviderKeys:
         is_full = len(cached.waiting) >= MOST_WAITING
         if is_full and not cached.has_overflowed:
             cached.has_overflowed = True
-            _log.warn(
+            _logger.warn(
                 "logins are refused because {count} wait for the keys of {issuer}: pages try again"
                 " by themselves; if this lasts, check why the provider answers slowly",
                 count=MOST_WAITING,
@@ -287,7 +269,7 @@ class ProviderKeys:
             return
         self._counters.provider_failures += 1
         if not was_failing:
-            _log.warn(
+            _logger.warn(
                 "the keys of the provider {issuer} cannot be fetched ({why}), so only tokens of"
                 " cached keys are accepted: check issuer and jwks_uri in the rules, and that this"
                 " node can reach the provider",

@@ -1,7 +1,7 @@
-"""Orders by a member of the values, such as ``votes``.
+"""Orders by a field of the values, such as ``votes``.
 
-An item of such an order is the *sort key* of the member, followed by the key. Sort keys are byte
-strings that compare as the members do, so an order is a sorted list of bytes like that of the keys,
+An item of such an order is the *sort key* of the field, followed by the key. Sort keys are byte
+strings that compare as the fields do, so an order is a sorted list of bytes like that of the keys,
 and an item serves as a cursor:
 
     missing or null  <  false  <  true  <  numbers  <  strings  <  arrays and objects
@@ -62,17 +62,17 @@ _parsed: Final = lru_cache(maxsize=2)(parsed)
 class ItemFollower(Protocol):
     """Something that is told of the changes in an order."""
 
-    def note_items(self, old: bytes | None, new: bytes | None) -> None:
+    def on_item_change(self, old: bytes | None, new: bytes | None) -> None:
         """The key of an item was written; ``old`` or ``new`` is None if it came or went."""
 
 
 class FieldOrder(Order):
-    """Some keys of a database, in the order of a member of their values.
+    """Some keys of a database, in the order of a field of their values.
 
     :param prefix: all its keys begin with it.
     :param ranges: where its keys are; at least one.
     :param shows: decides whether a key in these ranges belongs to it; None if all do.
-    :param member: the names that lead to the member; empty for the value itself. With None it is
+    :param field: the names that lead to the field; empty for the value itself. With None it is
         in the order of the keys, which serves rights that ranges cannot express.
     :param depth: the number of segments that make a *group*. Each item begins with its group, so
         one order serves all prefixes of that many segments, such as the rooms of a chat. All its
@@ -87,12 +87,12 @@ class FieldOrder(Order):
         prefix: bytes,
         ranges: Ranges,
         shows: Callable[[bytes], bool] | None,
-        member: tuple[str, ...] | None,
+        field: tuple[str, ...] | None,
         depth: int = 0,
     ) -> None:
         super().__init__()
         self.keys, self.prefix, self._find = database.order, prefix, database.find
-        self._ranges, self._shows, self._member = ranges, shows, member
+        self._ranges, self._shows, self._field = ranges, shows, field
         self._depth = depth
         # The keys before this one were read by the build, so a write to them counts.
         self._built_to = b""
@@ -103,7 +103,7 @@ class FieldOrder(Order):
         self.keys.follow(prefix, self)
 
     def key_of(self, item: bytes) -> bytes:
-        if self._member is None:
+        if self._field is None:
             return item
         if self._depth:
             item = item.split(b"/", self._depth)[-1]
@@ -126,18 +126,18 @@ class FieldOrder(Order):
 
     def _item(self, entry: LogEntry) -> bytes:
         key = entry[KEY]
-        if self._member is None:
+        if self._field is None:
             return key
         # Bounds would let a client search for the value of a secret.
         value = None if is_secret(key) else _parsed(entry[VALUE])
-        for name in self._member:
+        for name in self._field:
             value = value.get(name) if isinstance(value, dict) else None
         item = self._group_of(key) + sort_key(value) + key
         if len(entry[VALUE] or b"") > _LONG_VALUE:
             self._of_long[key] = item
         return item
 
-    def note(self, key: bytes, old: LogEntry | None, new: LogEntry | None) -> None:
+    def on_change(self, key: bytes, old: LogEntry | None, new: LogEntry | None) -> None:
         """A key below the prefix has changed."""
         if not (self.is_complete or key < self._built_to):
             return
@@ -152,12 +152,12 @@ class FieldOrder(Order):
             if after is not None:
                 self._add(after)
         for window in self.windows.get(self._group_of(key), ()):
-            window.note_items(before, after)
+            window.on_item_change(before, after)
 
     def _add(self, item: bytes) -> None:
         self._items.add(item)
         self.size += EACH + len(item)
-        self._note_size(len(self._items))
+        self._freeze_if_grown(len(self._items))
 
     def build(self, weight: int = 1) -> Iterator[int]:
         """Read the keys, a slice a step. The order of the keys must be complete.

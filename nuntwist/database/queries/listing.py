@@ -61,7 +61,7 @@ class Listing:
             self._order.follow(self._prefix, self)
             self._order.listings += 1
 
-    def note(self, key: bytes, old: LogEntry | None, new: LogEntry | None) -> None:
+    def on_change(self, key: bytes, old: LogEntry | None, new: LogEntry | None) -> None:
         """A key has changed."""
         if key >= self._next and (old is None or new is None):
             self._was_there.setdefault(key, old is not None)

@@ -24,7 +24,7 @@ class Query:
     :ivar name: the id of its window, and the name of a subscription to that. No key can have this
         name, because it has a space.
     :ivar pattern: a key, or a prefix and ``*``.
-    :ivar member: the names that lead to the member to order by; empty for the value itself, and
+    :ivar field: the names that lead to the field to order by; empty for the value itself, and
         None for the key.
     :ivar low: the first item that the bounds allow; ``high`` is the first one beyond them.
     :ivar after: the item or level after which the answer begins; empty for the first.
@@ -35,7 +35,7 @@ class Query:
     pattern: bytes
     limit: int = MOST_IN_WINDOW
     reverse: bool = False
-    member: tuple[str, ...] | None = None
+    field: tuple[str, ...] | None = None
     low: bytes = b""
     high: bytes = END
     after: bytes = b""

@@ -83,7 +83,7 @@ class Window:
         self._counts: dict[bytes, int] = {}
         self._total = selection.count() if self._query.count else 0
         # None if there were too many to keep.
-        self._noted: list[bytes] | None = []
+        self._pending: list[bytes] | None = []
         # The names that have changed, and those that have left, in the order of their last change.
         self._changed: dict[bytes, _History] = {}
         self._left: dict[bytes, _History] = {}
@@ -96,18 +96,18 @@ class Window:
             self._fill({})
         self.size, self.is_stale = 0, False
 
-    def note(self, items: list[bytes]) -> None:
+    def on_writes(self, items: list[bytes]) -> None:
         """Note those of some written items that may change the window; the list is sorted."""
         first = bisect_left(items, self._low)
         if first == len(items) or items[first] >= self._high:
             return
         self.is_stale = True
-        if self._noted is not None and not self._query.count:
+        if self._pending is not None and not self._query.count:
             end = bisect_left(items, self._high, first)
-            if len(self._noted) + end - first > 2 * len(self._names) + SPARE_ITEMS:
-                self._noted = None
+            if len(self._pending) + end - first > 2 * len(self._names) + SPARE_ITEMS:
+                self._pending = None
             else:
-                self._noted += items[first:end]
+                self._pending += items[first:end]
 
     def growth(self) -> int:
         """Raise ``size`` to what the window holds now, and return by how many bytes."""
@@ -138,7 +138,7 @@ class Window:
 
         :param sequence: the number of these changes; higher than that of all earlier ones.
         """
-        noted, self._noted, self.is_stale, selection = self._noted, [], False, self._selection
+        pending, self._pending, self.is_stale, selection = self._pending, [], False, self._selection
         if self._query.count:
             total = selection.count()
             if total == self._total:
@@ -147,10 +147,10 @@ class Window:
             return True
         # The count that each name had before; 0 if it was not in the window.
         before: dict[bytes, int] = {}
-        if noted is None:
+        if pending is None:
             before, self._counts = self._counts, {}
             self._names.clear()
-        for name in dict.fromkeys(map(selection.name_of, noted or ())):
+        for name in dict.fromkeys(map(selection.name_of, pending or ())):
             self._set(name, selection.count(name), before)
         self._fill(before)
         return self._remember(before, sequence)
@@ -189,12 +189,12 @@ class Window:
         placed = [[self._place(n), self._text(n)] for n in now if changed[n].entered > known]
         left = _after(self._left, known).items()
         gone = {self._text(name) for name, history in left if history.first_entered <= known}
-        members = {
+        fields = {
             "left": sorted(gone.difference(key for _, key in placed)),
             "placed": placed,
             **self._levels(now),
         }
-        return Difference(self._encode(members) if any(members.values()) else b"", keys)
+        return Difference(self._encode(fields) if any(fields.values()) else b"", keys)
 
     def _set(self, name: bytes, count: int, before: dict[bytes, int]) -> None:
         had = self._counts.pop(name, 0)
@@ -235,5 +235,5 @@ class Window:
         levels = filter(self._selection.is_level, names)
         return {"prefixes": [{"prefix": self._text(n), "count": self._counts[n]} for n in levels]}
 
-    def _encode(self, members: dict[str, Any]) -> bytes:
-        return json.encode({"id": self.name.decode(), **members})
+    def _encode(self, fields: dict[str, Any]) -> bytes:
+        return json.encode({"id": self.name.decode(), **fields})

@@ -35,7 +35,7 @@ LONGEST_URLS: Final = 2_000
 LISTED: Final = 100
 LISTED_BYTES: Final = 256 << 10
 """Conflicts, and bytes of their values, after which a listing ends."""
-_log = Logger()
+_logger = Logger()
 
 
 @dataclass(eq=False)
@@ -62,7 +62,7 @@ class LinkOperations:
             site.store(DIAL_PREFIX + urls, user + b" " + sealed)
             links.review()
             if plain:
-                _log.warn(
+                _logger.warn(
                     "the link of {name} to {url} has no TLS, so its token and its data can be read"
                     " on their way; use wss://, unless the network is private",
                     name=name.decode(),

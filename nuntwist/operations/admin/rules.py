@@ -120,7 +120,7 @@ class RuleOperations:
         rules = _required(database)
 
         def steps() -> Iterator[object]:
-            checked = [rule for rule in rules.keys if rule.schema or rule.members]
+            checked = [rule for rule in rules.keys if rule.schema or rule.node_fields]
             for step in self._scan(database, rules, checked):
                 if not isinstance(step, tuple):
                     yield step

@@ -28,8 +28,9 @@ from nuntwist.operations.common import (
     refuse_if_dropped,
     selected,
 )
+from nuntwist.operations.writes.plan import Author
 from nuntwist.operations.writes.write_calls import Outcome, Writes
-from nuntwist.operations.writes.writer import Author, Writer
+from nuntwist.operations.writes.writer import Writer
 from nuntwist.protocol.calls.call import Needs, operation
 from nuntwist.protocol.calls.requests import Write
 from nuntwist.sessions.session import Session

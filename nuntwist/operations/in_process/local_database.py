@@ -135,15 +135,15 @@ class LocalDatabase:
 
     def set(self, key: str, value: Any, **options: Any) -> Deferred[str]:
         """Set a key; fires with its version."""
-        return self._member("version", "set", key=key, value=value, **options)
+        return self._field("version", "set", key=key, value=value, **options)
 
     def merge(self, key: str, value: Mapping[str, Any], **options: Any) -> Deferred[str]:
-        """Set members of an object, and remove those that are None; fires with its version."""
-        return self._member("version", "merge", key=key, value=dict(value), **options)
+        """Set fields of an object, and remove those that are None; fires with its version."""
+        return self._field("version", "merge", key=key, value=dict(value), **options)
 
     def increment(self, key: str, by: int = 1, **options: Any) -> Deferred[int]:
         """Add to a whole number; fires with the sum."""
-        return self._member("value", "increment", key=key, by=by, **options)
+        return self._field("value", "increment", key=key, by=by, **options)
 
     def remove(self, key: str, **options: Any) -> Deferred[None]:
         """Remove a key; fires with None, also if it had no value."""
@@ -154,7 +154,7 @@ class LocalDatabase:
 
         :param operations: as in the JSON dialect, such as ``{"op": "remove", "key": "a"}``.
         """
-        return self._member("values", "transaction", operations=list(operations))
+        return self._field("values", "transaction", operations=list(operations))
 
     def request(self, method: str, /, **params: Any) -> Deferred[dict[str, Any]]:
         """Call ``get``, a write, ``publish`` or the command of a plugin, with the parameters that
@@ -167,7 +167,7 @@ class LocalDatabase:
         answered = Deferred.fromCoroutine(self._run(make))
         return answered.addCallback(lambda answer: json.loads(result_of(*answer)))
 
-    def _member(self, name: str, method: str, /, **params: Any) -> Deferred[Any]:
+    def _field(self, name: str, method: str, /, **params: Any) -> Deferred[Any]:
         return self.request(method, **params).addCallback(lambda result: result[name])
 
     async def _run(self, make: Callable[[LocalRequests], Call]) -> tuple[Call, Any]:

@@ -26,7 +26,7 @@ _ANSWER: Final = b"\xff"
 """Stands for an answer in the output of the session. No text in UTF-8 has this byte."""
 
 
-def _no_bytes(method: bytes, position: bytes, members: bytes) -> bytes:
+def _no_bytes(method: bytes, position: bytes, fields: bytes) -> bytes:
     return b""
 
 
@@ -98,9 +98,9 @@ class LocalSession:
         self.end()
 
 
-def _changes_only(method: bytes, position: bytes, members: bytes) -> bytes:
+def _changes_only(method: bytes, position: bytes, fields: bytes) -> bytes:
     # No JSON text has the byte 0.
-    return b'{"position":"%b",%b}\0' % (position, members) if method == b"changes" else b""
+    return b'{"position":"%b",%b}\0' % (position, fields) if method == b"changes" else b""
 
 
 class NodeSession(LocalSession):

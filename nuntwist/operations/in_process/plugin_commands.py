@@ -17,8 +17,9 @@ from nuntwist.interfaces import ICommandProvider
 from nuntwist.operations.common import selected
 from nuntwist.operations.reads import Reads
 from nuntwist.operations.writes.conventions import CONVENTIONS
+from nuntwist.operations.writes.plan import Author
 from nuntwist.operations.writes.validators import PluginCalls
-from nuntwist.operations.writes.writer import Author, Writer
+from nuntwist.operations.writes.writer import Writer
 from nuntwist.pipeline.registry import Registry
 from nuntwist.plugins import Command
 from nuntwist.protocol.calls.call import Needs, Operation

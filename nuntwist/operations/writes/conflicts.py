@@ -29,7 +29,8 @@ from nuntwist.database.database import CONFLICT_PREFIX, RESOLVED, Database
 from nuntwist.database.versions import refuse_jump, version_of
 from nuntwist.errors import DENIED, NO_DATABASE, CommandError, Error, ErrorKind, shorten
 from nuntwist.operations.common import depends_on_all, named, selected
-from nuntwist.operations.writes.writer import Author, Writer
+from nuntwist.operations.writes.plan import Author
+from nuntwist.operations.writes.writer import Writer
 from nuntwist.pipeline.arbitration import AT_ONCE, Arbitration
 from nuntwist.protocol.calls.call import Needs, operation
 from nuntwist.protocol.calls.requests import Write

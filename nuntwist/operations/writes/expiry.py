@@ -53,7 +53,7 @@ class Expiry:
         self._heap: list[tuple[int, int, bytes]] = []
         self._timer: IDelayedCall | None = None
         self._is_running = self._has_stopped = False
-        feed.of_keys.append((LIFETIME_PREFIX, self._note))
+        feed.of_keys.append((LIFETIME_PREFIX, self._on_lifetime))
 
     def lead(self) -> None:
         """This node has become primary: find all keys that end."""
@@ -72,7 +72,7 @@ class Expiry:
         self._heap.clear()
         self._wait()
 
-    def _note(self, database: Database, entry: LogEntry) -> None:
+    def _on_lifetime(self, database: Database, entry: LogEntry) -> None:
         """The lifetime of a key has changed."""
         key = entry[KEY].removeprefix(LIFETIME_PREFIX)
         lifetime = database.lifetimes.by_key.get(key)

@@ -23,7 +23,7 @@ from nuntwist.plugins import ProposedWrite
 from nuntwist.protocol.calls.requests import Write
 
 _Result = TypeVar("_Result")
-_log = Logger()
+_logger = Logger()
 
 
 class PluginCalls:
@@ -64,9 +64,9 @@ class PluginCalls:
             self._logged_at[place] = self._clock.seconds()
             text = "the plugin {name} has failed, so {effect}"
             if failure.check(CommandError):
-                _log.warn(text + ": {why}", name=name, effect=effect, why=str(failure.value))
+                _logger.warn(text + ": {why}", name=name, effect=effect, why=str(failure.value))
             else:
-                _log.failure(text, failure, name=name, effect=effect)
+                _logger.failure(text, failure, name=name, effect=effect)
 
 
 class _Selected:

@@ -13,7 +13,6 @@ from nuntwist.access.permissions import check_list
 from nuntwist.access.policy import UNRESTRICTED, Action
 from nuntwist.access.rules import value_checks
 from nuntwist.access.rules.definitions import Rules
-from nuntwist.access.rules.parser import rules_of
 from nuntwist.access.rules.visitor_policy import VisitorPolicy
 from nuntwist.base.log_entry import PUBLISH, STAMP
 from nuntwist.database.catalogue import Catalogue
@@ -31,8 +30,10 @@ from nuntwist.database.versions import ANY_VERSION
 from nuntwist.errors import DENIED, SORTING, CommandError, Error, ErrorKind, shorten
 from nuntwist.operations.common import Hashing, named, selected
 from nuntwist.operations.writes.conventions import CONVENTIONS
+from nuntwist.operations.writes.plan import Author
+from nuntwist.operations.writes.rule_checks import sent_size
 from nuntwist.operations.writes.write_kinds import given_text
-from nuntwist.operations.writes.writer import Author, Writer, sent_size
+from nuntwist.operations.writes.writer import Writer
 from nuntwist.pipeline.state_machine import StateMachine
 from nuntwist.protocol.calls.call import Needs, operation
 from nuntwist.protocol.calls.requests import MOST_WRITES, Published, Transaction, Write
@@ -144,13 +145,16 @@ class Writes:
         :param value: JSON text.
         """
         database, as_set = selected(session), Write("json", "set", key, value)
-        author, rules = Author.of(session), rules_of(database)
+        author = Author.of(session)
+        rules = author.rules_in(database)
         try:
             text = self._checked_message(author, database, rules, as_set)
         except CommandError as error:
             if rules is not None and author.principal.is_visitor:
                 size = len(key) + len(value)
-                self.writer.count_refusal(author, database, rules, error.error, size)
+                self.writer.buckets.spend_refused(
+                    database.number, rules, author.principal, error.error, size
+                )
             raise
         user = session.principal.name or "" if session.principal.is_visitor else ""
         message = Published(session.name.decode(), Raw(to_json(text)), user)
@@ -170,22 +174,21 @@ class Writes:
         self.writer.authorise(author, database, as_set)
         rule = None if rules is None else rules.of_key(key)
 
-        def spend(only_asks: bool) -> None:
+        def spend(dry_run: bool) -> None:
             if rules is not None and is_visitor:
-                spent, allowances = [(key, sent_size(sent))], self.writer.allowances
-                visitor = author.principal
-                allowances.spend_writes(
-                    database.number, rules, visitor, spent, "publish", only_asks
+                sizes = [(rule, len(key) + sent_size(sent))]
+                self.writer.buckets.spend_writes(
+                    database.number, rules, author.principal, sizes, "publish", dry_run
                 )
 
         if rule is not None and is_visitor:
             value_checks.Meter().add(rule, sent, "publish")
-        spend(only_asks=True)
+        spend(dry_run=True)
         text = given_text(as_set)
         self.writer.check_size(text)
         if rule is not None:
             value_checks.check(rule, text, "publish", is_limited=is_visitor)
-        spend(only_asks=False)
+        spend(dry_run=False)
         return text
 
     @operation(Needs.ADMIN, writes=True)

@@ -21,19 +21,16 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from msgspec import Struct, structs
+from msgspec import structs
 from twisted.logger import Logger
 
-from nuntwist.access.policy import ADMIN, Action, Policy, Principal
+from nuntwist.access.policy import Action, Policy
 from nuntwist.access.rules import value_checks
 from nuntwist.access.rules.definitions import Rules
 from nuntwist.access.rules.parser import rules_of
-from nuntwist.access.rules.rate_limits import Allowances
+from nuntwist.access.rules.rate_limits import TokenBuckets
 from nuntwist.access.rules.visitor_policy import (
-    Attempt,
     VisitorPolicy,
-    refuse_unbounded,
-    rule_error,
 )
 from nuntwist.base.clock import IClock
 from nuntwist.base.limits import TELL_SECONDS, Limits
@@ -50,17 +47,19 @@ from nuntwist.database.database import (
     TOKEN_KEY,
     Database,
 )
-from nuntwist.database.versions import ANY_VERSION, next_version, refuse_jump, version_of
-from nuntwist.errors import SORTING, CommandError, Error, ErrorKind
+from nuntwist.database.versions import ANY_VERSION, version_of
+from nuntwist.errors import CommandError, Error, ErrorKind
 from nuntwist.links.site import Sites
+from nuntwist.operations.writes import rule_checks
+from nuntwist.operations.writes.conditions import check_condition, owns
 from nuntwist.operations.writes.conventions import CONVENTIONS
+from nuntwist.operations.writes.plan import NODE, Author, Change, Plan
 from nuntwist.operations.writes.validators import Validators
 from nuntwist.operations.writes.write_kinds import KINDS
 from nuntwist.pipeline.arbitration import Arbitration
 from nuntwist.pipeline.state_machine import StateMachine
 from nuntwist.protocol.calls.requests import MOST_WRITES, Write
 from nuntwist.protocol.calls.results import Written
-from nuntwist.sessions.session import Session
 
 FEW_WRITES: Final = 100
 """Writes of a visitor's transaction above which even their rights are checked after the rates."""
@@ -68,63 +67,7 @@ LONGEST_TTL: Final = 100 * 366 * 86_400_000
 """A hundred years, in milliseconds."""
 _NO_ARBITER: Final = b"An conflitct happend and there is no arbiter client not connected"
 _READ: Final = Action.READ
-_log = Logger()
-
-
-class Author(Struct, frozen=True, gc=False):
-    """Who writes.
-
-    :ivar name: the public name of the session; empty if it has none.
-    :ivar owner: what its ephemeral keys belong to.
-    """
-
-    principal: Principal
-    policy: Policy
-    name: bytes = b""
-    owner: bytes = b""
-
-    @classmethod
-    def of(cls, session: Session) -> Author:
-        """Return the author of a session's writes."""
-        return cls(session.principal, session.policy, session.name, session.owner)
-
-
-NODE: Final = Author(Principal(admin=True), ADMIN)
-"""The author of what the node writes by itself."""
-
-
-class _Change(Struct, gc=False):
-    """What is done to one key when all checks have passed.
-
-    :ivar old: the entry that it replaces.
-    :ivar value: None removes the key.
-    :ivar lifetime: when the key ends, and its owner.
-    :ivar write: that it follows from; None if it opens a conflict.
-    """
-
-    key: bytes
-    old: LogEntry | None
-    value: bytes | None
-    version: int
-    lifetime: tuple[int, bytes] = (0, b"")
-    write: Write | None = None
-
-
-class _Plan(Struct, gc=False):
-    """What is known of the writes of one call, before any is applied.
-
-    :ivar allowed: by key, what :meth:`Writer.authorise` has returned.
-    :ivar sizes: by key, the bytes that count against the ``upload`` of a visitor.
-    :ivar is_counted: whether the writes were counted against the rates of a visitor.
-    :ivar read: the bytes of the old values from which new ones were computed.
-    """
-
-    rules: Rules | None
-    allowed: dict[bytes, bool]
-    changes: dict[bytes, _Change]
-    sizes: dict[bytes, int]
-    read: int = 0
-    is_counted: bool = False
+_logger = Logger()
 
 
 @dataclass(eq=False)
@@ -136,7 +79,7 @@ class Writer:
     sites: Sites
     arbitration: Arbitration
     validators: Validators
-    allowances: Allowances
+    buckets: TokenBuckets
     stamps: StampClock
     limits: Limits
     counters: Counters
@@ -152,49 +95,38 @@ class Writer:
         if len(writes) > MOST_WRITES:
             text = b"a transaction may have %d operations" % MOST_WRITES
             return Error(ErrorKind.TOO_LARGE, text)
-        rules = None if database.rules is None else rules_of(database)
-        if rules is not None and not database.order.is_complete:
-            _refuse_unsorted(author, rules, writes)
-        plan = _Plan(rules, {}, {}, {})
+        rules = author.rules_in(database)
+        if rules is None:
+            return self._write(author, database, writes, Plan(None, {}, {}, {}, {}))
+        if not database.order.is_complete:
+            rule_checks.refuse_unsorted(author, rules, writes)
+        plan = Plan(rules, {one.key: rules.of_key(one.key) for one in writes}, {}, {}, {})
         result = self._write(author, database, writes, plan)
-        if (
-            rules is not None
-            and author.principal.is_visitor
-            and isinstance(result, Error)
-            and not plan.is_counted
-        ):
-            sizes = (
+        if author.principal.is_visitor and isinstance(result, Error) and not plan.is_counted:
+            size = sum(
                 len(one.key) + plan.sizes.get(one.key, len(one.value or b"")) for one in writes
             )
-            self.count_refusal(author, database, rules, result, sum(sizes))
+            self.buckets.spend_refused(database.number, rules, author.principal, result, size)
         return result
 
-    def count_refusal(
-        self, author: Author, database: Database, rules: Rules, error: Error, size: int
-    ) -> None:
-        """Count the bytes of a visitor's refused request against ``upload``, unless the error asks
-        the visitor to send it again."""
-        if error.kind is not ErrorKind.RATE_LIMITED and not error.retry:
-            self.allowances.spend_refused(database.number, rules, author.principal, size)
-
     def _write(
-        self, author: Author, database: Database, writes: Sequence[Write], plan: _Plan
+        self, author: Author, database: Database, writes: Sequence[Write], plan: Plan
     ) -> Written | Error:
         rules, index = plan.rules, None
-        limiting = rules if author.principal.is_visitor else None
+        is_limited = rules is not None and author.principal.is_visitor
         try:
-            if limiting is not None and len(writes) > FEW_WRITES:
-                self._spend(author, database, limiting, writes, {}, only_asks=True)
+            if is_limited and len(writes) > FEW_WRITES:
+                rule_checks.spend(self.buckets, author, database, writes, plan, dry_run=True)
             for index, write in enumerate(writes):  # noqa: B007 (the handler uses the index)
                 if write.key in plan.allowed:
                     raise CommandError(b"a transaction may have one operation a key")
                 plan.allowed[write.key] = self.authorise(author, database, write)
-            if limiting is not None:
+            if is_limited:
                 meter = value_checks.Meter()
                 for index, write in enumerate(writes):  # noqa: B007
-                    _measure(author, database, limiting, write, meter, plan)
+                    rule_checks.measure(author, database, write, meter, plan)
                 index = None
-                self._spend(author, database, limiting, writes, plan.sizes, only_asks=True)
+                rule_checks.spend(self.buckets, author, database, writes, plan, dry_run=True)
             for index, write in enumerate(writes):  # noqa: B007
                 if (conflict := self._plan(author, database, write, plan)) is not None:
                     return conflict
@@ -203,8 +135,8 @@ class Writer:
         changes, refusal = plan.changes, None
         if database.usage is not None and writes and not CONVENTIONS[writes[-1].source].is_decided:
             refusal = self._over_quota(database, list(changes.values()))
-        if refusal is None and rules is not None and author.principal.is_visitor:
-            refusal = self._last_refusal(author, database, rules, writes, plan)
+        if refusal is None and is_limited:
+            refusal = rule_checks.last_refusal(self.buckets, author, database, writes, plan)
         if refusal is not None:
             return refusal
         for change in changes.values():
@@ -215,7 +147,7 @@ class Writer:
             return Written(None)
         return _result(author.policy, database, writes, changes)
 
-    def _plan(self, author: Author, database: Database, write: Write, plan: _Plan) -> Error | None:
+    def _plan(self, author: Author, database: Database, write: Write, plan: Plan) -> Error | None:
         """Add the change of an authorised write to a plan.
 
         :return: the error of a classic write that has become a conflict for an arbiter.
@@ -225,7 +157,7 @@ class Writer:
         if old is not None and old[VALUE] is None:
             old = None
         try:
-            version = self._condition(author, database, write, old)
+            version = check_condition(author, database, write, old)
         except CommandError:
             if not isinstance(author.policy, VisitorPolicy) or author.policy.allows(_READ, key):
                 raise
@@ -241,20 +173,22 @@ class Writer:
         if plan.read > self.limits.line:
             raise CommandError(b"the values to merge into are too long", ErrorKind.TOO_LARGE)
         value = None if kind.compute is None else kind.compute(held, write)
+        rule = plan.key_rules.get(key)
+        now = 0.0 if rule is None else self.clock.wall()
         if write.source != "node":
-            shaped = self._shape(author, database, plan.rules, key, old, value)
-            value = self.validators.run(author.principal, database, write, held, shaped)
-            if value is not shaped:
-                value = self._shape(author, database, plan.rules, key, old, value)
+            checked = rule_checks.apply_rule(author, database, rule, key, old, value, now)
+            value = self.validators.run(author.principal, database, write, held, checked)
+            if value is not checked:
+                value = rule_checks.apply_rule(author, database, rule, key, old, value, now)
             self.check_size(value)
         # This follows the validators, because later they see the arbiter as the author.
         if version is None:
             if old is None:  # The conflict creates the key with an empty value.
-                self._shape(author, database, plan.rules, key, None, b"")
+                rule_checks.apply_rule(author, database, rule, key, None, b"", now)
                 self.validators.run(author.principal, database, write, None, b"")
             return self._open_conflict(database, write, old, value or b"")
         lifetime = self._lifetime(author, database, write, old)
-        plan.changes[key] = _Change(key, old, value, version, lifetime, write)
+        plan.changes[key] = Change(key, old, value, version, lifetime, write)
         return None
 
     def decide(
@@ -288,7 +222,7 @@ class Writer:
         policy, is_allowed = author.policy, True
         has_lifetime = write.ephemeral or write.ttl_ms is not None
         if isinstance(policy, VisitorPolicy) and kind.right is not _READ:
-            is_allowed = policy.check_write(_attempt(write, has_lifetime))
+            is_allowed = policy.check_write(rule_checks.attempt_of(write, has_lifetime))
         else:
             policy.check(conventions.right or kind.right, key)
             if has_lifetime:
@@ -333,31 +267,7 @@ class Writer:
             return
         raise CommandError(why, ErrorKind.FORBIDDEN)
 
-    # -- condition -----------------------------------------------------------------------------
-
-    def _condition(
-        self, author: Author, database: Database, write: Write, old: LogEntry | None
-    ) -> int | None:
-        """Check the conditions of a write against the entry of its key.
-
-        :return: the classic version to store; None if an arbiter has to decide.
-        :raise CommandError: if they do not hold.
-        """
-        conventions, current = CONVENTIONS[write.source], version_of(old)
-        if conventions.is_decided:
-            is_named = write.version != ANY_VERSION or write.kind == "remove"
-            return write.version if is_named else current + 1
-        if not _is_met(author, database, write, old):
-            shown = old if author.policy.allows(Action.READ, write.key) else None
-            text = b"the key is not as the condition says"
-            raise CommandError(Error(ErrorKind.CONFLICT, text, current=shown))
-        if write.kind == "check":
-            return current
-        if conventions.counts_versions and write.kind != "remove":
-            return _classic_version(database, write, current)
-        if current == IN_RESOLUTION:
-            raise CommandError(b"key is in conflict resolution", ErrorKind.UNAVAILABLE)
-        return ANY_VERSION if write.kind == "remove" else current + 1
+    # -- conflicts -----------------------------------------------------------------------------
 
     def _open_conflict(
         self, database: Database, write: Write, old: LogEntry | None, value: bytes
@@ -376,9 +286,9 @@ class Writer:
         number = self.stamps.next()
         conflict = b"%b%b_%d" % (CONFLICT_PREFIX, key, number)
         text = b"resolve %d %b %d %b %b %b" % (number, database.name, shown, key, before, value)
-        changes = [_Change(conflict, None, text, above)]
+        changes = [Change(conflict, None, text, above)]
         if current != IN_RESOLUTION:
-            changes.append(_Change(key, old, before, IN_RESOLUTION))
+            changes.append(Change(key, old, before, IN_RESOLUTION))
         refusal = self._over_quota(database, changes)
         if refusal is not None:
             return refusal
@@ -386,70 +296,9 @@ class Writer:
             self._apply(database, change)
         return Error(ErrorKind.CONFLICT, b"$$conflitct unresolved " + conflict)
 
-    # -- rules ---------------------------------------------------------------------------------
+    # -- counts --------------------------------------------------------------------------------
 
-    def _shape(
-        self,
-        author: Author,
-        database: Database,
-        rules: Rules | None,
-        key: bytes,
-        old: LogEntry | None,
-        value: bytes | None,
-    ) -> bytes | None:
-        """Check a value by the rules, and return it with the members that the node writes.
-
-        :raise CommandError: if it breaks them.
-        """
-        if rules is None or value is None or (rule := rules.of_key(key)) is None:
-            return value
-        # A trusted command of a plugin writes for a visitor, but with the policy of a back end.
-        is_own = isinstance(author.policy, VisitorPolicy)
-        if author.principal.is_visitor:
-            refuse_unbounded(rule, "write")
-        value_checks.check(rule, value, "write", is_limited=is_own)
-        if not rule.members:
-            return value
-        user = author.principal.user if author.principal.is_visitor else None
-        return value_checks.with_fields(
-            rule, database, key, value, old, user, self.clock.wall(), not is_own
-        )
-
-    def _last_refusal(
-        self, author: Author, database: Database, rules: Rules, writes: Sequence[Write], plan: _Plan
-    ) -> Error | None:
-        """Count the writes of a visitor against its rates. Then refuse those that were refused for
-        a reason that it may not learn."""
-        for key, change in plan.changes.items():
-            plan.sizes[key] = max(plan.sizes.get(key, 0), len(change.value or b""))
-        try:
-            self._spend(author, database, rules, writes, plan.sizes)
-        except CommandError as error:
-            return error.error
-        plan.is_counted = True
-        if all(plan.allowed.values()):
-            return None
-        # The error names the first key that cannot be read, whichever one was refused.
-        keys = (write.key for write in writes if KINDS[write.kind].right is not _READ)
-        hidden = next(key for key in keys if not author.policy.allows(_READ, key))
-        return rule_error(rules.of_key(hidden), "write")
-
-    def _spend(
-        self,
-        author: Author,
-        database: Database,
-        rules: Rules,
-        writes: Sequence[Write],
-        sizes: dict[bytes, int],
-        only_asks: bool = False,
-    ) -> None:
-        """Count writes against the rates of a visitor, as :meth:`Allowances.spend_writes` does."""
-        keys = (write.key for write in writes if KINDS[write.kind].right is not _READ)
-        spent = [(key, sizes.get(key, 0)) for key in keys]
-        spend = self.allowances.spend_writes
-        spend(database.number, rules, author.principal, spent, only_asks=only_asks)
-
-    def _update_counts(self, database: Database, rules: Rules, changes: Iterable[_Change]) -> None:
+    def _update_counts(self, database: Database, rules: Rules, changes: Iterable[Change]) -> None:
         came_or_went = (one.key for one in changes if (one.old is None) != (one.value is None))
         for key in {found: None for one in came_or_went for found in rules.counting_keys(one)}:
             self.recount(database, key)
@@ -482,7 +331,7 @@ class Writer:
             text = b"value too long: the limit is %d bytes" % self.limits.line
             raise CommandError(text, ErrorKind.TOO_LARGE)
 
-    def _over_quota(self, database: Database, changes: Sequence[_Change]) -> Error | None:
+    def _over_quota(self, database: Database, changes: Sequence[Change]) -> Error | None:
         """Return the error if a database has no room. Count it, and log one a minute."""
         usage = database.usage
         # The keys of the server are never refused, so an admin can act on a full database.
@@ -496,7 +345,7 @@ class Writer:
         now = self.clock.seconds()
         if usage.told_at is None or now >= usage.told_at + TELL_SECONDS:
             usage.told_at = now
-            _log.warn(
+            _logger.warn(
                 "the database {name} is full, its writes are refused: {keys} keys of {size} bytes"
                 "; remove keys, or raise NUN_MAX_DATABASE_SIZE",
                 name=database.name.decode(),
@@ -519,11 +368,11 @@ class Writer:
         keeps = not KINDS[write.kind].replaces or write.keep_ttl or write.renew
         if keeps and (lifetime := database.lifetimes.of(old)) is not None:
             # The owner names a node, and the session may have moved to another one.
-            kept_owner = author.owner if _owns(author, database, old) else lifetime.owner
+            kept_owner = author.owner if owns(author, database, old) else lifetime.owner
             return expires or lifetime.expires, owner or kept_owner
         return expires, owner
 
-    def _apply(self, database: Database, change: _Change) -> None:
+    def _apply(self, database: Database, change: Change) -> None:
         site = None if database.links is None or change.key[:1] == b"$" else self.sites.of(database)
         if site is None:
             self._store(database, change)
@@ -534,14 +383,14 @@ class Writer:
         is_answer = change.write is not None and change.write.source == "arbiter"
         site.after_write(self._store(database, change), held, by, is_answer)
 
-    def _store(self, database: Database, change: _Change) -> LogEntry:
+    def _store(self, database: Database, change: Change) -> LogEntry:
         kind = REMOVE if change.value is None else SET
         entry = self.state.change(database, kind, change.key, change.value, change.version)
         self.state.set_lifetime(database, entry, *change.lifetime)
         return entry
 
 
-def _added(change: _Change) -> int | None:
+def _added(change: Change) -> int | None:
     """Return what an increment has added. For other writes it is None, and also if a validator has
     made something of the sum that is no number."""
     if change.write is None or change.write.kind != "increment":
@@ -554,89 +403,8 @@ def _added(change: _Change) -> int | None:
     return None if old is None or new is None else new - old
 
 
-def _attempt(write: Write, has_lifetime: bool) -> Attempt:
-    kind = KINDS[write.kind]
-    return Attempt(
-        write.key,
-        removes=kind.compute is None,
-        reads=not kind.replaces,
-        only_creates=write.if_exists is False,
-        sets_lifetime=has_lifetime,
-        keeps_lifetime=not kind.replaces or write.keep_ttl or write.renew,
-        is_ephemeral=write.ephemeral,
-    )
-
-
-def _measure(
-    author: Author,
-    database: Database,
-    rules: Rules,
-    write: Write,
-    meter: value_checks.Meter,
-    plan: _Plan,
-) -> None:
-    """Note the size of a visitor's authorised write in a plan, without decoding its value.
-
-    :raise CommandError: if it is too large.
-    """
-    kind, sent = KINDS[write.kind], write.value or b""
-    if kind.compute is None or (rule := rules.of_key(write.key)) is None:
-        return
-    # Whoever may compute from the old value may also read it, so its size is no secret.
-    held = None if kind.replaces else database.value(write.key) or b""
-    plan.sizes[write.key] = max(sent_size(sent), len(held or b""))
-    # The values of a trusted command come from its plugin, and `max_bytes` does not apply.
-    if isinstance(author.policy, VisitorPolicy):
-        meter.add(rule, sent, "write", held)
-
-
-def sent_size(sent: bytes) -> int:
-    """Return the bytes of a JSON text that count against ``upload``: a string has no quotes."""
-    return len(sent) - 2 * (sent[:1] == b'"')
-
-
-def _refuse_unsorted(author: Author, rules: Rules, writes: Sequence[Write]) -> None:
-    """Refuse writes that may need the order of keys, for a count or for a visitor's condition,
-    while it is being built.
-
-    :raise CommandError: if there is one.
-    """
-    for key in (write.key for write in writes):
-        if (
-            author.principal.is_visitor
-            or rules.of_key(key) in rules.counting
-            or rules.counting_keys(key)
-        ):
-            raise CommandError(SORTING)
-
-
-def _owns(author: Author, database: Database, entry: LogEntry | None) -> bool:
-    lifetime = database.lifetimes.of(entry)
-    return lifetime is not None and lifetime.owner.startswith(author.name + b"@")
-
-
-def _is_met(author: Author, database: Database, write: Write, old: LogEntry | None) -> bool:
-    if old is None:
-        return not write.if_exists and write.if_version is None
-    if write.if_exists is False or (write.renew and not _owns(author, database, old)):
-        return False
-    return write.if_version is None or json_values.version_of(old).decode() == write.if_version
-
-
-def _classic_version(database: Database, write: Write, current: int) -> int | None:
-    """Return the version to store by the strategy of a database; None if an arbiter decides."""
-    refuse_jump(current, write.version)
-    version = next_version(current, write.version)
-    if version is not None:
-        return version
-    if database.strategy == b"none":
-        raise CommandError(b"Invalid version!", ErrorKind.CONFLICT)
-    # No arbiter may see a secure key, so there the newest write wins too.
-    return current + 1 if database.strategy == b"newer" or write.key[:2] == b"$$" else None
-
-
 def _result(
-    policy: Policy, database: Database, writes: Sequence[Write], changes: dict[bytes, _Change]
+    policy: Policy, database: Database, writes: Sequence[Write], changes: dict[bytes, Change]
 ) -> Written:
     last, values = None, []
     for write in writes:

@@ -68,7 +68,7 @@ def query_of(params: QueryParams) -> Query:
 
 def cursor_of(query: Query, item: bytes) -> str:
     """Return the text with which a client asks for what follows an item."""
-    if query.member is None:
+    if query.field is None:
         return item.decode("utf-8", "replace")
     return base64.urlsafe_b64encode(item).decode().rstrip("=")
 

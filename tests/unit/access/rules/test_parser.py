@@ -48,7 +48,7 @@ P = '[auth.providers.p]\nissuer = "https://p/"\n'
         (A + 'counts.n = "b/*"', '[keys."a/{x}"] counts: "b/*" must end in /*, and have just'),
         (A + 'counts.n = "b/{x}"', '[keys."a/{x}"] counts: "b/{x}" must end in /*'),
         (A + 'counts.n = "b/{x}/{me}/*"', '[keys."a/{x}"] counts: "b/{x}/{me}/*" must'),
-        (A + 'order_by = ["a."]', '[keys."a/{x}"] order_by: this must be a list of members'),
+        (A + 'order_by = ["a."]', '[keys."a/{x}"] order_by: this must be a list of fields'),
         (A + "max_bytes = 0", '[keys."a/{x}"] max_bytes: this must be a number of bytes'),
         (
             A + 'schema.type = "strin"',

@@ -14,7 +14,8 @@ from hypothesis import strategies as st
 from twisted.internet.defer import execute
 
 from nuntwist.access.policy import Principal
-from nuntwist.access.tokens.jwt import LONGEST_TOKEN, MOST_KEYS, check, keys_from
+from nuntwist.access.tokens.jwt import MOST_KEYS, check, keys_from
+from nuntwist.access.tokens.verifier import LONGEST_TOKEN
 from nuntwist.cluster.forwarding.requests import ClientIdentity, encode_call
 from nuntwist.errors import DENIED, NO_DATABASE, CommandError
 from nuntwist.protocol.calls.results import WriteResult, Written

@@ -13,7 +13,6 @@ from hypothesis import strategies as st
 from twisted.internet.defer import Deferred, execute
 from twisted.logger import LogEvent, formatEvent, globalLogPublisher
 
-from nuntwist.access.tokens import secrets as security
 from nuntwist.access.tokens.secrets import (
     PER_ADDRESS,
     TOO_MANY,
@@ -121,7 +120,9 @@ def test_what_would_cost_too_much_is_not_tried(
     monkeypatch: pytest.MonkeyPatch, costs: bytes
 ) -> None:
     """It may come from an archive."""
-    monkeypatch.setattr(security, "derive", lambda *_: pytest.fail("it was tried"))
+    monkeypatch.setattr(
+        "nuntwist.access.tokens.secrets.derive", lambda *_: pytest.fail("it was tried")
+    )
     assert check_secret(b"right", b"$scrypt$" + costs + b"$c2FsdA$c2FsdA") is False
 
 
@@ -180,7 +181,7 @@ def test_a_right_pair_is_remembered_and_a_wrong_one_is_not() -> None:
 
 
 def test_the_pair_longest_unused_is_forgotten_first(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(security, "REMEMBERED", 3)
+    monkeypatch.setattr("nuntwist.access.tokens.secrets.REMEMBERED", 3)
     threads = Threads()
     keeper = make(threads)
     stored = [hash_secret(b"right", b"%d" % number, 1) for number in range(4)]

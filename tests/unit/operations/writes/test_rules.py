@@ -394,7 +394,7 @@ def test_the_owner_of_a_value_is_found_without_decoding_the_rest() -> None:
 def test_a_member_cannot_hide_from_the_schema_behind_another_of_its_name(text: str) -> None:
     site = Site('[keys.a]\nwrite = "anyone"\nschema.properties.n.type = "integer"')
     request = f'{{"id":1,"method":"set","params":{{"key":"a","value":{text}}}}}'
-    assert "a member twice" in site.visitor("ann").ask(request)[0]
+    assert "a field twice" in site.visitor("ann").ask(request)[0]
     assert site.value("a") is None
 
 

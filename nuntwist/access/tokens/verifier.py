@@ -1,0 +1,131 @@
+"""Verifies a JSON Web Token (RFC 7519): its signature, its audience and its period of validity.
+
+Both kinds of JWT are verified here: those that a database's own keys sign (``jwt``), and those of
+OpenID providers (``openid``). Those modules choose the keys and interpret the other claims.
+Signatures are checked by PyJWT.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+from collections.abc import Iterable, Mapping
+from typing import Any, Final, NamedTuple
+
+import jwt
+from cryptography.exceptions import UnsupportedAlgorithm
+
+from nuntwist.errors import CommandError
+
+LONGEST_TOKEN: Final = 8 << 10
+"""The maximum length of a token, in bytes. It equals the limit on an HTTP request's headers."""
+SMALLEST_RSA: Final = 2048
+"""The minimum size of an RSA key, in bits (RFC 7518, 3.3)."""
+LEEWAY_SECONDS: Final = 5.0
+"""How far the issuer's clock may be ahead of this node's clock when ``nbf`` is checked."""
+RSA_ALGORITHMS: Final = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512")
+ALGORITHM_BY_CURVE: Final = {
+    ("EC", "P-256"): "ES256",
+    ("EC", "P-384"): "ES384",
+    ("EC", "P-521"): "ES512",
+    ("OKP", "Ed25519"): "EdDSA",
+}
+PUBLIC_KEY_ALGORITHMS: Final = (*RSA_ALGORITHMS, *ALGORITHM_BY_CURVE.values())
+UNREADABLE: Final = (
+    *(jwt.PyJWTError, UnsupportedAlgorithm),
+    *(ValueError, TypeError, KeyError, RecursionError),
+)
+"""The exceptions that PyJWT and the JSON parser raise for invalid input."""
+_JWS: Final = jwt.PyJWS(algorithms=["HS256", *PUBLIC_KEY_ALGORITHMS])
+
+
+class Key(NamedTuple):
+    """A key that verifies signatures.
+
+    :ivar name: its ``kid``; None if it has none.
+    :ivar algorithm: the only algorithm that is accepted with this key, whatever a token says.
+    :ivar material: the key in the form that PyJWT takes.
+    """
+
+    name: str | None
+    algorithm: str
+    material: Any
+
+
+def unverified(token: bytes) -> tuple[dict[str, Any], dict[str, Any]] | None:
+    """Return the header and the claims of a token without verifying it; None if it is malformed."""
+    if len(token) > LONGEST_TOKEN:
+        return None
+    try:
+        parts = _JWS.decode_complete(token, options={"verify_signature": False})
+    except UNREADABLE:
+        return None
+    return parts["header"], json_object(parts["payload"]) or {}
+
+
+def signed_claims(token: bytes, keys: Iterable[Key]) -> dict[str, Any] | None:
+    """Return the claims of a token; None if none of the keys has signed it.
+
+    :raise CommandError: if the signature is valid, but the payload is not a JSON object.
+    """
+    for key in keys if len(token) <= LONGEST_TOKEN else ():
+        try:
+            payload = _JWS.decode(token, key.material, algorithms=[key.algorithm])
+        except UNREADABLE:
+            continue
+        claims = json_object(payload)
+        if claims is None:
+            raise CommandError(b"the claims of the token are not JSON")
+        return claims
+    return None
+
+
+def check_audience(claims: Mapping[str, Any], audience: str, default: object) -> None:
+    """Raise CommandError unless the claim ``aud`` contains an audience.
+
+    :param default: is used in place of ``aud`` if the token has no such claim.
+    """
+    if audience not in as_list(claims.get("aud", default)):
+        raise CommandError(b"the token is for another audience than " + audience.encode())
+
+
+def checked_expiry(claims: Mapping[str, Any], now: float) -> float:
+    """Return when a token expires. Both times are seconds since 1970.
+
+    :raise CommandError: if its ``exp`` or ``nbf`` says that it is not valid now.
+    """
+    expires = _time(claims, "exp")
+    if expires is None:
+        raise CommandError(b"the token has no exp")
+    if expires <= now:
+        raise CommandError(b"the token has expired")
+    if (_time(claims, "nbf") or 0.0) > now + LEEWAY_SECONDS:
+        raise CommandError(b"the token does not count yet")
+    return expires
+
+
+def as_list(claim: object) -> list[object]:
+    """Return the values of a claim that may be one value or a list."""
+    return claim if isinstance(claim, list) else [claim]
+
+
+def _time(claims: Mapping[str, Any], name: str) -> float | None:
+    value = claims.get(name)
+    if value is None:
+        return None
+    if type(value) in (int, float) and abs(value) <= 1e15:
+        return float(value)
+    raise CommandError(f"{name} of the token is no time in seconds".encode())
+
+
+def json_object(text: bytes) -> dict[str, Any] | None:
+    """Parse a JSON object; return None for any other text."""
+    with contextlib.suppress(*UNREADABLE):
+        if isinstance(found := json.loads(text), dict):
+            return found
+    return None
+
+
+def is_usable_rsa(material: Any) -> bool:
+    """Whether an RSA key is large enough to be safe, and small enough to be fast."""
+    return bool(SMALLEST_RSA <= material.key_size <= 4 * SMALLEST_RSA)

@@ -1,0 +1,66 @@
+"""Checks the conditions of a write: its version, and whether the key must exist."""
+
+from __future__ import annotations
+
+from nuntwist.access.policy import Action
+from nuntwist.base.log_entry import IN_RESOLUTION, LogEntry
+from nuntwist.database import json_values
+from nuntwist.database.database import (
+    Database,
+)
+from nuntwist.database.versions import ANY_VERSION, next_version, refuse_jump, version_of
+from nuntwist.errors import CommandError, Error, ErrorKind
+from nuntwist.operations.writes.conventions import CONVENTIONS
+from nuntwist.operations.writes.plan import Author
+from nuntwist.protocol.calls.requests import Write
+
+
+def check_condition(
+    author: Author, database: Database, write: Write, old: LogEntry | None
+) -> int | None:
+    """Check the conditions of a write against the entry of its key.
+
+    :return: the classic version to store; None if an arbiter has to decide.
+    :raise CommandError: if they do not hold.
+    """
+    conventions, current = CONVENTIONS[write.source], version_of(old)
+    if conventions.is_decided:
+        is_named = write.version != ANY_VERSION or write.kind == "remove"
+        return write.version if is_named else current + 1
+    if not _is_met(author, database, write, old):
+        shown = old if author.policy.allows(Action.READ, write.key) else None
+        text = b"the key is not as the condition says"
+        raise CommandError(Error(ErrorKind.CONFLICT, text, current=shown))
+    if write.kind == "check":
+        return current
+    if conventions.counts_versions and write.kind != "remove":
+        return _classic_version(database, write, current)
+    if current == IN_RESOLUTION:
+        raise CommandError(b"key is in conflict resolution", ErrorKind.UNAVAILABLE)
+    return ANY_VERSION if write.kind == "remove" else current + 1
+
+
+def owns(author: Author, database: Database, entry: LogEntry | None) -> bool:
+    """Whether an entry is an ephemeral key of the author's session."""
+    lifetime = database.lifetimes.of(entry)
+    return lifetime is not None and lifetime.owner.startswith(author.name + b"@")
+
+
+def _is_met(author: Author, database: Database, write: Write, old: LogEntry | None) -> bool:
+    if old is None:
+        return not write.if_exists and write.if_version is None
+    if write.if_exists is False or (write.renew and not owns(author, database, old)):
+        return False
+    return write.if_version is None or json_values.version_of(old).decode() == write.if_version
+
+
+def _classic_version(database: Database, write: Write, current: int) -> int | None:
+    """Return the version to store by the strategy of a database; None if an arbiter decides."""
+    refuse_jump(current, write.version)
+    version = next_version(current, write.version)
+    if version is not None:
+        return version
+    if database.strategy == b"none":
+        raise CommandError(b"Invalid version!", ErrorKind.CONFLICT)
+    # No arbiter may see a secure key, so there the newest write wins too.
+    return current + 1 if database.strategy == b"newer" or write.key[:2] == b"$$" else None

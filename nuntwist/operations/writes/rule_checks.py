@@ -1,0 +1,144 @@
+"""The steps that a database's rules add to a write: sizes, schemas, node fields and rate limits."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from nuntwist.access.policy import Action
+from nuntwist.access.rules import value_checks
+from nuntwist.access.rules.definitions import KeyRule, Rules
+from nuntwist.access.rules.rate_limits import TokenBuckets
+from nuntwist.access.rules.visitor_policy import (
+    Attempt,
+    VisitorPolicy,
+    refuse_unbounded,
+    rule_error,
+)
+from nuntwist.base.log_entry import LogEntry
+from nuntwist.database.database import (
+    Database,
+)
+from nuntwist.errors import SORTING, CommandError, Error
+from nuntwist.operations.writes.plan import Author, Plan
+from nuntwist.operations.writes.write_kinds import KINDS
+from nuntwist.protocol.calls.requests import Write
+
+_READ: Final = Action.READ
+
+
+def attempt_of(write: Write, has_lifetime: bool) -> Attempt:
+    """Describe a write in the terms that a visitor's policy checks."""
+    kind = KINDS[write.kind]
+    return Attempt(
+        write.key,
+        removes=kind.compute is None,
+        reads=not kind.replaces,
+        only_creates=write.if_exists is False,
+        sets_lifetime=has_lifetime,
+        keeps_lifetime=not kind.replaces or write.keep_ttl or write.renew,
+        is_ephemeral=write.ephemeral,
+    )
+
+
+def sent_size(sent: bytes) -> int:
+    """Return the bytes of a JSON text that count against ``upload``: a string has no quotes."""
+    return len(sent) - 2 * (sent[:1] == b'"')
+
+
+def refuse_unsorted(author: Author, rules: Rules, writes: Sequence[Write]) -> None:
+    """Refuse writes that may need the order of keys, for a count or for a visitor's condition,
+    while it is being built.
+
+    :raise CommandError: if there is one.
+    """
+    for key in (write.key for write in writes):
+        if (
+            author.principal.is_visitor
+            or rules.of_key(key) in rules.counting
+            or rules.counting_keys(key)
+        ):
+            raise CommandError(SORTING)
+
+
+def measure(
+    author: Author, database: Database, write: Write, meter: value_checks.Meter, plan: Plan
+) -> None:
+    """Record the size of a visitor's authorised write in a plan, without decoding the value.
+
+    :raise CommandError: if the value is too large.
+    """
+    kind, sent = KINDS[write.kind], write.value or b""
+    if kind.compute is None or (rule := plan.key_rules[write.key]) is None:
+        return
+    # A merge or an increment needs the right to read the old value, so its size is no secret.
+    held = None if kind.replaces else database.value(write.key) or b""
+    plan.sizes[write.key] = max(sent_size(sent), len(held or b""))
+    # The values of a trusted command come from its plugin, and `max_bytes` does not apply.
+    if isinstance(author.policy, VisitorPolicy):
+        meter.add(rule, sent, "write", held)
+
+
+def apply_rule(
+    author: Author,
+    database: Database,
+    rule: KeyRule | None,
+    key: bytes,
+    old: LogEntry | None,
+    value: bytes | None,
+    now: float,
+) -> bytes | None:
+    """Check a value against the rule of its key, and return it with the node fields added.
+
+    :param now: wall time in seconds since 1970.
+    :raise CommandError: if the value violates the rule.
+    """
+    if rule is None or value is None:
+        return value
+    # A trusted command of a plugin writes for a visitor, but with the policy of a back end.
+    is_limited = isinstance(author.policy, VisitorPolicy)
+    user = None
+    if author.principal.is_visitor:
+        refuse_unbounded(rule, "write")
+        user = author.principal.user
+    value_checks.check(rule, value, "write", is_limited)
+    if not rule.node_fields:
+        return value
+    return value_checks.with_fields(rule, database, key, value, old, user, now, not is_limited)
+
+
+def spend(
+    buckets: TokenBuckets,
+    author: Author,
+    database: Database,
+    writes: Sequence[Write],
+    plan: Plan,
+    dry_run: bool = False,
+) -> None:
+    """Charge a visitor's writes to its rate limits; see :meth:`TokenBuckets.spend_writes`."""
+    assert plan.rules is not None
+    keys = (write.key for write in writes if KINDS[write.kind].right is not _READ)
+    sizes = [(plan.key_rules[key], len(key) + plan.sizes.get(key, 0)) for key in keys]
+    buckets.spend_writes(database.number, plan.rules, author.principal, sizes, dry_run=dry_run)
+
+
+def last_refusal(
+    buckets: TokenBuckets, author: Author, database: Database, writes: Sequence[Write], plan: Plan
+) -> Error | None:
+    """Charge a visitor's writes to its rate limits, and then report a refusal that was deferred.
+
+    A refusal is deferred if reporting it earlier would reveal whether an unreadable key exists.
+    """
+    for key, change in plan.changes.items():
+        plan.sizes[key] = max(plan.sizes.get(key, 0), len(change.value or b""))
+    try:
+        spend(buckets, author, database, writes, plan)
+    except CommandError as error:
+        return error.error
+    plan.is_counted = True
+    if all(plan.allowed.values()):
+        return None
+    # The error names the first unreadable key, so it does not reveal which write was refused.
+    keys = (write.key for write in writes if KINDS[write.kind].right is not _READ)
+    hidden = next(key for key in keys if not author.policy.allows(_READ, key))
+    return rule_error(plan.key_rules[hidden], "write")
