@@ -20,13 +20,13 @@ import os
 import random
 import resource
 import signal
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from functools import partial
 from typing import Any, NoReturn
 
 from twisted.application.service import IService, Service
-from twisted.internet.defer import Deferred, inlineCallbacks, succeed
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.protocol import Factory
 from twisted.internet.selectreactor import SelectReactor
 from twisted.internet.task import LoopingCall, deferLater
@@ -518,13 +518,15 @@ class NodeService(Service):
 
     # -- stopping ----------------------------------------------------------------------------
 
-    @inlineCallbacks
-    def stopService(self) -> Generator[Deferred[Any], Any, None]:
+    def stopService(self) -> Deferred[None]:
         """Stop the node gracefully, and release its ports, files and threads.
 
         :return: fires with None when everything is on the disk.
         """
         super().stopService()
+        return Deferred.fromCoroutine(self._stop_gracefully())
+
+    async def _stop_gracefully(self) -> None:
         if not self._started:
             return
         self._is_open = self._started = False
@@ -535,24 +537,24 @@ class NodeService(Service):
         self._deleted_files.stop()
         self._decided.stop()
         self._certificates.stop()
-        yield self._replicas.hand_over()
+        await self._replicas.hand_over()
         # The workers need this process for the answers that their clients still wait for.
         workers_stopped = succeed(None) if self._workers is None else self._workers.stop()
-        yield self._listeners.close()
+        await self._listeners.close()
         self._lines.finish_all()
         self._frames.finish_all()
         self._rest.finish_all()
-        yield self._clients_gone()
-        yield workers_stopped
+        await self._clients_gone()
+        await workers_stopped
         self._policy.stop()
         self.node.archives.close()
         self.node.stop()
-        yield self._replicas.flush()
-        yield self._replicas.stop()
-        yield self._schedule.stop()
+        await self._replicas.flush()
+        await self._replicas.stop()
+        await self._schedule.stop()
         # The snapshotter logs a failure, and the log still has all data.
         with self._closing, contextlib.suppress(CommandError):
-            yield self._last_snapshot()
+            await self._last_snapshot()
         if self._oplog.failed is None:
             self._replicas.record_stopped()
         self._logger.info("stopped")
@@ -560,14 +562,13 @@ class NodeService(Service):
     def _last_snapshot(self) -> Deferred[None]:
         return self.node.snapshots.take_changed()
 
-    @inlineCallbacks
-    def _clients_gone(self) -> Generator[Deferred[Any], Any, None]:
+    async def _clients_gone(self) -> None:
         until = self._clock.seconds() + GRACE_SECONDS
         counters = self.node.counters
         # Wait for closing connections too: the end of the process would reset a connection with
         # unread input, and the client would lose its last answers.
         while (counters.connections or self._policy.closing) and self._clock.seconds() < until:
-            yield deferLater(self._clock, 0.01)
+            await deferLater(self._clock, 0.01)
         if counters.connections:
             self._logger.warn(
                 "{count} clients did not read their last answers within {seconds} s",

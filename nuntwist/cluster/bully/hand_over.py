@@ -7,10 +7,9 @@ it stays primary.
 
 from __future__ import annotations
 
-from collections.abc import Generator
 from typing import Final
 
-from twisted.internet.defer import Deferred, inlineCallbacks
+from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
@@ -37,14 +36,16 @@ class HandOver:
         self._primary = primary
         self._refused_since: float | None = None
 
-    @inlineCallbacks
-    def run(self, for_good: bool = True) -> Generator[Deferred[None], None, None]:
+    def run(self, for_good: bool = True) -> Deferred[None]:
         """Hand over, if this node is primary. New writes of clients wait for the next primary.
 
         :param for_good: whether the node stops; otherwise it may be primary again.
         :return: fires with None when this node follows the next primary, or after
             ``HAND_OVER_SECONDS``.
         """
+        return Deferred.fromCoroutine(self._run(for_good))
+
+    async def _run(self, for_good: bool) -> None:
         voter, peers, primary = self._voter, self._voter.peers, self._primary
         if primary.successor() is None:
             return
@@ -60,7 +61,7 @@ class HandOver:
             found = primary.successor()
             if found is not None and not found[1]:
                 voter.election.step_down(found[0])
-            yield deferLater(peers.clock, CHECK_SECONDS)
+            await deferLater(peers.clock, CHECK_SECONDS)
         if primary.leads:
             _, missing = primary.successor() or (0, voter.last.index)
             _logger.warn(

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import chain, islice
 from typing import Final
 
-from twisted.internet.defer import Deferred, inlineCallbacks
+from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from nuntwist.base.log_entry import DATABASE, INDEX, KEY, KIND, KIND_NAMES, REMOVE, STAMP, LogEntry
@@ -210,8 +210,10 @@ class ClusterStatus:
             raise CommandError(b"this node follows no primary")
         self.secondary.order_full_sync()
 
-    @inlineCallbacks
-    def join(self, address: str) -> Generator[Deferred[None], None, None]:
+    def join(self, address: str) -> Deferred[None]:
+        return Deferred.fromCoroutine(self._join(address))
+
+    async def _join(self, address: str) -> None:
         if not self.primary.leads:
             raise self._not_primary()
         peers = self.voter.peers
@@ -234,7 +236,7 @@ class ClusterStatus:
                 peers.send(node, Invitation(peers.number, peers.set_id))
             if peers.clock.seconds() >= until:
                 raise CommandError(self._why_not_joined(node, address).encode())
-            yield deferLater(peers.clock, CHECK_SECONDS)
+            await deferLater(peers.clock, CHECK_SECONDS)
         raise CommandError(
             b"this node is no longer primary: ask the next one", ErrorKind.UNAVAILABLE
         )

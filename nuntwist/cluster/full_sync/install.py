@@ -11,12 +11,11 @@ The node votes throughout, because either state has all committed entries that i
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any
 
-from twisted.internet.defer import Deferred, inlineCallbacks
+from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from nuntwist.base.limits import Limits
@@ -81,11 +80,10 @@ class Installer:
         work = partial(self._install, staged, common, on_installed)
         return staged.flush().addCallback(lambda _: self._snapshots.run_exclusively(work))
 
-    @inlineCallbacks
-    def _install(
+    async def _install(
         self, staged: StagedState, common: int | None, on_installed: Callable[[], None]
-    ) -> Generator[Deferred[Any], Any, None]:
-        lost = 0 if staged.discarded else (yield self._keep_end(common))
+    ) -> None:
+        lost = 0 if staged.discarded else (await self._keep_end(common))
         if staged.discarded:
             return
         position, counters = staged.begin.position, self._counters
@@ -103,10 +101,9 @@ class Installer:
             told=told,
         )
         on_installed()
-        yield self._snapshots.discard_all()
+        await self._snapshots.discard_all()
 
-    @inlineCallbacks
-    def _keep_end(self, common: int | None) -> Generator[Deferred[Any], Any, int]:
+    async def _keep_end(self, common: int | None) -> int:
         """Copy the entries that may exist only in this log to a file; return their number."""
         journal = self._journal
         oplog = journal.oplog
@@ -119,7 +116,7 @@ class Installer:
             epoch = oplog.epoch_at(index + 1) or NO_EPOCH
             name = f"divergent-{epoch.number}-{index + 1}.op"
             try:
-                count: int = yield oplog.keep(index, name)
+                count: int = await oplog.keep(index, name)
             except ValueError as error:
                 # No record ends there, or an earlier attempt has left a shorter file.
                 reason = str(error)

@@ -17,7 +17,7 @@ one before it and the log still hold everything.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from itertools import chain, islice
 from typing import Any, TypeVar
 from zlib import crc32
@@ -27,7 +27,6 @@ from twisted.internet.defer import (
     DeferredList,
     DeferredLock,
     fail,
-    inlineCallbacks,
     succeed,
 )
 from twisted.logger import Logger
@@ -159,29 +158,28 @@ class Snapshotter:
         for expire in tuple(self._waiting):
             expire()
 
-    def run_exclusively(self, work: Callable[[], Deferred[_T]]) -> Deferred[_T]:
+    def run_exclusively(self, work: Callable[[], Awaitable[_T]]) -> Deferred[_T]:
         """Do something while no round runs. A snapshot that waits for a majority is abandoned,
         because the operations in it may be about to be removed.
 
         :return: the result of ``work``.
         """
 
-        def alone() -> Deferred[_T]:
+        async def alone() -> _T:
             self._exclusive_waiting -= 1
-            return work()
+            return await work()
 
         self._exclusive_waiting += 1
         self._expire()
         done: Deferred[_T] = self._lock.run(alone)
         return done
 
-    @inlineCallbacks
-    def discard_all(self) -> Generator[Deferred[Any], Any, None]:
+    async def discard_all(self) -> None:
         """Remove all snapshots, because a full sync has replaced their state, and make a round due.
-        This is for :meth:`run_exclusively`; it fires with None.
+        This is for :meth:`run_exclusively`.
         """
         for number in sorted(self._storage.held):
-            yield self._storage.drop(number)
+            await self._storage.drop(number)
         self._taken_at = -self._limits.replay
 
     def after_recovery(self) -> None:

@@ -13,11 +13,11 @@ from __future__ import annotations
 
 import os
 import random
-from collections.abc import Callable, Collection, Generator, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import closing, suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from twisted.internet.defer import Deferred, DeferredLock, fail, inlineCallbacks, succeed
+from twisted.internet.defer import Deferred, DeferredLock, fail, succeed
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
@@ -265,15 +265,17 @@ class _DiskWriter:
         head = Head("", header.index, f"nuntwist {__version__}", (database,))
         write_all(file, writer.begin(head) + writer.database(database))
 
-    @inlineCallbacks
-    def commit(self) -> Generator[Deferred[Any], Any, None]:
+    def commit(self) -> Deferred[None]:
         """Flush the files, then replace the manifest."""
+        return Deferred.fromCoroutine(self._commit())
+
+    async def _commit(self) -> None:
         storage = self._storage
         try:
             if self._failed is not None:
                 raise self._failed
-            yield storage.in_thread(self._flush)
-            yield storage.changing.run(self._replace)
+            await storage.in_thread(self._flush)
+            await storage.changing.run(self._replace)
         except (OSError, StorageUnavailable) as error:
             self.abort()
             raise _unavailable(error) from None
@@ -287,8 +289,7 @@ class _DiskWriter:
         _finish(files.create(self._name + ".new"), encode([self._new]))
         files.sync_names()
 
-    @inlineCallbacks
-    def _replace(self) -> Generator[Deferred[Any], Any, None]:
+    async def _replace(self) -> None:
         storage, number = self._storage, self._new.header.database_id
         if storage.snapshots.get(number) is not self._before:
             # Dropping the database deleted the partitions that this snapshot reuses.
@@ -296,10 +297,10 @@ class _DiskWriter:
         # From here on the manifest may be replaced even if an error is reported, so the partitions
         # stay. If no manifest names them, the next start removes them.
         self._written = {}
-        yield storage.in_thread(storage.replace_manifest, self._name + ".new", number)
+        await storage.in_thread(storage.replace_manifest, self._name + ".new", number)
         storage.snapshots[number], storage.held[number] = self._new, self._new.header
         if self._before is not None:
-            yield storage.remove(sorted({*self._before.files} - {*self._new.files}))
+            await storage.remove(sorted({*self._before.files} - {*self._new.files}))
 
     def abort(self) -> None:
         """Remove the files. If that fails, the next start removes them."""
