@@ -1,4 +1,4 @@
-"""Linked databases: what a link costs a write, its delay, catching up, and the first round.
+"""Linked databases: what a link costs a write, its delay, catching up, and the first sync.
 
 Each site is one node. The *source* takes the writes and runs on the core of the servers. The
 *receiver* dials it and shares the core of the generator, so that it takes no time from the source.
@@ -205,7 +205,7 @@ def _writes(bench: Bench) -> Iterator[Row]:
 
             def linked(costs: list[float] = ours) -> float:
                 wait = _write_turn(bench, sites.source, costs)
-                # The last rounds must not take time from the turn of the other node.
+                # The last syncs must not take time from the turn of the other node.
                 until_idle(sites.source, sites.receiver)
                 return wait
 
@@ -222,7 +222,7 @@ def _delay(bench: Bench) -> Iterator[Row]:
         nodes = sites.source, sites.receiver
         sites.link(sites.source.http_url)
         with closing_all([one for node in nodes for one in node.connect(1)]) as (writer, watcher):
-            # A round carries only the last value of a key, so a key is written once a second.
+            # A sync carries only the last value of a key, so a key is written once a second.
             keys = [key_of(at) for at in range(RATE)]
             ask(watcher, b"".join(b"watch %b\n" % key for key in keys), len(keys))
             before = [processor_seconds(node) for node in nodes]
@@ -288,14 +288,14 @@ def waits_during(work: Callable[[], object], nodes: Sequence[Node]) -> list[Wait
         return [pipe.recv() for pipe in pipes]
 
 
-def _first_round(bench: Bench, sites: Pair) -> Iterator[Row]:
+def _first_sync(bench: Bench, sites: Pair) -> Iterator[Row]:
     keys, nodes = bench.settings.keys, (sites.source, sites.receiver)
-    bench.say(f"first round of {keys:,} keys")
+    bench.say(f"first sync of {keys:,} keys")
     until_idle(*nodes)
     before = [(node.memory(), processor_seconds(node)) for node in nodes]
     begin = time.monotonic()
     waits = waits_during(partial(sites.link, sites.line.url), nodes)
-    yield Row("links-first", f"First round of {keys:,} keys", "s", Side([time.monotonic() - begin]))
+    yield Row("links-first", f"First sync of {keys:,} keys", "s", Side([time.monotonic() - begin]))
     for at, end in enumerate(("source", "receiver")):
         name, used = f"links-first-{end}", processor_seconds(nodes[at]) - before[at][1]
         yield Row(f"{name}-cost", f"  processor time, {end}", "s", Side([used]))
@@ -337,7 +337,7 @@ def _catch_up(bench: Bench, sites: Pair, keys: int, costs: list[float]) -> Turn:
 def _large(bench: Bench) -> Iterator[Row]:
     keys = bench.settings.keys
     with pair(bench, keys) as large, pair(bench, SMALL) as small:
-        yield from _first_round(bench, large)
+        yield from _first_sync(bench, large)
         bench.say(f"catching up with {CHANGES:,} changes")
         small.link(small.line.url)
         ours, theirs = list[float](), list[float]()

@@ -11,7 +11,7 @@ from twisted.internet.interfaces import IDelayedCall
 
 from nuntwist.client.connection import Connection, Settings, Status
 from nuntwist.client.errors import TEMPORARY, NuntwistError
-from nuntwist.links.exchange import WINDOW, Exchange, Parts
+from nuntwist.links.exchange import MOST_IN_FLIGHT, Exchange, Parts
 from nuntwist.links.messages import LinkEnded
 from nuntwist.links.site import Site
 from nuntwist.links.status import LinkStatus
@@ -29,7 +29,7 @@ QUICK_ATTEMPTS: Final = 100
 link. With workers or a load balancer, it is chance whether a connection reaches the primary."""
 LONGEST_MESSAGE: Final = 1 << 20
 """Bytes of a message of the other site; a frame is much shorter."""
-MOST_UNANSWERED: Final = 8 * WINDOW
+MOST_UNANSWERED: Final = 8 * MOST_IN_FLIGHT
 """Frames that the other site may leave unanswered. A correct one leaves far fewer."""
 NOT_OPENED: Final = "its token was sealed with another secret; add the link again"
 
@@ -146,7 +146,7 @@ class Dialer:
             return
         exchange, self.exchange, self._connection = self.exchange, None, None
         if exchange is not None:
-            exchange.end(reason, tell=False)
+            exchange.end(reason, notify_peer=False)
         connection.close()
         if self._has_stopped:
             return
@@ -161,8 +161,8 @@ class Dialer:
         longest = LONGEST_AFTER_REFUSAL if reason.is_refusal else LONGEST_DELAY
         self._failures += 1
         # Only the primary of a set takes a link, so all URLs are tried before the wait grows.
-        rounds, tried = divmod(self._failures, len(self._urls))
-        delay = FIRST_DELAY if tried else min(longest, FIRST_DELAY * 2 ** min(rounds, 16))
+        cycles, tried = divmod(self._failures, len(self._urls))
+        delay = FIRST_DELAY if tried else min(longest, FIRST_DELAY * 2 ** min(cycles, 16))
         if is_miss and self._misses < QUICK_ATTEMPTS:
             self._misses += 1
             delay = FIRST_DELAY

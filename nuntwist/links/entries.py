@@ -12,17 +12,17 @@ from typing import Annotated, Final, NamedTuple, TypeAlias
 from msgspec import Meta, Struct, structs
 
 from nuntwist.database.json_values import whole_number
-from nuntwist.database.link_state import Seen
+from nuntwist.database.link_state import VersionVector
 
 _LOWEST, _HIGHEST = -(2**63), 2**63 - 1
 _NOT_CUT: Final = (0, 0)
 
-Origin: TypeAlias = Annotated[str, Meta(min_length=16, max_length=16)]
+HexId: TypeAlias = Annotated[str, Meta(min_length=16, max_length=16)]
 Count: TypeAlias = Annotated[int, Meta(ge=0, le=_HIGHEST)]
 Total: TypeAlias = Annotated[int, Meta(ge=_LOWEST, le=_HIGHEST)]
-Cut: TypeAlias = tuple[Origin, Count, Count, Total]
+Cut: TypeAlias = tuple[HexId, Count, Count, Total]
 """The origin, the run, the index and the total of a share, as a set or a removal has seen it."""
-Id: TypeAlias = tuple[Origin, Count]
+Dot: TypeAlias = tuple[HexId, Count]
 """The origin and the index of a write."""
 
 
@@ -30,7 +30,7 @@ class Kind(IntEnum):
     """The kinds of entries."""
 
     VALUE = 0
-    SHARE = 1
+    TOTAL = 1
     """The total of the increments of one origin."""
     REMOVAL = 2
     """The removal of a counter, or of a key that rules look up. Other removals leave nothing."""
@@ -39,7 +39,7 @@ class Kind(IntEnum):
 class Entry(Struct, frozen=True, array_like=True, gc=False):
     """What one write has left in a key.
 
-    :ivar origin: with ``index``, the id of the write.
+    :ivar replica_id: with ``index``, the id of the write.
     :ivar stamp: when it was made, by the clock of its site.
     :ivar value: None for other kinds, and where the reader of a message or a record has it already.
     :ivar expires: wall time in milliseconds since 1970 at which the write expires; 0 for never.
@@ -50,7 +50,7 @@ class Entry(Struct, frozen=True, array_like=True, gc=False):
         for all earlier entries.
     """
 
-    origin: Origin
+    replica_id: HexId
     index: Count
     stamp: Count
     value: bytes | None = None
@@ -59,7 +59,7 @@ class Entry(Struct, frozen=True, array_like=True, gc=False):
     cuts: tuple[Cut, ...] = ()
     run: Count = 0
     total: Total = 0
-    renews: tuple[Id, ...] | None = None
+    renews: tuple[Dot, ...] | None = None
 
 
 Entries: TypeAlias = Sequence[Entry]
@@ -75,19 +75,23 @@ class Shown(NamedTuple):
     expires: int
 
 
-def join(one: Mapping[str, int], other: Mapping[str, int]) -> Seen:
+def join(one: Mapping[str, int], other: Mapping[str, int]) -> VersionVector:
     """Return what two sites have seen together."""
     return {**one, **beyond(other, one)}
 
 
-def beyond(context: Mapping[str, int], seen: Mapping[str, int]) -> Seen:
+def beyond(vector: Mapping[str, int], other: Mapping[str, int]) -> VersionVector:
     """Return the part of a context that is not seen yet."""
-    return {origin: index for origin, index in context.items() if index > seen.get(origin, 0)}
+    return {
+        replica_id: index
+        for replica_id, index in vector.items()
+        if index > other.get(replica_id, 0)
+    }
 
 
-def covers(context: Mapping[str, int], entry: Entry) -> bool:
+def covers(vector: Mapping[str, int], entry: Entry) -> bool:
     """Whether a site with this context has seen an entry. It holds it, or has replaced it."""
-    return context.get(entry.origin, 0) >= entry.index
+    return vector.get(entry.replica_id, 0) >= entry.index
 
 
 def ranked(entries: Entries) -> list[Entry]:
@@ -111,8 +115,8 @@ def shown(entries: Entries) -> Shown | None:
     if not parts:
         return None
     deadlines = _deadlines(entries)
-    ends = [deadlines[one] for one in parts]
-    return Shown(value, max(ends) if all(ends) else 0)
+    expiries = [deadlines[one] for one in parts]
+    return Shown(value, max(expiries) if all(expiries) else 0)
 
 
 def next_deadline(entries: Entries) -> int:
@@ -128,12 +132,12 @@ def after_write(held: Entries, write: Entry) -> Entries:
     Shares stay, and the write records their totals. An origin goes on adding to its total, so
     without that record the cancelled part would count again.
     """
-    shares = [one for one in held if one.kind is Kind.SHARE]
-    if not shares:
+    totals = [one for one in held if one.kind is Kind.TOTAL]
+    if not totals:
         return [write] if write.kind is Kind.VALUE else []
-    cuts = tuple(sorted((one.origin, one.run, one.index, one.total) for one in shares))
-    origin, index, stamp = write.origin, write.index, write.stamp
-    return [*shares, Entry(origin, index, stamp, write.value, write.expires, write.kind, cuts)]
+    cuts = tuple(sorted((one.replica_id, one.run, one.index, one.total) for one in totals))
+    replica_id, index, stamp = write.replica_id, write.index, write.stamp
+    return [*totals, Entry(replica_id, index, stamp, write.value, write.expires, write.kind, cuts)]
 
 
 def after_increment(held: Entries, write: Entry, by: int) -> Entries:
@@ -142,7 +146,9 @@ def after_increment(held: Entries, write: Entry, by: int) -> Entries:
     :param write: gives the id, the stamp and the deadline of the increment. A deadline other than
         the one that is shown applies to all that is shown, as it does in a database without links.
     """
-    own = next((one for one in held if one.kind is Kind.SHARE and one.origin == write.origin), None)
+    own = next(
+        (one for one in held if one.kind is Kind.TOTAL and one.replica_id == write.replica_id), None
+    )
     # After its total was cancelled wholly, an origin begins a new one. Otherwise the old part would
     # count again at a site that has forgotten the removal.
     run, total = (own.run, own.total) if own in _uncancelled(held) and own else (write.index, 0)
@@ -155,11 +161,13 @@ def after_increment(held: Entries, write: Entry, by: int) -> Entries:
         renewed = [one for one in _visible(held)[1] if one is not own]
     else:
         renewed = [one for one in others if own and own.run == run and _is_renewed(one, own)]
-    share = Entry(write.origin, write.index, stamp, None, write.expires, Kind.SHARE, (), run, total)
+    new = Entry(
+        write.replica_id, write.index, stamp, None, write.expires, Kind.TOTAL, (), run, total
+    )
     # Without any deadline there is nothing to renew, and the share stays short.
     has_deadline = write.expires or any(one.expires for one in others)
-    renews = tuple(sorted(ids_of(renewed))) if has_deadline else ()
-    return [*others, structs.replace(share, renews=renews)]
+    renews = tuple(sorted(dots_of(renewed))) if has_deadline else ()
+    return [*others, structs.replace(new, renews=renews)]
 
 
 def after_expiry(held: Entries, removal: Entry, now: int) -> Entries:
@@ -170,14 +178,14 @@ def after_expiry(held: Entries, removal: Entry, now: int) -> Entries:
     """
     expired = {one for one, deadline in _deadlines(held).items() if 0 < deadline <= now}
     values = [one for one in held if one.kind is Kind.VALUE and one not in expired]
-    shares, best = [one for one in held if one.kind is Kind.SHARE], _best_cuts(held)
+    totals, best = [one for one in held if one.kind is Kind.TOTAL], _best_cuts(held)
     # The removal takes over the cuts of the entries that go, or cancelled increments would return.
-    best |= {(one.origin, one.run): (one.index, one.total) for one in shares if one in expired}
-    runs = sorted(best.keys() & {(one.origin, one.run) for one in shares})
+    best |= {(one.replica_id, one.run): (one.index, one.total) for one in totals if one in expired}
+    runs = sorted(best.keys() & {(one.replica_id, one.run) for one in totals})
     if not runs:
-        return [*values, *shares]
+        return [*values, *totals]
     cuts = tuple((*run, *best[run]) for run in runs)
-    return [*values, *shares, structs.replace(removal, kind=Kind.REMOVAL, cuts=cuts)]
+    return [*values, *totals, structs.replace(removal, kind=Kind.REMOVAL, cuts=cuts)]
 
 
 def merged(
@@ -187,14 +195,14 @@ def merged(
 
     :param known: what this site has seen of the key; ``context`` is that of the other site.
     """
-    both = ids_of(theirs)
-    kept = [one for one in mine if (one.origin, one.index) in both or not covers(context, one)]
+    both = dots_of(theirs)
+    kept = [one for one in mine if (one.replica_id, one.index) in both or not covers(context, one)]
     return kept + [one for one in theirs if not covers(known, one)]
 
 
-def ids_of(entries: Iterable[Entry]) -> set[tuple[str, int]]:
+def dots_of(entries: Iterable[Entry]) -> set[tuple[str, int]]:
     """Return the ids of entries."""
-    return {(one.origin, one.index) for one in entries}
+    return {(one.replica_id, one.index) for one in entries}
 
 
 def _visible(entries: Entries) -> tuple[bytes, list[Entry]]:
@@ -213,7 +221,7 @@ def _visible(entries: Entries) -> tuple[bytes, list[Entry]]:
 def _deadlines(entries: Entries) -> dict[Entry, int]:
     """Return when each value and each share that still counts expires; 0 for never."""
     live = [*(one for one in entries if one.kind is Kind.VALUE), *_uncancelled(entries)]
-    renewing = [one for one in entries if one.kind is Kind.SHARE and one.renews != ()]
+    renewing = [one for one in entries if one.kind is Kind.TOTAL and one.renews != ()]
     if not any(one.expires for one in entries):
         renewing = []
     return {
@@ -222,18 +230,18 @@ def _deadlines(entries: Entries) -> dict[Entry, int]:
     }
 
 
-def _is_renewed(entry: Entry, share: Entry) -> bool:
-    if share.renews is None:
-        return _rank(entry) < _rank(share)
-    return (entry.origin, entry.index) in share.renews
+def _is_renewed(entry: Entry, total: Entry) -> bool:
+    if total.renews is None:
+        return _rank(entry) < _rank(total)
+    return (entry.replica_id, entry.index) in total.renews
 
 
 def _best_cuts(entries: Entries) -> dict[tuple[str, int], tuple[int, int]]:
     """Return for each origin and run the latest index and total that were cancelled."""
     cuts: dict[tuple[str, int], tuple[int, int]] = {}
     for one in entries:
-        for origin, run, index, total in one.cuts:
-            cuts[origin, run] = max(cuts.get((origin, run), _NOT_CUT), (index, total))
+        for replica_id, run, index, total in one.cuts:
+            cuts[replica_id, run] = max(cuts.get((replica_id, run), _NOT_CUT), (index, total))
     return cuts
 
 
@@ -241,14 +249,14 @@ def _uncancelled(entries: Entries) -> dict[Entry, int]:
     """Return the shares with increments that no set or removal has seen, and the sum of these."""
     cuts, found = _best_cuts(entries), {}
     for one in entries:
-        index, total = cuts.get((one.origin, one.run), _NOT_CUT)
-        if one.kind is Kind.SHARE and one.index > index:
+        index, total = cuts.get((one.replica_id, one.run), _NOT_CUT)
+        if one.kind is Kind.TOTAL and one.index > index:
             found[one] = one.total - total
     return found
 
 
 def _rank(entry: Entry) -> tuple[int, str, int]:
-    return entry.stamp, entry.origin, entry.index
+    return entry.stamp, entry.replica_id, entry.index
 
 
 def _wrapped(number: int) -> int:

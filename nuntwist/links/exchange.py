@@ -23,17 +23,17 @@ from twisted.python.failure import Failure
 
 from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
-from nuntwist.database.link_state import Seen
+from nuntwist.database.link_state import VersionVector
 from nuntwist.database.ranges import NEXT
 from nuntwist.errors import CommandError, StorageUnavailable
 from nuntwist.links import sync
 from nuntwist.links.counts import can_count
-from nuntwist.links.interrupted_chunks import SentPage
+from nuntwist.links.interrupted_chunks import SentChunk
 from nuntwist.links.messages import (
-    LONGEST_PAGE,
+    LONGEST_CHUNK,
+    Chunk,
     Hello,
     LinkEnded,
-    Page,
     Position,
     Row,
     Start,
@@ -43,7 +43,8 @@ from nuntwist.links.messages import (
     parse_frame,
     too_long,
 )
-from nuntwist.links.site import Site, Sites
+from nuntwist.links.registry import Sites
+from nuntwist.links.site import Site
 from nuntwist.links.status import TIME_BYTES, LinkStatus
 from nuntwist.storage.backups.entries import printable
 from nuntwist.watches.order_cache import OrderCache
@@ -51,7 +52,7 @@ from nuntwist.watches.resume import ChangeHistory
 
 PIECE_BYTES: Final = 32 << 10
 """Bytes of a piece. A line of 16 kbit/s still carries one before it counts as silent."""
-WINDOW: Final = 16
+MOST_IN_FLIGHT: Final = 16
 """Pieces that may be on their way."""
 PAUSE_SECONDS: Final = 0.005
 """The least time between two rounds, so that the writes of a busy site share one."""
@@ -71,7 +72,7 @@ UNRELATED: Final = (
 )
 SAME_SITE: Final = "the other site is this one, or runs on a copy of its data directory"
 NO_LONGER_SERVED: Final = "the primary has changed, or the database is no longer linked"
-_log = Logger()
+_logger = Logger()
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,17 +90,17 @@ class Parts:
     limit: int
 
 
-def agreed_family(mine: Hello, theirs: Hello) -> str:
+def agreed_lineage_id(mine: Hello, theirs: Hello) -> str:
     """Return the family that two sites share from now on. Both come to the same result.
 
     :raise LinkEnded: if they must not be linked.
     """
     if mine.site == theirs.site:
         raise LinkEnded(SAME_SITE, is_refusal=True)
-    settled = {one.family for one in (mine, theirs) if not one.is_open}
+    settled = {one.lineage_id for one in (mine, theirs) if not one.is_open}
     if len(settled) > 1:
         raise LinkEnded(UNRELATED, is_refusal=True)
-    return min(settled or (mine.family, theirs.family))
+    return min(settled or (mine.lineage_id, theirs.lineage_id))
 
 
 def check_room(known: Collection[str], site: str) -> None:
@@ -134,14 +135,14 @@ class Exchange:
         self._unacknowledged: deque[str] = deque()
         self._their_start: Start | None = None
         self._piece_bytes = PIECE_BYTES
-        self._family = ""
+        self._lineage_id = ""
         # The log index before the batch with the change that has ended a quiet time.
         self._quiet_until = 0
         # What the other site has seen, by its start or its last page.
-        self._known: Seen = {}
+        self._known: VersionVector = {}
         # The log entries after the first index, up to the second, repeat what the other site sent.
         self._copied = (0, 0)
-        self._has_sent_round = self._has_merged_round = self._has_ended = False
+        self._has_sent_sync = self._has_merged_sync = self._has_ended = False
         # What the two flows are waiting for. Those that wait for news are woken by `_wake`.
         self._waits: dict[Deferred[Any], None] = {}
         self._sleepers: list[Deferred[None]] = []
@@ -163,11 +164,13 @@ class Exchange:
         try:
             word, payload = parse_frame(text)
             if word == "refused":
-                self.end(LinkEnded(printable(payload, 300).decode(), is_refusal=True), tell=False)
+                self.end(
+                    LinkEnded(printable(payload, 300).decode(), is_refusal=True), notify_peer=False
+                )
                 return
             if word == "ack" and self._unacknowledged:
-                self.status.transfers.sent.pop(self._unacknowledged.popleft(), None)
-            elif len(self._inbox) < WINDOW + 2 and len(payload) <= PIECE_BYTES:
+                self.status.interrupted.sent.pop(self._unacknowledged.popleft(), None)
+            elif len(self._inbox) < MOST_IN_FLIGHT + 2 and len(payload) <= PIECE_BYTES:
                 self._inbox.append((word, payload))
             else:
                 raise malformed("there are too many pieces, or too long ones")
@@ -186,17 +189,17 @@ class Exchange:
         elif self._seconds() > self._heard_at + SILENCE_SECONDS:
             self.end(LinkEnded(f"the other site was silent for {SILENCE_SECONDS:.0f} seconds"))
 
-    def end(self, reason: LinkEnded, tell: bool = True) -> None:
+    def end(self, reason: LinkEnded, notify_peer: bool = True) -> None:
         """End the exchange, unless it has ended.
 
-        :param tell: whether the other site is told of a refusal.
+        :param notify_peer: whether the other site is told of a refusal.
         """
         if self._has_ended:
             return
         self._has_ended = True
         self._inbox.clear()
         self.site.on_change.pop(self._wake_soon, None)
-        if tell and reason.is_refusal:
+        if notify_peer and reason.is_refusal:
             with suppress(LinkEnded):
                 self._send(frame("refused", str(reason).encode()))
         for waiting in tuple(self._waits):
@@ -214,7 +217,7 @@ class Exchange:
         elif failure.check(CommandError, StorageUnavailable):
             self.end(LinkEnded(failure.getErrorMessage()))
         elif not failure.check(CancelledError):
-            _log.failure("unexpected error in a link", failure=failure)
+            _logger.failure("unexpected error in a link", failure=failure)
             self.end(LinkEnded("internal error: see the log of the node", is_refusal=True))
 
     async def _wait(self, done: Deferred[Any]) -> None:
@@ -228,7 +231,7 @@ class Exchange:
             del self._waits[done]
         if self._has_ended or not self._parts.sites.is_current(self.site):
             raise LinkEnded(NO_LONGER_SERVED)
-        if self._family not in ("", self.site.links.family):
+        if self._lineage_id not in ("", self.site.links.lineage_id):
             raise LinkEnded("the database has joined another family")
 
     async def _sleep(self, seconds: float = 0.0) -> None:
@@ -282,10 +285,10 @@ class Exchange:
         while True:
             word, payload = await self._take(*words)
             if word == "begin":
-                data = self.status.transfers.receive(payload.decode("latin-1")[:16])
-            elif len(data) + len(payload) > LONGEST_PAGE:
-                self.status.transfers.receive("")
-                raise malformed(f"a page may have {LONGEST_PAGE} bytes")
+                data = self.status.interrupted.receive(payload.decode("latin-1")[:16])
+            elif len(data) + len(payload) > LONGEST_CHUNK:
+                self.status.interrupted.receive("")
+                raise malformed(f"a page may have {LONGEST_CHUNK} bytes")
             else:
                 data += payload
             if word == last:
@@ -297,89 +300,94 @@ class Exchange:
         site, links, journal = self.site, self.site.links, self._journal
 
         def hello() -> Hello:
-            return Hello(links.site, links.family, links.is_open, self._parts.limit)
+            return Hello(links.site, links.lineage_id, links.is_open, self._parts.limit)
 
         # A failover must not lose the ids that the other site is about to learn.
         await self._wait(journal.when_committed(journal.index))
         self._send(frame("hello", msgpack.encode(hello())))
         theirs = decode((await self._take("hello"))[1], Hello)
         await self._until_writable()
-        self._family = agreed_family(hello(), theirs)
+        self._lineage_id = agreed_lineage_id(hello(), theirs)
         check_room(links.peers, theirs.site)
         self._piece_bytes = max(1, min(PIECE_BYTES, (theirs.limit - 100) * 3 // 4))
-        site.set_family(self._family, links.is_open)
+        site.set_lineage_id(self._lineage_id, links.is_open)
         peer = structs.replace(site.peer(theirs.site), user=self._user)
         site.set_peer(theirs.site, peer)
         self.status.site = theirs.site
         await self._wait(journal.when_committed(journal.index))
-        partial = self.status.transfers.incoming, len(self.status.transfers.received)
-        mine = Start(self._family, peer.position, site.seen(), peer.bookmark, partial)
+        partial = self.status.interrupted.incoming, len(self.status.interrupted.received)
+        mine = Start(self._lineage_id, peer.position, site.vector(), peer.bookmark, partial)
         self._run(self._send_all(mine))
         start = decode(await self._take_message("start"), Start)
-        if start.family != self._family:
+        if start.lineage_id != self._lineage_id:
             raise LinkEnded("the other site has joined another family meanwhile")
         self.status.connected()
-        self._their_start, self._known, self._connected_at = start, start.seen, self._seconds()
+        self._their_start, self._known, self._connected_at = start, start.vector, self._seconds()
         self._wake()
 
     async def _receive_all(self) -> None:
         await self._greet()
         while True:
             data = await self._take_message("end")
-            self.status.transfers.receive("")
-            page = decode(data, Page)
-            await self._merge(page)
+            self.status.interrupted.receive("")
+            chunk = decode(data, Chunk)
+            await self._merge(chunk)
             await self._wait(self._journal.when_visible(self._journal.index))
-            if page.finish is not None:
-                self._has_merged_round = True
+            if chunk.finish is not None:
+                self._has_merged_sync = True
                 self._report()
             self._send(frame("ack", self.status.time()))
 
-    async def _merge(self, page: Page) -> None:
-        site, self._known = self.site, page.seen
+    async def _merge(self, chunk: Chunk) -> None:
+        site, self._known = self.site, chunk.vector
         await self._sleep()
         # A site that has seen nothing has removed nothing.
-        if page.listed is not None and page.seen:
-            await self._merge_unlisted(page, *page.listed)
+        if chunk.listed is not None and chunk.vector:
+            await self._merge_unlisted(chunk, *chunk.listed)
         await self._until_writable()
         before = self._journal.index
-        self._settle_family(page)
-        is_copy = site.merge(page, page.rows, page.finish)
-        self._store_progress(page)
+        self._fix_lineage_id(chunk)
+        is_copy = site.merge(chunk, chunk.rows, chunk.finish)
+        self._store_progress(chunk)
         if is_copy:
             after, last = self._copied
             self._copied = (after if last == before else before, self._journal.index)
 
-    def _store_progress(self, page: Page) -> None:
+    def _store_progress(self, chunk: Chunk) -> None:
         """Log how far the other site has come, in the batch that has merged its page."""
         name = self.status.site
         old = self.site.peer(name)
-        if page.finish is not None:
-            new = page.finish.position
-            if page.rows or page.listed or old.bookmark or new.index >= old.position.index + STRIDE:
+        if chunk.finish is not None:
+            new = chunk.finish.position
+            if (
+                chunk.rows
+                or chunk.listed
+                or old.bookmark
+                or new.index >= old.position.index + STRIDE
+            ):
                 self.site.set_peer(name, structs.replace(old, position=new, bookmark=None))
-        elif page.bookmark is not None:
-            self.site.set_peer(name, structs.replace(old, bookmark=page.bookmark))
+        elif chunk.bookmark is not None:
+            self.site.set_peer(name, structs.replace(old, bookmark=chunk.bookmark))
 
-    async def _merge_unlisted(self, page: Page, low: bytes, high: bytes) -> None:
+    async def _merge_unlisted(self, chunk: Chunk, low: bytes, high: bytes) -> None:
         """Merge as empty the keys in the range of a page that the other site does not hold."""
-        listed = {*page.others, *(row.key for row in page.rows)}
+        listed = {*chunk.others, *(row.key for row in chunk.rows)}
         while True:
             await self._until_writable()
             await self._until_sorted()
-            keys = self.site.keys_from(low, high, sync.PAGE_ROWS)
-            self.site.merge(page, [Row(key) for key in keys if key not in listed])
-            if len(keys) < sync.PAGE_ROWS:
+            keys = self.site.keys_from(low, high, sync.CHUNK_ROWS)
+            self.site.merge(chunk, [Row(key) for key in keys if key not in listed])
+            if len(keys) < sync.CHUNK_ROWS:
                 return
             low = keys[-1] + NEXT
             await self._sleep()
 
-    def _settle_family(self, page: Page) -> None:
-        if self.site.links.is_open and (page.seen or page.notes):
-            self.site.set_family(self._family, is_open=False)
+    def _fix_lineage_id(self, chunk: Chunk) -> None:
+        if self.site.links.is_open and (chunk.vector or chunk.contexts):
+            self.site.set_lineage_id(self._lineage_id, is_open=False)
 
     def _report(self) -> None:
-        if self._has_sent_round and self._has_merged_round:
+        if self._has_sent_sync and self._has_merged_sync:
             self.status.works()
 
     # -- sending ---------------------------------------------------------------------------------
@@ -390,19 +398,19 @@ class Exchange:
         await self._until(lambda: self._their_start)
         assert self._their_start is not None
         position = await self._resume(self._their_start)
-        if position.index >= status.round_end and position == self._position(position.index):
+        if position.index >= status.sync_end and position == self._position(position.index):
             # On a line that keeps breaking, no round may begin and end within one connection.
             await self._until(lambda: not self._unacknowledged)
-            status.round_confirmed()
+            status.sync_confirmed()
         while True:
             # The round begins in a turn of its own, when the last batch is complete.
             await self._sleep()
-            status.round_began(self._journal.index)
+            status.sync_began(self._journal.index)
             site.on_change[status.changed] = None
-            position = await self._round().send(position)
+            position = await self._new_sync().send(position)
             await self._until(lambda: not self._unacknowledged)
-            status.round_confirmed()
-            self._has_sent_round = True
+            status.sync_confirmed()
+            self._has_sent_sync = True
             self._report()
             await self._sleep(PAUSE_SECONDS)
             if not status.has_unsent:
@@ -431,39 +439,39 @@ class Exchange:
         after, last = self._copied
         return last if after <= index < last else index
 
-    def _round(self) -> sync.Round:
-        outlet = sync.Outlet(
+    def _new_sync(self) -> sync.Sync:
+        callbacks = sync.SyncCallbacks(
             self._position,
             self._skip_copies,
             lambda: self._known,
             self._sleep,
             lambda index: self._wait(self._journal.when_visible(index)),
             self._until_sorted,
-            self._send_page,
+            self._send_chunk,
         )
-        return sync.Round(self.site, self._journal, self._parts.history, outlet)
+        return sync.Sync(self.site, self._journal, self._parts.history, callbacks)
 
     async def _resume(self, theirs: Start) -> Position:
         """Complete the page and the round that the last exchange has left unfinished.
 
         :return: the position from which the next round begins.
         """
-        position, bookmark, transfers = theirs.position, theirs.bookmark, self.status.transfers
-        page_id, received = theirs.partial
-        page, transfers.sent = transfers.sent.get(page_id), {}
-        if page is not None and received < len(page.data):
-            await self._send_kept(page_id, page, received)
-            position, bookmark = page.finish.position if page.finish else position, page.bookmark
+        position, bookmark, interrupted = theirs.position, theirs.bookmark, self.status.interrupted
+        chunk_id, received = theirs.partial
+        chunk, interrupted.sent = interrupted.sent.get(chunk_id), {}
+        if chunk is not None and received < len(chunk.data):
+            await self._send_kept(chunk_id, chunk, received)
+            position, bookmark = chunk.finish.position if chunk.finish else position, chunk.bookmark
         if bookmark is None:
             return position
         await self._sleep()
-        return await self._round().resume(bookmark) or position
+        return await self._new_sync().resume(bookmark) or position
 
-    async def _send_page(self, page: Page) -> None:
-        data = msgpack.encode(page)
-        if len(data) > LONGEST_PAGE:
-            raise too_long(page.rows[-1].key)
-        self._settle_family(page)
+    async def _send_chunk(self, chunk: Chunk) -> None:
+        data = msgpack.encode(chunk)
+        if len(data) > LONGEST_CHUNK:
+            raise too_long(chunk.rows[-1].key)
+        self._fix_lineage_id(chunk)
         # Send only what no failover can take back. Such a write is repeated by its session, and an
         # increment would count twice if the first one returned from another site.
         journal, index = self._journal, self._journal.index
@@ -471,18 +479,18 @@ class Exchange:
         if len(data) <= self._piece_bytes:
             await self._send_pieces(data, "end")
         else:
-            kept = SentPage(data, page.bookmark, page.finish)
+            kept = SentChunk(data, chunk.bookmark, chunk.finish)
             await self._send_kept(self._parts.sites.new_id(), kept, 0)
-        if page.finish is None:
+        if chunk.finish is None:
             await self._sleep()
 
-    async def _send_kept(self, page_id: str, page: SentPage, first: int) -> None:
+    async def _send_kept(self, chunk_id: str, chunk: SentChunk, first: int) -> None:
         """Send a page from one of its bytes on, and keep it until it is acknowledged."""
-        self.status.transfers.sent[page_id] = page
-        await self._send_piece("begin", page_id.encode())
-        await self._send_pieces(page.data[first:], "end", page_id)
+        self.status.interrupted.sent[chunk_id] = chunk
+        await self._send_piece("begin", chunk_id.encode())
+        await self._send_pieces(chunk.data[first:], "end", chunk_id)
 
-    async def _send_pieces(self, data: bytes, last: str, page_id: str = "") -> None:
+    async def _send_pieces(self, data: bytes, last: str, chunk_id: str = "") -> None:
         """Send a message.
 
         :param last: the word of its last piece.
@@ -494,9 +502,9 @@ class Exchange:
         if last == "start":
             self._send(frame(last, data[final:]))
         else:
-            await self._send_piece(last, data[final:], page_id)
+            await self._send_piece(last, data[final:], chunk_id)
 
     async def _send_piece(self, word: str, payload: bytes, completed: str = "") -> None:
-        await self._until(lambda: len(self._unacknowledged) < WINDOW)
+        await self._until(lambda: len(self._unacknowledged) < MOST_IN_FLIGHT)
         self._unacknowledged.append(completed)
         self._send(frame(word, payload))

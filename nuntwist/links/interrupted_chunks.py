@@ -16,7 +16,7 @@ KEPT_SECONDS: Final = 3_600.0
 """How long unfinished pages are kept without a connection."""
 
 
-class SentPage(NamedTuple):
+class SentChunk(NamedTuple):
     """An encoded page, and where its round goes on after it."""
 
     data: bytes
@@ -24,7 +24,7 @@ class SentPage(NamedTuple):
     finish: Finish | None
 
 
-class Transfers:
+class InterruptedChunks:
     """The unfinished pages of one link. Only a page of several pieces has an id, and is kept.
 
     :ivar sent: the pages that the other site has not acknowledged, by id; one window at most.
@@ -32,14 +32,14 @@ class Transfers:
     """
 
     def __init__(self) -> None:
-        self.sent: dict[str, SentPage] = {}
+        self.sent: dict[str, SentChunk] = {}
         self.incoming, self.received = "", bytearray()
         self._used_at = 0.0
 
-    def receive(self, page_id: str) -> bytearray:
+    def receive(self, chunk_id: str) -> bytearray:
         """Return the buffer for the pieces of a page. It holds those that have come before."""
-        if page_id != self.incoming or not page_id:
-            self.incoming, self.received = page_id, bytearray()
+        if chunk_id != self.incoming or not chunk_id:
+            self.incoming, self.received = chunk_id, bytearray()
         return self.received
 
     def review(self, now: float, is_connected: bool) -> None:

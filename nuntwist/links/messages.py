@@ -6,7 +6,7 @@ method ``link``, and gets each as an ``event``.
 =========== =======================================================================================
 ``hello``   a :class:`Hello`; the site that has dialled goes first
 ``start``   a :class:`Start`; the other site then begins its rounds
-``begin``   the id of a :class:`Page` of several pieces; those that the receiver has are left out
+``begin``   the id of a :class:`Chunk` of several pieces; those that the receiver has are left out
 ``piece``   a part of a page or a start, because these may be longer than a message may be
 ``end``     the last part of a page
 ``ack``     a ``begin`` or a piece was taken; after an ``end``, its page is merged and in the log.
@@ -26,7 +26,7 @@ from typing import Annotated, Final, TypeVar
 
 from msgspec import Meta, MsgspecError, Struct, msgpack
 
-from nuntwist.links.entries import Count, Entry, Kind, Origin, ids_of
+from nuntwist.links.entries import Count, Entry, HexId, Kind, dots_of
 from nuntwist.storage.backups.entries import WrongEntry, check, printable
 
 VERSION: Final = 2
@@ -37,9 +37,11 @@ MOST_PASSES: Final = 4
 """Passes of a round."""
 MOST_ENTRIES: Final = 100_000
 """Entries and origins of a page together."""
-LONGEST_PAGE: Final = 32 << 20
+LONGEST_CHUNK: Final = 32 << 20
 """Bytes of a page. A page is short unless one key has many long values."""
 _ID: Final = re.compile(r"[0-9a-f]{16}")
+_WIRE_NAMES: Final = {"lineage_id": "family", "vector": "seen", "contexts": "notes"}
+"""The fields whose encoded names differ from their names in the code."""
 _Message = TypeVar("_Message")
 
 
@@ -61,19 +63,19 @@ def malformed(why: object) -> LinkEnded:
 
 def too_long(key: bytes) -> LinkEnded:
     """Return the error for a key whose values do not fit into a page."""
-    why = f"the values of {printable(key).decode()} have over {LONGEST_PAGE >> 20} MiB together"
+    why = f"the values of {printable(key).decode()} have over {LONGEST_CHUNK >> 20} MiB together"
     return LinkEnded(f"{why}; remove the key, or give it a shorter value", is_refusal=True)
 
 
-class Hello(Struct):
+class Hello(Struct, rename=_WIRE_NAMES):
     """Who a site is.
 
     :ivar is_open: whether it may give its family up.
     :ivar limit: bytes that a message to it may have.
     """
 
-    site: Origin
-    family: Origin
+    site: HexId
+    lineage_id: HexId
     is_open: bool
     limit: Count
     version: Count = VERSION
@@ -110,15 +112,15 @@ class Bookmark(Struct, array_like=True):
     """Where an unfinished round goes on. The receiver only stores it, and returns it.
 
     :ivar passes: the digest of the passes, of which each has a cursor.
-    :ivar seen: what the sender had seen when the round began.
+    :ivar vector: what the sender had seen when the round began.
     """
 
-    passes: Origin
-    seen: dict[Origin, Count]
+    passes: HexId
+    vector: dict[HexId, Count]
     cursors: Annotated[list[Cursor], Meta(max_length=MOST_PASSES)]
 
 
-class Start(Struct):
+class Start(Struct, rename=_WIRE_NAMES):
     """The family that the sender has agreed on, and what it has of the other site.
 
     :ivar position: up to which it has the log of the other site.
@@ -126,9 +128,9 @@ class Start(Struct):
     :ivar partial: the id of a page of which it has only the beginning, and the bytes that it has.
     """
 
-    family: Origin
+    lineage_id: HexId
     position: Position
-    seen: dict[Origin, Count] = {}
+    vector: dict[HexId, Count] = {}
     bookmark: Bookmark | None = None
     partial: tuple[str, Count] = ("", 0)
 
@@ -136,34 +138,34 @@ class Start(Struct):
 class Row(Struct, array_like=True, gc=False):
     """The state of one key.
 
-    :ivar note: the place of its note among those of the page, from 1; 0 for none.
+    :ivar context_number: the place of its note among those of the page, from 1; 0 for none.
     """
 
     key: bytes
     entries: list[Entry] = []
-    note: Count = 0
+    context_number: Count = 0
 
 
-class Finish(Struct):
+class Finish(Struct, rename=_WIRE_NAMES):
     """The end of a round: where the log was when it began, and what the site had seen then."""
 
     position: Position
-    seen: dict[Origin, Count]
+    vector: dict[HexId, Count]
 
 
-class Page(Struct, omit_defaults=True):
+class Chunk(Struct, omit_defaults=True, rename=_WIRE_NAMES):
     """Some keys of a site, as they were at one moment.
 
-    :ivar seen: what the site had seen at that moment.
+    :ivar vector: what the site had seen at that moment.
     :ivar listed: in a full round, the range in which the site holds no other keys. The first bound
         belongs to it, and the second does not.
     :ivar finish: is given in the last page of a round, and ``bookmark`` in all others.
     :ivar others: the keys of the listed range that the site holds too, and sends in another pass.
     """
 
-    seen: dict[Origin, Count]
+    vector: dict[HexId, Count]
     rows: Annotated[list[Row], Meta(max_length=MOST_ROWS)] = []
-    notes: Annotated[list[dict[Origin, Count]], Meta(max_length=MOST_ROWS)] = []
+    contexts: Annotated[list[dict[HexId, Count]], Meta(max_length=MOST_ROWS)] = []
     listed: tuple[bytes, bytes] | None = None
     finish: Finish | None = None
     bookmark: Bookmark | None = None
@@ -196,10 +198,10 @@ def decode(payload: bytes | bytearray, kind: type[_Message]) -> _Message:
         if kind is Hello:
             _check_version(msgpack.decode(payload, type=_AnyHello).version)
         message = msgpack.decode(payload, type=kind)
-        if isinstance(message, Page):
-            _check_page(message)
+        if isinstance(message, Chunk):
+            _check_chunk(message)
         elif isinstance(message, Hello):
-            _check_ids(message.site, message.family)
+            _check_ids(message.site, message.lineage_id)
     except (MsgspecError, ValueError, RecursionError, WrongEntry) as error:
         raise malformed(error) from None
     return message
@@ -218,27 +220,27 @@ def _check_ids(*ids: str) -> None:
         raise ValueError("an id has 16 hexadecimal digits")
 
 
-def _check_page(page: Page) -> None:
-    contexts = [page.seen, *page.notes, page.finish.seen if page.finish else {}]
-    contexts += [page.bookmark.seen] if page.bookmark else []
-    entries = [entry for row in page.rows for entry in row.entries]
+def _check_chunk(chunk: Chunk) -> None:
+    vectors = [chunk.vector, *chunk.contexts, chunk.finish.vector if chunk.finish else {}]
+    vectors += [chunk.bookmark.vector] if chunk.bookmark else []
+    entries = [entry for row in chunk.rows for entry in row.entries]
     # The receiver joins each note with the seen of the page, so that counts once for each note.
-    origins = sum(map(len, contexts)) + len(page.notes) * len(page.seen)
-    if origins + sum(1 + len(one.cuts) + len(one.renews or ()) for one in entries) > MOST_ENTRIES:
+    size = sum(map(len, vectors)) + len(chunk.contexts) * len(chunk.vector)
+    if size + sum(1 + len(one.cuts) + len(one.renews or ()) for one in entries) > MOST_ENTRIES:
         raise ValueError(f"a page may have {MOST_ENTRIES} entries")
-    _check_ids(*{origin for context in contexts for origin in context})
-    if len({row.key for row in page.rows}) < len(page.rows):
+    _check_ids(*{replica_id for one in vectors for replica_id in one})
+    if len({row.key for row in chunk.rows}) < len(chunk.rows):
         raise ValueError("a page has a key twice")
-    for row in page.rows:
-        if row.key[:1] == b"$" or row.note > len(page.notes):
+    for row in chunk.rows:
+        if row.key[:1] == b"$" or row.context_number > len(chunk.contexts):
             raise ValueError("a key begins with $, or names no note")
         check(row.key, b"", 0)
-        if len(row.entries) > 1 and len(ids_of(row.entries)) < len(row.entries):
+        if len(row.entries) > 1 and len(dots_of(row.entries)) < len(row.entries):
             raise ValueError("a key has an entry twice")
-        note = page.notes[row.note - 1] if row.note else {}
+        context = chunk.contexts[row.context_number - 1] if row.context_number else {}
         for entry in row.entries:
-            seen = max(page.seen.get(entry.origin, 0), note.get(entry.origin, 0))
-            if not 0 < entry.index <= seen:
+            highest = max(chunk.vector.get(entry.replica_id, 0), context.get(entry.replica_id, 0))
+            if not 0 < entry.index <= highest:
                 raise ValueError("a site holds an entry that it has not seen")
             if entry.value is not None:
                 if entry.kind is not Kind.VALUE:

@@ -23,15 +23,15 @@ from nuntwist.base.log_entry import IN_RESOLUTION, KEY, REMOVE, STAMP, VALUE, st
 from nuntwist.base.metrics import Counters
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import Database
-from nuntwist.database.link_state import FAMILY_KEY, LAG_PREFIX, LINK_PREFIX, PEER_PREFIX
+from nuntwist.database.link_state import LAG_PREFIX, LINEAGE_KEY, LINK_PREFIX, PEER_PREFIX
 from nuntwist.database.versions import version_of
 from nuntwist.errors import SORTING, CommandError, ErrorKind
 from nuntwist.links.dialer import Dial, Dialer
-from nuntwist.links.exchange import Exchange, Parts, agreed_family, check_room
+from nuntwist.links.exchange import Exchange, Parts, agreed_lineage_id, check_room
 from nuntwist.links.messages import Hello, LinkEnded, decode, malformed, parse_frame
 from nuntwist.links.site import SHARED, Site, is_empty, record_of
 from nuntwist.links.status import LinkStatus
-from nuntwist.links.tombstones import TombstoneLimit
+from nuntwist.links.tombstones import TombstoneLimit, drop_old_tombstones
 from nuntwist.pipeline.batches import Batches
 from nuntwist.pipeline.state_machine import StateMachine
 from nuntwist.protocol.calls.results import LinkFrame, LinkReport, LinksReport
@@ -127,7 +127,7 @@ class Links:
     def _serve(self, database: Database) -> None:
         site = self.parts.sites.of(database)
         if site is None:
-            self._work(database, self._forget_ids(database))
+            self._work(database, self._remove_link_state(database))
             return
         if database not in self._linked:
             self._linked[database] = _Linked(site, TombstoneLimit(site, self.counters))
@@ -145,18 +145,22 @@ class Links:
         self._store_lags(linked)
         now = self.parts.scheduler.seconds()
         for status in (*linked.callers.values(), *(one.status for one in linked.dialers.values())):
-            status.transfers.review(now, status.is_connected)
+            status.interrupted.review(now, status.is_connected)
         if links.due and links.due[0][0] <= self.clock.wall() * 1e3:
             self._work(database, site.expire_due(self.clock.wall()))
         if database not in self._busy and now >= linked.horizon_due:
             linked.horizon_due = now + HORIZON_CHECK_SECONDS
-            sweep = site.drop_removed_counters(self.clock.wall())
+            sweep = drop_old_tombstones(site, self.clock.wall())
             self._work(database, chain(self._store_deadlines(site), sweep))
         elif database not in self._busy and linked.tombstones.is_due:
             self._work(database, linked.tombstones.enforce())
-        elif database not in self._busy and site.is_untidy and (links.notes or links.only_noted):
-            site.is_untidy = False
-            self._work(database, site.drop_notes())
+        elif (
+            database not in self._busy
+            and site.has_stale_contexts
+            and (links.contexts or links.context_only)
+        ):
+            site.has_stale_contexts = False
+            self._work(database, site.drop_contexts())
 
     def _status(self, database: Database, name: str, user: str) -> LinkStatus:
         since = database.links.lags.get(name) if database.links else None
@@ -200,7 +204,7 @@ class Links:
                         return
                     yield None
                 if linked is not None:
-                    linked.site.is_untidy = True
+                    linked.site.has_stale_contexts = True
             finally:
                 self._busy.remove(database)
 
@@ -215,7 +219,7 @@ class Links:
             site.store_deadline(key, record_of(site.database, key).entries)
             yield None
 
-    def _forget_ids(self, database: Database) -> Iterator[None]:
+    def _remove_link_state(self, database: Database) -> Iterator[None]:
         """Remove all that was kept for links. A step is one key."""
         for key in tuple(database.conflicts):
             # The offers of losers go; a key that waits for an arbiter has conflicts of its own.
@@ -245,7 +249,7 @@ class Links:
         if self._has_stopped:
             raise CommandError(STOPPING.encode(), ErrorKind.UNAVAILABLE)
         if (site := sites.of(database)) is not None:
-            return site, Hello(site.links.site, site.links.family, site.links.is_open, limit)
+            return site, Hello(site.links.site, site.links.lineage_id, site.links.is_open, limit)
         if database is self.catalogue.admin:
             raise CommandError(b"$admin cannot be linked")
         if database.links is not None:
@@ -272,7 +276,7 @@ class Links:
 
         :raise CommandError: if the node takes no writes.
         """
-        site.store(FAMILY_KEY, None)
+        site.store(LINEAGE_KEY, None)
         self.parts.sites.forget(site.database.number)
         self.review()
 
@@ -304,8 +308,8 @@ class Links:
         if word != "hello":
             raise malformed("it is no frame of a link")
         theirs = decode(payload, Hello)
-        family = agreed_family(mine, theirs)
-        site = site or self.parts.sites.join(database, family, mine.site)
+        lineage_id = agreed_lineage_id(mine, theirs)
+        site = site or self.parts.sites.join(database, lineage_id, mine.site)
         self.review()
         user, callers = session.principal.name or "", self._linked[database].callers
         check_room(callers, theirs.site)
@@ -342,7 +346,7 @@ class Links:
     def report(self, database: Database) -> LinksReport:
         """Describe the links of a database. Only a primary knows how they are doing."""
         name, links, linked = database.name.decode(), database.links, self._linked.get(database)
-        if links is None or not links.family:
+        if links is None or not links.lineage_id:
             return LinksReport(name, None, None, 0, [])
         reports, journal = [], self.parts.journal
         if linked is not None:
@@ -359,7 +363,7 @@ class Links:
                 now = self.clock.wall()
                 lag = round(max(0.0, now - links.lags.get(urls, now)), 3)
                 reports.append(LinkReport(urls, "out", user, False, None, lag, problem))
-        return LinksReport(name, links.family, links.site, len(links.conflicts), reports)
+        return LinksReport(name, links.lineage_id, links.site, len(links.conflicts), reports)
 
     def reports(self) -> list[LinksReport]:
         """Describe the links of all linked databases."""

@@ -10,13 +10,12 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
 from functools import partial
+from hashlib import blake2b
 from itertools import groupby, islice
 from typing import Final
 
 from msgspec import Struct, json, structs
-from twisted.logger import Logger
 
 from nuntwist.access.rules.parser import rules_of
 from nuntwist.base.log_entry import (
@@ -24,43 +23,39 @@ from nuntwist.base.log_entry import (
     IN_RESOLUTION,
     INDEX,
     KEY,
-    NO_EPOCH,
     REMOVE,
     SET,
     STAMP,
     VALUE,
+    VERSION,
     LogEntry,
     stamp_milliseconds,
 )
-from nuntwist.base.log_entry import Position as LogPosition
 from nuntwist.commit.journal import Journal
-from nuntwist.database.database import Database
+from nuntwist.database.database import CONFLICT_PREFIX, Database
 from nuntwist.database.link_state import (
+    CONTEXT_PREFIX,
     DUE_PREFIX,
-    FAMILY_KEY,
-    IDS_PREFIX,
-    NOTE_PREFIX,
+    LINEAGE_KEY,
     OPEN,
     OWN_PREFIX,
     PEER_PREFIX,
-    SEEN_PREFIX,
-    SITE_KEY,
-    LinkState,
-    Seen,
-    Shape,
+    RECORD_PREFIX,
+    VECTOR_PREFIX,
+    RecordKind,
+    VersionVector,
 )
-from nuntwist.database.ranges import END, clip, matched_by
+from nuntwist.database.ranges import clip, matched_by
 from nuntwist.database.versions import version_of
 from nuntwist.errors import SORTING, CommandError
 from nuntwist.links import counts
-from nuntwist.links import entries as rules
-from nuntwist.links.arbiter_offers import offer
+from nuntwist.links import entries as crdt
 from nuntwist.links.entries import Entries, Entry, Kind
 from nuntwist.links.messages import (
-    LONGEST_PAGE,
+    LONGEST_CHUNK,
     Bookmark,
+    Chunk,
     Finish,
-    Page,
     Position,
     Row,
     malformed,
@@ -69,8 +64,6 @@ from nuntwist.links.messages import (
 from nuntwist.links.passes import Passes
 from nuntwist.pipeline.state_machine import StateMachine
 
-HORIZON_SECONDS: Final = 30 * 86_400
-"""How long the removal of a counter, or of a key that the rules look up, is kept."""
 SHARED: Final = matched_by(b"*")
 """The keys that cross a link: all that do not begin with ``$``."""
 _MOST_AHEAD: Final = 1_000
@@ -80,14 +73,13 @@ _MOST_EPHEMERAL: Final = 1_000
 """A database with more keys is not taken as empty, even if all of them are ephemeral."""
 _ITEM_BYTES: Final = 40
 """About the bytes of an entry without its value, of a cut, or of an origin in a note."""
-_log = Logger()
 
 
 class Record(Struct, array_like=True, gc=False):
     """The entries of a key, and the number of its note; 0 for none."""
 
     entries: Sequence[Entry] = ()
-    note: int = 0
+    context_number: int = 0
 
 
 class Peer(Struct):
@@ -108,7 +100,7 @@ _decode_record = json.Decoder(Record).decode
 
 def record_of(database: Database, key: bytes) -> Record:
     """Return the entries of a key in a linked database, with all their values."""
-    stored, entry = database.value(IDS_PREFIX + key), database.find(key)
+    stored, entry = database.value(RECORD_PREFIX + key), database.find(key)
     if stored is not None:
         record = _decode_record(stored[1:])
         # The record leaves out the value that the key itself has.
@@ -123,9 +115,12 @@ def record_of(database: Database, key: bytes) -> Record:
     if entry is None or entry[VALUE] is None or (lifetime and lifetime.owner):
         return Record()
     assert database.links is not None
-    origin, expires = database.links.origin_at(entry[INDEX]), lifetime.expires if lifetime else 0
+    replica_id, expires = (
+        database.links.replica_id_at(entry[INDEX]),
+        lifetime.expires if lifetime else 0,
+    )
     value = counts.without_counts(database, key, entry[VALUE])
-    return Record([Entry(origin, entry[INDEX], entry[STAMP], value, expires)])
+    return Record([Entry(replica_id, entry[INDEX], entry[STAMP], value, expires)])
 
 
 def is_empty(database: Database) -> bool:
@@ -138,21 +133,21 @@ def is_empty(database: Database) -> bool:
 class Site:
     """One linked database, while this node is primary.
 
-    :param origin: a new one, for the writes of this epoch.
+    :param replica_id: a new one, for the writes of this epoch.
     :ivar on_change: each of these is called once, at the next change that other sites must get.
-    :ivar is_untidy: whether notes may have become needless.
+    :ivar has_stale_contexts: whether notes may have become needless.
     """
 
     def __init__(
-        self, database: Database, state: StateMachine, journal: Journal, origin: str
+        self, database: Database, state: StateMachine, journal: Journal, replica_id: str
     ) -> None:
         assert database.links is not None
-        self.database, self.links, self.origin = database, database.links, origin
+        self.database, self.links, self.replica_id = database, database.links, replica_id
         self.on_change: dict[Callable[[], None], None] = {}
-        self.is_untidy = True
+        self.has_stale_contexts = True
         self._state, self._journal = state, journal
         self._last_write = 0
-        self._last_note = 0
+        self._last_context = 0
         self._passes = Passes(None)
 
     @property
@@ -166,21 +161,21 @@ class Site:
         """Set a hidden key, or remove it."""
         return self._state.change(self.database, REMOVE if value is None else SET, key, value)
 
-    def seen(self) -> Seen:
+    def vector(self) -> VersionVector:
         """Return what this site has seen. Bookkeeping is no write, so it does not show here;
         otherwise two sites would tell each other of it for ever."""
-        own = {self.origin: self._last_write} if self._last_write else {}
-        return self.links.seen | own
+        own = {self.replica_id: self._last_write} if self._last_write else {}
+        return self.links.vector | own
 
     @property
     def is_alone(self) -> bool:
         """Whether this site has seen no write of another one."""
-        return not self.links.notes and self.links.seen.keys() <= set(self.links.own.values())
+        return not self.links.contexts and self.links.vector.keys() <= set(self.links.own.values())
 
-    def set_family(self, family: str, is_open: bool) -> None:
+    def set_lineage_id(self, lineage_id: str, is_open: bool) -> None:
         """Store the family, unless it is stored so already."""
-        if (family, is_open) != (self.links.family, self.links.is_open):
-            self.store(FAMILY_KEY, family.encode() + OPEN * is_open)
+        if (lineage_id, is_open) != (self.links.lineage_id, self.links.is_open):
+            self.store(LINEAGE_KEY, lineage_id.encode() + OPEN * is_open)
             self._changed()
 
     def peer(self, site: str) -> Peer:
@@ -201,7 +196,7 @@ class Site:
 
     def claim(self, first: int) -> None:
         """Store that the plain keys from a log index on have the origin of this epoch."""
-        self._last_write = self.store(OWN_PREFIX + self.origin.encode(), b"%d" % first)[INDEX]
+        self._last_write = self.store(OWN_PREFIX + self.replica_id.encode(), b"%d" % first)[INDEX]
 
     def before_write(self, key: bytes, needs_record: bool) -> Record | None:
         """Prepare a local write, and return what :meth:`after_write` needs.
@@ -213,7 +208,7 @@ class Site:
         if not self._last_write:
             self.claim(self._journal.index + 1)
         needs_record = needs_record or self._is_ahead(self._journal.stamps.last)
-        if needs_record or self.database.value(IDS_PREFIX + key) is not None:
+        if needs_record or self.database.value(RECORD_PREFIX + key) is not None:
             return record_of(self.database, key)
         return None
 
@@ -235,26 +230,28 @@ class Site:
             lifetime = self.database.lifetimes.of(entry)
             # To other sites, a key that has become ephemeral is removed.
             value = None if lifetime and lifetime.owner else entry[VALUE]
-            if value is None and rules.shown(held.entries) is None:
+            if value is None and crdt.shown(held.entries) is None:
                 return
             kind = Kind.REMOVAL if value is None else Kind.VALUE
             expires = lifetime.expires if lifetime and value is not None else 0
             value = counts.without_counts(self.database, entry[KEY], value)
             stamp = self._journal.stamps.wall() if self._is_ahead(entry[STAMP]) else entry[STAMP]
-            write = Entry(self.origin, entry[INDEX], stamp, value, expires, kind)
+            write = Entry(self.replica_id, entry[INDEX], stamp, value, expires, kind)
             if by is None or value is None:
-                entries = rules.after_write(held.entries, write)
+                entries = crdt.after_write(held.entries, write)
                 # A site that never held the key must still pass this removal on, ahead of values.
                 if not entries and self.passes.is_looked_up(entry[KEY]):
                     entries = [write]
             else:
-                entries = rules.after_increment(held.entries, write, by)
-            note = held.note if held.note in self.links.notes else 0
+                entries = crdt.after_increment(held.entries, write, by)
+            context_number = (
+                held.context_number if held.context_number in self.links.contexts else 0
+            )
             is_plain = value is not None and entries == [write] and stamp == entry[STAMP]
-            self._store_record(entry[KEY], entries, note, is_plain)
+            self._store_record(entry[KEY], entries, context_number, is_plain)
         if entry[KEY] in self.database.conflicts and not is_answer:
             # Only an increment leaves losers.
-            offer(self._state, self.database, entry[KEY], rules.ranked(entries)[1:])
+            _offer_to_arbiters(self._state, self.database, entry[KEY], crdt.ranked(entries)[1:])
         self._last_write = entry[INDEX]
         if self.on_change:
             self._changed()
@@ -270,12 +267,12 @@ class Site:
         held = self.before_write(key, needs_record=True) or Record()
         # Like any removal, an expiry has an id: the index of the first log entry that follows.
         index, stamp = self._journal.index + 1, self._journal.stamps.wall()
-        removal = Entry(self.origin, index, stamp, kind=Kind.REMOVAL)
-        entries = rules.after_expiry(held.entries, removal, now)
+        removal = Entry(self.replica_id, index, stamp, kind=Kind.REMOVAL)
+        entries = crdt.after_expiry(held.entries, removal, now)
         if not entries and self.passes.is_looked_up(key):
             entries = [removal]
-        note = held.note if held.note in self.links.notes else 0
-        if self._put(key, entries, note, removed_as=EXPIRED):
+        context_number = held.context_number if held.context_number in self.links.contexts else 0
+        if self._put(key, entries, context_number, removed_as=EXPIRED):
             self._recount_after([key])
         self._last_write = removal.index
         self._changed()
@@ -293,36 +290,38 @@ class Site:
             self._state.set_lifetime(database, entry, lifetime.expires, lifetime.owner)
         # The id and the value of the winner no longer follow from the key, so a record must hold
         # them. A record that has them already is not written again.
-        stored = database.value(IDS_PREFIX + key)
+        stored = database.value(RECORD_PREFIX + key)
         if held.entries and (stored is None or held != _decode_record(stored[1:])):
-            self._store_record(key, held.entries, held.note)
+            self._store_record(key, held.entries, held.context_number)
 
     def _store_record(
-        self, key: bytes, entries: Entries, note: int, is_plain: bool = False
+        self, key: bytes, entries: Entries, context_number: int, is_plain: bool = False
     ) -> LogEntry:
         """Store the record of a key whose value is stored already. That tells the rounds of it.
 
         :param is_plain: whether the only entry follows from the key itself.
         """
         self.store_deadline(key, entries)
-        if not note and (is_plain or not entries):
-            return self.store(IDS_PREFIX + key, None)
+        if not context_number and (is_plain or not entries):
+            return self.store(RECORD_PREFIX + key, None)
         if not entries:
-            shape = Shape.NOTE
-        elif rules.shown(entries) is None:
-            shape = Shape.REMOVED_COUNTER
+            record_kind = RecordKind.CONTEXT_ONLY
+        elif crdt.shown(entries) is None:
+            record_kind = RecordKind.TOMBSTONE
         else:
-            has_losers = len(entries) > 1 and len(rules.ranked(entries)) > 1
-            shape = Shape.CONFLICT if has_losers else Shape.VALUE
+            has_siblings = len(entries) > 1 and len(crdt.ranked(entries)) > 1
+            record_kind = RecordKind.CONFLICT if has_siblings else RecordKind.VALUE
         value = self.database.value(key)
         short = [structs.replace(e, value=None) if e.value == value else e for e in entries]
-        return self.store(IDS_PREFIX + key, shape.value + json.encode(Record(short, note)))
+        return self.store(
+            RECORD_PREFIX + key, record_kind.value + json.encode(Record(short, context_number))
+        )
 
     def store_deadline(self, key: bytes, entries: Entries) -> None:
         """Store when a loser or a part of a counter expires, unless it is stored so already."""
         # The lifetime of the key covers only the value that is shown, and ends with its last part.
-        due = rules.next_deadline(entries) if len(entries) > 1 else 0
-        is_covered = not due or due == (rules.shown(entries) or rules.Shown(b"", 0)).expires
+        due = crdt.next_deadline(entries) if len(entries) > 1 else 0
+        is_covered = not due or due == (crdt.shown(entries) or crdt.Shown(b"", 0)).expires
         if (stored := None if is_covered else b"%d" % due) != self.database.value(DUE_PREFIX + key):
             self.store(DUE_PREFIX + key, stored)
 
@@ -341,104 +340,110 @@ class Site:
         lifetime = self.database.lifetimes.of(entry)
         return entry is not None and entry[VALUE] is not None and not (lifetime and lifetime.owner)
 
-    def page(self, keys: Sequence[bytes], known: Seen, size: int) -> Page:
+    def chunk(self, keys: Sequence[bytes], known: VersionVector, size: int) -> Chunk:
         """Make a page of the first of some keys; it has one of them at least.
 
         :param known: what the other site has seen. It needs no value that it has seen.
         :param size: the bytes of keys and values after which the page ends.
         """
-        page, places = Page(self.seen()), dict[int, int]()
+        chunk, places = Chunk(self.vector()), dict[int, int]()
         for key in keys:
             record = record_of(self.database, key)
-            if record.note not in places:
-                note = rules.beyond(self.links.notes.get(record.note, {}), page.seen)
-                page.notes += [note] if note else []
-                places[record.note] = len(page.notes) if note else 0
-                size -= _ITEM_BYTES * (len(note) + len(page.seen)) if note else 0
+            if record.context_number not in places:
+                context = crdt.beyond(
+                    self.links.contexts.get(record.context_number, {}), chunk.vector
+                )
+                chunk.contexts += [context] if context else []
+                places[record.context_number] = len(chunk.contexts) if context else 0
+                size -= _ITEM_BYTES * (len(context) + len(chunk.vector)) if context else 0
             entries = [
-                structs.replace(one, value=None) if rules.covers(known, one) else one
+                structs.replace(one, value=None) if crdt.covers(known, one) else one
                 for one in record.entries
             ]
-            page.rows.append(Row(key, entries, places[record.note]))
+            chunk.rows.append(Row(key, entries, places[record.context_number]))
             size -= len(key) + _size_of(entries)
             if size <= 0:
                 break
-        return page
+        return chunk
 
     # -- merging ---------------------------------------------------------------------------------
 
-    def merge(self, page: Page, rows: Sequence[Row], finish: Finish | None = None) -> bool:
+    def merge(self, chunk: Chunk, rows: Sequence[Row], finish: Finish | None = None) -> bool:
         """Merge keys of another site. :func:`counts.can_count` must hold.
 
-        :param page: gives what that site had seen of them.
+        :param chunk: gives what that site had seen of them.
         :param finish: ends the round in the same batch; most keys need no note then.
         :return: whether each key that has changed now has just the entries of that site.
         :raise LinkEnded: if the page cannot be true, or a key would have more losers than can be
             sent; nothing has changed.
         """
-        before = self.seen()
-        after = before if finish is None else rules.join(before, finish.seen)
-        contexts = [page.seen, *(rules.join(page.seen, note) for note in page.notes)]
+        before = self.vector()
+        after = before if finish is None else crdt.join(before, finish.vector)
+        theirs = [chunk.vector, *(crdt.join(chunk.vector, one) for one in chunk.contexts)]
         # Such an entry would be passed on, and the other sites would refuse all pages with its key.
-        if any(one.get(self.origin, 0) > self._last_write for one in (after, *contexts)):
+        if any(one.get(self.replica_id, 0) > self._last_write for one in (after, *theirs)):
             raise malformed("it has seen writes that this site has not made")
-        known_by_note = {0: before}
+        known_by_context = {0: before}
         changes = []
         for row in rows:
             held = record_of(self.database, row.key)
-            if held.note not in known_by_note:
-                known_by_note[held.note] = rules.join(before, self.links.notes.get(held.note, {}))
-            known = known_by_note[held.note]
-            kept = rules.merged(held.entries, known, row.entries, contexts[row.note])
+            if held.context_number not in known_by_context:
+                known_by_context[held.context_number] = crdt.join(
+                    before, self.links.contexts.get(held.context_number, {})
+                )
+            known = known_by_context[held.context_number]
+            kept = crdt.merged(held.entries, known, row.entries, theirs[row.context_number])
             if any(one.kind is Kind.VALUE and one.value is None for one in kept):
                 raise malformed("a value is missing")
-            if len(kept) > 1 and _size_of(kept) > LONGEST_PAGE:
+            if len(kept) > 1 and _size_of(kept) > LONGEST_CHUNK:
                 raise too_long(row.key)
             # A merge that changes nothing logs nothing, or two sites would never fall silent. But a
             # stale entry is answered, because this site may never have passed its removal on.
-            if kept != list(held.entries) or not rules.ids_of(row.entries) <= rules.ids_of(kept):
+            if kept != list(held.entries) or not crdt.dots_of(row.entries) <= crdt.dots_of(kept):
                 changes.append((row, held, kept))
-        notes: dict[tuple[int, int], int] = {}
+        numbers: dict[tuple[int, int], int] = {}
         came_or_went = []
         for row, held, kept in changes:
-            if (pair := (held.note, row.note)) not in notes:
-                context = rules.join(known_by_note[held.note], contexts[row.note])
-                notes[pair] = self._note(rules.beyond(context, after))
-            if self._put(row.key, kept, notes[pair], _has_new_loser(held.entries, kept)):
+            if (pair := (held.context_number, row.context_number)) not in numbers:
+                context = crdt.join(
+                    known_by_context[held.context_number], theirs[row.context_number]
+                )
+                numbers[pair] = self._store_context(crdt.beyond(context, after))
+            if self._put(row.key, kept, numbers[pair], _has_new_sibling(held.entries, kept)):
                 came_or_went.append(row.key)
         self._recount_after(came_or_went)
-        news = rules.beyond(after, before)
-        news.pop(self.origin, None)
-        for origin, index in news.items():
-            self.store(SEEN_PREFIX + origin.encode(), b"%d" % index)
+        news = crdt.beyond(after, before)
+        news.pop(self.replica_id, None)
+        for replica_id, index in news.items():
+            self.store(VECTOR_PREFIX + replica_id.encode(), b"%d" % index)
         if changes or news:
-            self.is_untidy = True
+            self.has_stale_contexts = True
             self._changed()
-        return all(rules.ids_of(kept) == rules.ids_of(row.entries) for row, _, kept in changes)
+        return all(crdt.dots_of(kept) == crdt.dots_of(row.entries) for row, _, kept in changes)
 
-    def _note(self, note: Seen) -> int:
+    def _store_context(self, context: VersionVector) -> int:
         """Store a note once for the many keys of a page, and return its number."""
-        if note and self.links.notes.get(self._last_note) != note:
-            self._last_note = self._journal.index + 1
-            self.store(NOTE_PREFIX + b"%d" % self._last_note, json.encode(note))
-        return self._last_note if note else 0
+        if context and self.links.contexts.get(self._last_context) != context:
+            self._last_context = self._journal.index + 1
+            self.store(CONTEXT_PREFIX + b"%d" % self._last_context, json.encode(context))
+        return self._last_context if context else 0
 
     def _put(
         self,
         key: bytes,
         entries: Entries,
-        note: int,
-        has_new_loser: bool = False,
+        context_number: int,
+        has_new_sibling: bool = False,
         removed_as: int = 0,
     ) -> bool:
         """Give a key merged entries. Rules, validators and quotas have no say in that.
 
-        :param has_new_loser: gives the key a new version even if its value stays, so that a write
+        :param has_new_sibling: gives the key a new version even if its value stays, so that a write
             with the version of an earlier listing does not replace a value that it has not seen.
         :param removed_as: the version of a removal, which tells watchers its reason.
         :return: whether the key has come or gone, which may change the counts of other keys.
         """
-        database, state, shown = self.database, self._state, rules.shown(entries)
+        database, state, shown = self.database, self._state, crdt.shown(entries)
         old = database.find(key)
         value, lifetime = None if old is None else old[VALUE], database.lifetimes.of(old)
         expires, owner = (lifetime.expires, lifetime.owner) if lifetime else (0, b"")
@@ -446,13 +451,15 @@ class Site:
             if value is not None and not owner:
                 removal = state.change(database, REMOVE, key, None, removed_as)
                 state.set_lifetime(database, removal, 0, b"")
-        elif owner or has_new_loser or shown.expires != expires or not self._has(key, shown.value):
+        elif (
+            owner or has_new_sibling or shown.expires != expires or not self._has(key, shown.value)
+        ):
             new, version = counts.with_counts(database, key, shown.value), _next_version(old)
             entry = state.change(database, SET, key, new, version)
             state.set_lifetime(database, entry, shown.expires * (version >= 0), b"")
-        self._store_record(key, entries, note)
+        self._store_record(key, entries, context_number)
         if database.strategy == b"arbiter":
-            offer(self._state, self.database, key, rules.ranked(entries)[1:])
+            _offer_to_arbiters(self._state, self.database, key, crdt.ranked(entries)[1:])
         return (value is None) != (database.value(key) is None)
 
     def _has(self, key: bytes, value: bytes) -> bool:
@@ -462,17 +469,20 @@ class Site:
 
     # -- forgetting ------------------------------------------------------------------------------
 
-    def drop_notes(self) -> Iterator[None]:
+    def drop_contexts(self) -> Iterator[None]:
         """Remove the notes that say nothing beyond seen, and the records that only name such a
         note. A step is one note or record."""
-        notes = self.links.notes
-        for number in tuple(notes):
-            if number in notes and not rules.beyond(notes[number], self.seen()):
-                self.store(NOTE_PREFIX + b"%d" % number, None)
+        contexts = self.links.contexts
+        for number in tuple(contexts):
+            if number in contexts and not crdt.beyond(contexts[number], self.vector()):
+                self.store(CONTEXT_PREFIX + b"%d" % number, None)
             yield None
-        for key in tuple(self.links.only_noted):
-            if key in self.links.only_noted and record_of(self.database, key).note not in notes:
-                self.store(IDS_PREFIX + key, None)
+        for key in tuple(self.links.context_only):
+            if (
+                key in self.links.context_only
+                and record_of(self.database, key).context_number not in contexts
+            ):
+                self.store(RECORD_PREFIX + key, None)
             yield None
 
     def expire_due(self, now: float) -> Iterator[None]:
@@ -485,25 +495,11 @@ class Site:
             self.expire(due[0][1], max(due[0][0], int(now * 1e3)))
             yield None
 
-    def drop_removed_counters(self, now: float) -> Iterator[None]:
-        """Forget the counters and the looked-up keys that were removed before the horizon. A step
-        is one key.
-
-        :param now: wall time in seconds since 1970.
-        """
-        valueless, key = self.links.valueless, b""
-        while (key := next(valueless.irange(key, END, (False, False)), END)) != END:
-            stored = self.database.find(IDS_PREFIX + key)
-            is_old = stored and stamp_milliseconds(stored[STAMP]) / 1e3 < now - HORIZON_SECONDS
-            if is_old and key not in self.links.only_noted:
-                self.forget_removal(key)
-            yield None
-
     def forget_removal(self, key: bytes) -> None:
         """Drop the entries of a key that has no value."""
         held = self.before_write(key, needs_record=True) or Record()
-        note = held.note if held.note in self.links.notes else 0
-        self._last_write = self._store_record(key, (), note)[INDEX]
+        context_number = held.context_number if held.context_number in self.links.contexts else 0
+        self._last_write = self._store_record(key, (), context_number)[INDEX]
         self._changed()
 
 
@@ -513,10 +509,10 @@ def _next_version(old: LogEntry | None) -> int:
     return version + (version != IN_RESOLUTION)
 
 
-def _has_new_loser(held: Entries, kept: Entries) -> bool:
+def _has_new_sibling(held: Entries, kept: Entries) -> bool:
     """Whether a merge leaves a loser whose value the key did not have before."""
-    losers = rules.ranked(kept)[1:] if len(kept) > 1 else ()
-    return any(all(loser.value != one.value for one in held) for loser in losers)
+    siblings = crdt.ranked(kept)[1:] if len(kept) > 1 else ()
+    return any(all(sibling.value != one.value for one in held) for sibling in siblings)
 
 
 def _size_of(entries: Entries) -> int:
@@ -525,82 +521,26 @@ def _size_of(entries: Entries) -> int:
     return sum(len(one.value or b"") for one in entries) + _ITEM_BYTES * items
 
 
-@dataclass(eq=False)
-class Sites:
-    """The linked databases of a node, while it is primary.
+def _offer_to_arbiters(
+    state: StateMachine, database: Database, key: bytes, siblings: Entries
+) -> None:
+    """Offer the losers of a key to arbiters, and withdraw the offers of losers that are gone.
+    :mod:`nuntwist.operations.writes.conflicts` has the format."""
+    entry = database.find(key)
+    offers = {b"%b%b_%d" % (CONFLICT_PREFIX, key, _number_of(one)): one for one in siblings}
+    if version_of(entry) != IN_RESOLUTION:
+        for conflict in tuple(database.conflicts.get(key, ())):
+            if conflict not in offers:
+                state.change(database, REMOVE, conflict)
+    for conflict, sibling in offers.items():
+        if entry is not None and database.value(conflict) is None:
+            about = (_number_of(sibling), database.name, entry[VERSION], key)
+            values = entry[VALUE] or b"", sibling.value or b""
+            text = b"resolve %d %b %d %b %b %b" % (*about, *values)
+            state.change(database, SET, conflict, text, max(0, entry[VERSION] + 1))
 
-    :param random_bytes: gives so many random bytes.
-    """
 
-    _state: StateMachine
-    _journal: Journal
-    _random_bytes: Callable[[int], bytes]
-    _sites: dict[Database, Site] = field(default_factory=dict)
-    _began = 0
-    _is_torn = False
-
-    def new_id(self) -> str:
-        """Draw an origin, or the id of a site or a family."""
-        return self._random_bytes(8).hex()
-
-    def lead(self) -> None:
-        """This node has become primary, and has logged nothing in its epoch yet."""
-        self._sites = {}
-        self._began = self._journal.index
-        # A log that has just begun without an epoch follows on snapshots alone, which are of no
-        # single moment. Seen may claim writes that are missing, and a round would remove them
-        # everywhere.
-        oplog = self._journal.oplog
-        self._is_torn = oplog.last == LogPosition(NO_EPOCH, oplog.base)
-
-    def of(self, database: Database) -> Site | None:
-        """Return the site of a database; None if it is not linked.
-
-        :raise CommandError: if this is its first use in the epoch, and the node takes no writes.
-        """
-        site, links = self._sites.get(database), database.links
-        if links is None or not links.family:
-            return None
-        return site if site is not None else self._resume(database, links)
-
-    def _resume(self, database: Database, links: LinkState) -> Site | None:
-        site = Site(database, self._state, self._journal, self.new_id())
-        if self._is_torn:
-            site.store(FAMILY_KEY, None)
-            _log.warn(
-                "the database {name} is no longer linked, because it was loaded from snapshots"
-                " alone; to get the data of the other sites, link an empty database",
-                name=database.name.decode(),
-            )
-            return None
-        # The last origin may have written more than the log still has. Those writes must not count
-        # as seen, so that they return from the other sites.
-        for origin in [one for one in links.own.values() if one not in links.seen]:
-            site.store(SEEN_PREFIX + origin.encode(), b"%d" % self._began)
-        self._sites[database] = site
-        return site
-
-    def join(self, database: Database, family: str, site_id: str) -> Site:
-        """Make a plain database a linked one. Its keys must be sorted.
-
-        :raise CommandError: if the node takes no writes.
-        """
-        has_data = not is_empty(database)
-        self._state.change(database, SET, FAMILY_KEY, family.encode() + OPEN * (not has_data))
-        site = self._sites[database] = Site(database, self._state, self._journal, self.new_id())
-        site.store(SITE_KEY, site_id.encode())
-        if has_data:
-            site.claim(0)
-        return site
-
-    def is_current(self, site: Site) -> bool:
-        """Whether this node still leads the epoch of a site, and its database is still linked."""
-        return self._sites.get(site.database) is site and self._journal.not_primary is None
-
-    def forget(self, number: int) -> None:
-        """The database with an id was dropped or replaced, or is no longer linked.
-
-        Its rounds must stop at once. The memory of a dropped database is freed, and a round that
-        went on would tell the other sites that its keys were removed.
-        """
-        self._sites = {one: site for one, site in self._sites.items() if one.number != number}
+def _number_of(sibling: Entry) -> int:
+    """Return the number under which a loser is offered. JavaScript reads 48 bits exactly."""
+    name = b"%b %d" % (sibling.replica_id.encode(), sibling.index)
+    return int.from_bytes(blake2b(name, digest_size=6).digest())

@@ -9,10 +9,10 @@ from twisted.logger import Logger
 
 from nuntwist.base.clock import IClock
 from nuntwist.base.metrics import Counters
-from nuntwist.links.interrupted_chunks import Transfers
+from nuntwist.links.interrupted_chunks import InterruptedChunks
 from nuntwist.storage.backups.entries import printable
 
-MOST_TOLD: Final = 20
+MOST_LOGGED_PROBLEMS: Final = 20
 """Different problems of a link that are logged before it has worked again."""
 QUIET_SECONDS: Final = 60.0
 """A problem is not logged again within this time, even if the link has worked meanwhile."""
@@ -21,7 +21,7 @@ LONGEST_PROBLEM: Final = 500
 MOST_SKEW: Final = 10.0
 """Seconds by which the clocks of two sites may differ without a warning."""
 TIME_BYTES: Final = 8
-_log = Logger()
+_logger = Logger()
 
 
 class LinkStatus:
@@ -30,7 +30,7 @@ class LinkStatus:
     :param database: the name of the database, for the log.
     :param name: the URLs of the other site, or its id if it is the one that dials.
     :param behind_since: the start of the lag that an earlier primary has stored, if any.
-    :ivar round_end: the log index up to which the latest round sends changes.
+    :ivar sync_end: the log index up to which the latest round sends changes.
     :ivar on_lag: is called when a lag begins while the link is down.
     :ivar clock_skew: the seconds by which the clock of the other site is ahead at least; negative
         if it is behind. None until that was measured.
@@ -38,7 +38,7 @@ class LinkStatus:
     :ivar last_contact: when the other site was last heard; None if not since this node leads.
     :ivar problem: why the last exchange or attempt has ended; None once the link works again.
     :ivar successes: how often the link has begun to work.
-    :ivar transfers: the unfinished pages, which outlast a connection.
+    :ivar interrupted: the unfinished pages, which outlast a connection.
     """
 
     def __init__(
@@ -55,19 +55,19 @@ class LinkStatus:
         self.last_contact: float | None = None
         self.problem: str | None = None
         self.successes = 0
-        self.transfers = Transfers()
+        self.interrupted = InterruptedChunks()
         self._clock, self._counters = clock, counters
         # What was written before this node began to lead may be missing at the other site.
         self._unsent_since: float | None = behind_since or clock.wall()
         self._unconfirmed_since: float | None = None
-        self._told: set[str] = set()
-        self._told_at = 0.0
+        self._logged: set[str] = set()
+        self._logged_at = 0.0
         self.on_lag: Callable[[], None] = lambda: None
-        self.round_end = 0
+        self.sync_end = 0
         self.clock_skew: float | None = None
-        self._round_began_at: float | None = None
-        self._has_told_skew = False
-        self._works = self._has_worked_since_told = self._has_told_works = False
+        self._sync_began_at: float | None = None
+        self._has_logged_skew = False
+        self._works = self._has_worked_since_logged = self._has_logged_recovery = False
 
     @property
     def behind_since(self) -> float | None:
@@ -91,13 +91,13 @@ class LinkStatus:
         if not self.is_connected:
             self.on_lag()
 
-    def round_began(self, index: int) -> None:
+    def sync_began(self, index: int) -> None:
         """A round has begun, with all changes so far, which end at a log index."""
-        self.round_end = index
+        self.sync_end = index
         self._unconfirmed_since = self._unconfirmed_since or self._unsent_since
-        self._unsent_since, self._round_began_at = None, self._clock.wall()
+        self._unsent_since, self._sync_began_at = None, self._clock.wall()
 
-    def round_confirmed(self) -> None:
+    def sync_confirmed(self) -> None:
         """The other site has the whole round in its log."""
         self._unconfirmed_since = None
 
@@ -111,16 +111,16 @@ class LinkStatus:
 
     def compare_clocks(self, time: bytes) -> None:
         """Take the wall time in an ``ack``, and warn once if the clocks differ."""
-        if self._round_began_at is None:
+        if self._sync_began_at is None:
             return
         # The other site has read its clock between the start of the round and now. The estimate
         # moves only as far as that requires, so a slow line is not taken for a wrong clock.
         theirs, now = int.from_bytes(time) / 1e3, self._clock.wall()
-        least, most = theirs - now, theirs - min(now, self._round_began_at)
+        least, most = theirs - now, theirs - min(now, self._sync_began_at)
         self.clock_skew = skew = min(max(self.clock_skew or 0.0, least), most)
-        if abs(skew) > MOST_SKEW and not self._has_told_skew:
-            self._has_told_skew = True
-            _log.warn(
+        if abs(skew) > MOST_SKEW and not self._has_logged_skew:
+            self._has_logged_skew = True
+            _logger.warn(
                 "the clock of {link.name}, which is linked with {link.database}, is {seconds:.0f} s"
                 " {way} the clock of this node; the faster clock wins conflicts and ends lifetimes"
                 " early: set both by NTP",
@@ -128,9 +128,9 @@ class LinkStatus:
                 seconds=abs(skew),
                 way="ahead of" if skew > 0 else "behind",
             )
-        elif abs(skew) < MOST_SKEW / 2 and self._has_told_skew:
-            self._has_told_skew = False
-            _log.info("the clocks of {link.name} and of this node agree again", link=self)
+        elif abs(skew) < MOST_SKEW / 2 and self._has_logged_skew:
+            self._has_logged_skew = False
+            _logger.info("the clocks of {link.name} and of this node agree again", link=self)
 
     def connected(self) -> None:
         """The two sites have agreed, and their rounds begin."""
@@ -141,23 +141,23 @@ class LinkStatus:
         if not self._works:
             self._works, self.problem = True, None
             self.successes += 1
-            self._has_worked_since_told = True
-        if not self._has_told_works:
-            self._has_told_works = True
-            _log.info("the link of {link.database} with {link.name} works", link=self)
+            self._has_worked_since_logged = True
+        if not self._has_logged_recovery:
+            self._has_logged_recovery = True
+            _logger.info("the link of {link.database} with {link.name} works", link=self)
 
     def failed(self, problem: str) -> None:
         """An exchange has ended, or an attempt to connect. Each problem is logged once."""
         self.is_connected = self._works = False
         self.problem = problem = printable(problem.encode(), LONGEST_PROBLEM).decode()
         self._counters.link_failures += 1
-        if self._has_worked_since_told and self._clock.wall() >= self._told_at + QUIET_SECONDS:
-            self._told.clear()
-        if problem not in self._told and len(self._told) < MOST_TOLD:
-            self._told.add(problem)
-            self._told_at = self._clock.wall()
-            self._has_worked_since_told = self._has_told_works = False
-            _log.warn(
+        if self._has_worked_since_logged and self._clock.wall() >= self._logged_at + QUIET_SECONDS:
+            self._logged.clear()
+        if problem not in self._logged and len(self._logged) < MOST_LOGGED_PROBLEMS:
+            self._logged.add(problem)
+            self._logged_at = self._clock.wall()
+            self._has_worked_since_logged = self._has_logged_recovery = False
+            _logger.warn(
                 "the link of {link.database} with {link.name} is down: {problem}; writes go on"
                 " here, and nun-db link status shows the lag",
                 link=self,

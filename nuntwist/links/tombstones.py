@@ -14,17 +14,34 @@ from typing import Final
 
 from twisted.logger import Logger
 
-from nuntwist.base.log_entry import INDEX
+from nuntwist.base.log_entry import INDEX, STAMP, stamp_milliseconds
 from nuntwist.base.metrics import Counters
-from nuntwist.database.link_state import IDS_PREFIX
+from nuntwist.database.link_state import RECORD_PREFIX
 from nuntwist.database.ranges import END
 from nuntwist.links.entries import Kind
 from nuntwist.links.site import Site, record_of
 
+HORIZON_SECONDS: Final = 30 * 86_400
+"""How long the removal of a counter, or of a key that the rules look up, is kept."""
 MOST_TOMBSTONES: Final = 50_000
 """The newest tombstones of looked-up keys that a database keeps. Up to half as many more gather
 between two checks."""
-_log = Logger()
+_logger = Logger()
+
+
+def drop_old_tombstones(site: Site, now: float) -> Iterator[None]:
+    """Forget the counters and the looked-up keys that were removed before the horizon. A step
+    is one key.
+
+    :param now: wall time in seconds since 1970.
+    """
+    valueless, key = site.links.valueless, b""
+    while (key := next(valueless.irange(key, END, (False, False)), END)) != END:
+        stored = site.database.find(RECORD_PREFIX + key)
+        is_old = stored and stamp_milliseconds(stored[STAMP]) / 1e3 < now - HORIZON_SECONDS
+        if is_old and key not in site.links.context_only:
+            site.forget_removal(key)
+        yield None
 
 
 class TombstoneLimit:
@@ -62,7 +79,7 @@ class TombstoneLimit:
     def _index_of(self, key: bytes) -> int | None:
         """Return the log index of the record of a key; None if it is no such tombstone."""
         database = self._site.database
-        stored = database.find(IDS_PREFIX + key)
+        stored = database.find(RECORD_PREFIX + key)
         if stored is None or key not in self._site.links.valueless:
             return None
         entries = record_of(database, key).entries
@@ -74,7 +91,7 @@ class TombstoneLimit:
         self._counters.tombstones_forgotten += 1
         if not self._has_warned:
             self._has_warned = True
-            _log.warn(
+            _logger.warn(
                 "the database {name} remembers {most} removals of keys that its rules look up, and"
                 " forgets the oldest ones early; if visitors remove them, lower their rate",
                 name=self._site.database.name.decode(),

@@ -29,8 +29,8 @@ from nuntwist.database.clock_skew import ForeignStamps
 from nuntwist.interfaces import IChangeListener, ICommandProvider, IOplog, IStorage, IWriteValidator
 from nuntwist.links import dialer
 from nuntwist.links.exchange import Parts
+from nuntwist.links.registry import Sites
 from nuntwist.links.service import Links
-from nuntwist.links.site import Sites
 from nuntwist.operations.admin.archives import Archives
 from nuntwist.operations.admin.cluster import Cluster
 from nuntwist.operations.admin.databases import Databases

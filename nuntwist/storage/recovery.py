@@ -62,7 +62,7 @@ class Recovery:
     :ivar last_stamp: the highest stamp found.
     """
 
-    _log = Logger()
+    _logger = Logger()
 
     def __init__(
         self,
@@ -258,7 +258,7 @@ class Recovery:
                 continue
             if self._without_log or covered <= self._oplog.base:
                 # It may have been dropped later; only the log could tell.
-                self._log.warn(
+                self._logger.warn(
                     "there is no snapshot of the database {name}, number {number}: it was dropped,"
                     " or is lost",
                     name=name.decode(),

@@ -66,7 +66,7 @@ PROTOCOLS = (
     Protocol(
         "nodes", handshake.__name__, handshake.VERSION, (*Message.__subclasses__(), _SentCall)
     ),
-    Protocol("sites", links.__name__, links.VERSION, (links.Hello, links.Start, links.Page)),
+    Protocol("sites", links.__name__, links.VERSION, (links.Hello, links.Start, links.Chunk)),
 )
 
 

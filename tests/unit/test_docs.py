@@ -19,7 +19,7 @@ from nuntwist.database.queries.field_order import LONGEST_STRING
 from nuntwist.database.queries.query import MOST_IN_WINDOW
 from nuntwist.errors import CommandError
 from nuntwist.links.exchange import MOST_SITES, SILENCE_SECONDS
-from nuntwist.links.messages import LONGEST_PAGE
+from nuntwist.links.messages import LONGEST_CHUNK
 from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.operations.admin.links import LONGEST_URLS
 from nuntwist.operations.reads import LONGEST_ANSWER, MOST_LISTED
@@ -123,7 +123,7 @@ def test_fixed_limits_are_those_of_the_code() -> None:
         f"| {limits.failed_logins} in a row |",
         f"sites.md) | {LONGEST_URLS:,} bytes |",
         f"linked with | {MOST_SITES:,} |",
-        f"one key, together | {LONGEST_PAGE >> 20} MiB |",
+        f"one key, together | {LONGEST_CHUNK >> 20} MiB |",
         f"| silence on a link | {SILENCE_SECONDS:g} s |",
         f"`majority` | {TIMEOUT_MS // 1000} s |",
     )

@@ -58,7 +58,7 @@ class LinkOperations:
         def store(sealed: bytes) -> None:
             refuse_if_dropped(self.catalogue, database)
             site, hello = links.site_or_hello(database)
-            site = site or links.parts.sites.join(database, hello.family, hello.site)
+            site = site or links.parts.sites.join(database, hello.lineage_id, hello.site)
             site.store(DIAL_PREFIX + urls, user + b" " + sealed)
             links.review()
             if plain:
@@ -102,7 +102,7 @@ class LinkOperations:
         """List the keys after a key that have concurrent values."""
         database, found, size = named(self.catalogue, name), list[Conflict](), 0
         depends_on_all(session, database)
-        if database.links is None or not database.links.family:
+        if database.links is None or not database.links.lineage_id:
             return ConflictList(0, [], None)
         keys = database.links.conflicts
         for key in islice(keys.irange(after, None, (False, False)), LISTED + 1):
@@ -140,4 +140,4 @@ def _check_urls(urls: bytes) -> list[str]:
 def _candidate(database: Database, entry: Entry) -> Candidate:
     assert database.links is not None
     value, time = Raw(json_values.to_json(entry.value or b"")), stamp_milliseconds(entry.stamp)
-    return Candidate(value, time / 1e3, entry.origin in database.links.own.values())
+    return Candidate(value, time / 1e3, entry.replica_id in database.links.own.values())

@@ -19,7 +19,7 @@ from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import LIFETIME_PREFIX, Database
-from nuntwist.database.link_state import IDS_PREFIX
+from nuntwist.database.link_state import RECORD_PREFIX
 from nuntwist.errors import CommandError
 from nuntwist.links.site import Site
 from nuntwist.operations.writes.writer import Writer
@@ -156,7 +156,7 @@ class Expiry:
             self._writer.decide(database, key, None, EXPIRED)
 
     def _site_with_record(self, database: Database, key: bytes) -> Site | None:
-        has_record = database.value(IDS_PREFIX + key) is not None
+        has_record = database.value(RECORD_PREFIX + key) is not None
         return self._writer.sites.of(database) if has_record else None
 
 

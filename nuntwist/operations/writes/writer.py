@@ -49,7 +49,7 @@ from nuntwist.database.database import (
 )
 from nuntwist.database.versions import ANY_VERSION, version_of
 from nuntwist.errors import CommandError, Error, ErrorKind
-from nuntwist.links.site import Sites
+from nuntwist.links.registry import Sites
 from nuntwist.operations.writes import rule_checks
 from nuntwist.operations.writes.conditions import check_condition, owns
 from nuntwist.operations.writes.conventions import CONVENTIONS

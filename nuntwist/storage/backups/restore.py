@@ -89,7 +89,7 @@ class Restore:
     :param names: the databases to restore; empty for all.
     """
 
-    _log = Logger()
+    _logger = Logger()
 
     def __init__(
         self,
@@ -309,13 +309,13 @@ class Restore:
             self._commit_all()
             self._over = True
             await self._logged()
-        self._log.info(
+        self._logger.info(
             "restored databases: {databases}, entries: {entries}",
             databases=self._databases,
             entries=self._count,
         )
         if self._left_out:
-            self._log.warn(
+            self._logger.warn(
                 "{count} open conflicts of the backup were left out: their keys have the value from"
                 " before the conflict",
                 count=self._left_out,
@@ -355,8 +355,8 @@ class Restore:
             if there is not None and there.has_had_visitors and not database.has_had_visitors:
                 # The backup is older than the rules, so this restore removes them.
                 self._state.change(database, SET, HAD_RULES_KEY, b"true")
-            if there is not None and there.links is not None and there.links.family:
-                self._log.warn(
+            if there is not None and there.links is not None and there.links.lineage_id:
+                self._logger.warn(
                     "the restore has removed the links of the database {name}, and the other sites"
                     " refuse it as unrelated; to get their data, link an empty database",
                     name=name.decode(),

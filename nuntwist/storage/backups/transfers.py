@@ -34,7 +34,7 @@ class Transfers(Generic[_T]):
     :param ended: is called when one has ended, finished or not.
     """
 
-    _log = Logger()
+    _logger = Logger()
 
     def __init__(self, kind: str, clock: IClock, ended: Callable[[], None] | None = None) -> None:
         self._kind, self._ended = kind, ended
@@ -86,7 +86,7 @@ class Transfers(Generic[_T]):
             self.drop(number)
 
     def _expire(self, number: int) -> None:
-        self._log.warn(
+        self._logger.warn(
             "{kind} {number} was ended: there was no command for it within {seconds:g} s",
             kind=self._kind,
             number=number,

@@ -29,10 +29,8 @@ twice the limit new writes are refused.
 
 from __future__ import annotations
 
-from bisect import bisect_right
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from operator import itemgetter
 from typing import Final, NoReturn
 
 from twisted.internet.defer import Deferred, execute, fail, succeed
@@ -43,12 +41,14 @@ from zope.interface import implementer
 from nuntwist.base.log_entry import INDEX, NO_EPOCH, STAMP, Epoch, LogEntry, Position
 from nuntwist.errors import LogFailed, StartError, StorageUnavailable
 from nuntwist.interfaces import IOplog, Received
-from nuntwist.storage.files import Files, InThread, WriteBack, pieces_of, write_all
+from nuntwist.storage.files import Files, InThread, WriteBack, write_all
+from nuntwist.storage.oplog.contents import LogContents
 from nuntwist.storage.oplog.record import check_row, encode
 from nuntwist.storage.oplog.segment import (
     Segment,
     copy_tail,
     read_base,
+    remove_segments,
     rewrite_unflushed,
     segment_name,
     segments_in,
@@ -65,7 +65,7 @@ _FULL: Final = "No space left on device"
 
 
 @implementer(IOplog)
-class FileOplog:
+class FileOplog(LogContents):
     """The log of a node on a disk.
 
     :param files: the data directory.
@@ -78,7 +78,7 @@ class FileOplog:
     :ivar committed: the commit index in the last record that was found by ``open``.
     """
 
-    _log = Logger()
+    _logger = Logger()
 
     def __init__(
         self,
@@ -89,7 +89,6 @@ class FileOplog:
         durability: str = "os",
         fatal: Callable[[str], object] = lambda reason: None,
     ) -> None:
-        self._files = files
         self._in_thread = in_thread
         self._node = node
         self._limit = limit
@@ -99,20 +98,16 @@ class FileOplog:
         self._every_second = durability == "interval"
         self._fatal = fatal
         self.progressed: Callable[[], None] = lambda: None
-        self._reset()
+        super().__init__(files)
 
     def _reset(self) -> None:
+        super()._reset()
         self.base = self.committed = 0
         self._closed = True
-        self._segments: list[Segment] = []
-        self._dropping = 0
         self._overfull: Segment | None = None
-        # This lists each epoch with its first index. Only starts and elections add to it.
-        self._epochs: list[tuple[Epoch, int]] = []
-        self._epoch = NO_EPOCH
         self._reserve_at = 0
         self._write_back = WriteBack(self._in_thread)
-        self._last = self._written = self._flushed = 0
+        self._flushed = 0
         self.last_stamp = 0
         self.size = 0
         self.appended = 0
@@ -128,75 +123,10 @@ class FileOplog:
         self._syncs: list[Deferred[None]] = []
         self._closing: list[Segment] = []
 
-    # -- content -----------------------------------------------------------------------------
-
-    @property
-    def last(self) -> Position:
-        """The position of the last operation, written or waiting."""
-        return Position(self._epoch, self._last)
-
     @property
     def durable(self) -> int:
         """The last index that is as durable as configured."""
         return self._flushed if self._flush_each_batch else self._written
-
-    @property
-    def first(self) -> int:
-        """The index of the first operation in the log."""
-        return self._segments[0].first if self._segments else 1
-
-    @property
-    def count(self) -> int:
-        """The number of operations in the log."""
-        return self._last - self.first + 1
-
-    @property
-    def segments(self) -> int:
-        """The number of files."""
-        return len(self._segments)
-
-    @property
-    def file_names(self) -> frozenset[str]:
-        """The files the log needs, without those that are being removed."""
-        needed = (one.name for one in self._segments if one.last > self._dropping or one.handle)
-        return frozenset(needed)
-
-    def epoch_at(self, index: int) -> Epoch | None:
-        """The epoch of an operation; None if the log does not know it."""
-        begun = self._epochs_up_to(index)
-        return self._epochs[begun - 1][0] if begun and index <= self._last else None
-
-    def _epochs_up_to(self, index: int) -> int:
-        return bisect_right(self._epochs, index, key=itemgetter(1))
-
-    def _add_epoch(self, epoch: Epoch, first: int) -> None:
-        if epoch != self._epoch:
-            self._epoch = epoch
-            self._epochs.append((epoch, first))
-
-    def latest_epochs(self, count: int) -> Sequence[tuple[Epoch, int]]:
-        """The last epochs, each with its first index."""
-        return tuple(self._epochs[-count:])
-
-    def records(self, after: int, limit: int) -> bytes:
-        """Return records of one segment only, so they may be fewer than the limit allows. Records
-        that wait to be written are left out.
-        """
-        if self._written <= after <= self._last:
-            return b""
-        for segment in self._segments:
-            if segment.first <= after + 1 <= segment.last:
-                # A thread may have just removed it.
-                with suppress(FileNotFoundError):
-                    begin, end = segment.span(after, limit)
-                    return b"".join(pieces_of(self._files, segment.name, begin, end))
-        raise ValueError(f"no record begins with index {after + 1}")
-
-    def read(self, after: int) -> Iterator[Sequence[LogEntry]]:
-        """Return the written operations after an index, a record at a time."""
-        for segment in tuple(self._segments):
-            if segment.last > after:
-                yield from segment.read(after)
 
     # -- opening -----------------------------------------------------------------------------
 
@@ -224,7 +154,7 @@ class FileOplog:
         except OSError as error:
             raise StartError(f"The log {name} cannot be opened: {error.strerror}.") from None
         if torn:
-            self._log.warn(
+            self._logger.warn(
                 "cut {lost} bytes of an incomplete last record off {name}: the node stopped while"
                 " it wrote them, and no client was told that the write succeeded",
                 lost=torn,
@@ -233,15 +163,6 @@ class FileOplog:
         self._closed = False
         self.base = base.index
         self.committed = max(segment.committed for segment in self._segments)
-
-    def _scan(self, segments: list[Segment]) -> None:
-        for before, segment in zip([None, *segments], segments, strict=False):
-            if gap := segment.gap_after(before):
-                raise gap
-            for _ in segment.scan(segment is segments[-1]):
-                pass
-            for epoch, first in segment.epochs:
-                self._add_epoch(epoch, first)
 
     def _update_end(self) -> None:
         """Compute end and size of the log from its segments; all of it is on the disk."""
@@ -382,13 +303,13 @@ class FileOplog:
         self._reserve_at = self.appended + (enough_for or 0)
         self._update_refusal()
         if self._is_full and not was_full:
-            self._log.error(
+            self._logger.error(
                 "new writes are refused, because the disk is full: {error}. Reads and watches go"
                 " on. Free space; nothing has to be restarted",
                 error=_FULL,
             )
         elif was_full and not self._is_full:
-            self._log.info("the disk has room again: new writes are accepted")
+            self._logger.info("the disk has room again: new writes are accepted")
 
     def _update_refusal(self) -> None:
         """Compute why no new operations may be decided."""
@@ -406,7 +327,7 @@ class FileOplog:
             )
         elif self.size >= self._limit * 3 // 2 and not self._warned:
             self._warned = True
-            self._log.warn(
+            self._logger.warn(
                 "the log has {size:,} bytes, over its limit of {limit:,}, because snapshots do not"
                 " cover its beginning; at twice the limit writes are refused: check why"
                 " snapshots fail, or raise NUN_MAX_OP_LOG_SIZE",
@@ -505,7 +426,7 @@ class FileOplog:
             # The next flush tries again.
             if self._overfull is not full:
                 self._overfull = full
-                self._log.error(
+                self._logger.error(
                     "the next segment of the log cannot be created, so {name} keeps growing; check"
                     " the data directory: {error}",
                     name=full.name,
@@ -561,22 +482,7 @@ class FileOplog:
         if self._dropping or not going:
             return succeed(0)
         self._dropping = going[-1].last
-        return self._in_thread(self._remove, going).addCallback(self._removed)
-
-    def _remove(self, segments: list[Segment]) -> int:
-        """Remove files up to the first failure, so that there is no gap; return how many."""
-        for number, segment in enumerate(segments):
-            try:
-                with suppress(FileNotFoundError):
-                    self._files.remove(segment.name)
-            except OSError as error:
-                self._log.error(
-                    "{name} is covered by snapshots but cannot be removed: {error}",
-                    name=segment.name,
-                    error=error.strerror,
-                )
-                return number
-        return len(segments)
+        return self._in_thread(remove_segments, self._files, going).addCallback(self._removed)
 
     def _removed(self, number: int) -> int:
         self._dropping = 0
@@ -650,7 +556,7 @@ class FileOplog:
         try:
             self._segments[-1].sync()
         except OSError as error:
-            self._log.error("the log could not be flushed: {error}", error=error.strerror)
+            self._logger.error("the log could not be flushed: {error}", error=error.strerror)
         self._close_segment(self._segments[-1])
 
 

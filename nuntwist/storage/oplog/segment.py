@@ -38,7 +38,7 @@ _BASE = re.compile(rb"(([0-9]{1,20}) ([0-9]{1,20}) ([0-9a-f]{16})) ([0-9a-f]{8})
 UNFLUSHED = "oplog.unflushed"
 """An empty file: a flush of the last segment has failed. See :func:`rewrite_unflushed`."""
 
-_log = Logger()
+_logger = Logger()
 
 
 class Segment:
@@ -222,6 +222,22 @@ def segments_in(files: Files) -> list[Segment]:
     return [Segment(files, int(match[1])) for match in map(_NAME.fullmatch, files.names()) if match]
 
 
+def remove_segments(files: Files, segments: Sequence[Segment]) -> int:
+    """Remove files up to the first failure, so that there is no gap; return how many."""
+    for number, segment in enumerate(segments):
+        try:
+            with suppress(FileNotFoundError):
+                files.remove(segment.name)
+        except OSError as error:
+            _logger.error(
+                "{name} is covered by snapshots but cannot be removed: {error}",
+                name=segment.name,
+                error=error.strerror,
+            )
+            return number
+    return len(segments)
+
+
 def remove_log(files: Files) -> None:
     """Remove a whole log, the newest segment first.
 
@@ -274,7 +290,7 @@ def rewrite_unflushed(files: Files, name: str) -> None:
     if UNFLUSHED in files.names():
         write_durably(files, name, pieces_of(files, name, 0))
         files.remove(UNFLUSHED)
-        _log.warn(
+        _logger.warn(
             "{name} was written again, because an earlier flush of it had failed and parts of it"
             " may not have been on the disk",
             name=name,

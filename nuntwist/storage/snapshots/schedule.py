@@ -27,7 +27,7 @@ class Schedule:
     :param every: seconds between two rounds.
     """
 
-    _log = Logger()
+    _logger = Logger()
 
     def __init__(self, snapshots: Snapshotter, clock: IClock, every: float) -> None:
         self._snapshots = snapshots
@@ -71,7 +71,7 @@ class Schedule:
     def _done(self, _: object) -> None:
         self._round = None
         if self._has_failed:
-            self._log.info("snapshots can be written again")
+            self._logger.info("snapshots can be written again")
         self._has_failed = False
         self._next = self._clock.seconds() + self._every
 
@@ -81,4 +81,4 @@ class Schedule:
         self._has_failed = True
         delay = min(self._every, RETRY_SECONDS)
         self._next = self._not_before = self._clock.seconds() + delay
-        self._log.warn("the next attempt to take snapshots is in {delay:g} s", delay=delay)
+        self._logger.warn("the next attempt to take snapshots is in {delay:g} s", delay=delay)

@@ -71,7 +71,7 @@ class Snapshotter:
     :param commit: ends the current batch.
     """
 
-    _log = Logger()
+    _logger = Logger()
 
     def __init__(
         self,
@@ -217,13 +217,13 @@ class Snapshotter:
         if not isinstance(error, StorageUnavailable):
             reason.raiseException()
         if isinstance(error, NotCommitted):
-            self._log.warn(
+            self._logger.warn(
                 "the snapshot was abandoned; the previous one and the log still hold all data:"
                 " {error}",
                 error=str(error),
             )
         else:
-            self._log.error(
+            self._logger.error(
                 "a snapshot could not be written, the previous one stays: {error}", error=str(error)
             )
         raise CommandError(storage_unavailable(error))

@@ -106,7 +106,7 @@ def test_all_pages_of_conflicts_are_listed(run: Run, shared: Process, other: Pro
     ):
         there.set("first", 1)
         run("link", "add", url(other), "ship", *PATIENT)
-        wait_until(lambda: here.get("first"), "the first round")
+        wait_until(lambda: here.get("first"), "the first sync")
         run("link", "rm", url(other))
         for db, value in ((here, "old"), (there, "\u202enew")):
             for key in keys:

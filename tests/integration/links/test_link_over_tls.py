@@ -57,7 +57,7 @@ def test_a_link_over_tls_survives_a_failover(dialer: str, tmp_path: Path) -> Non
             single.stop()
             single.variables |= trust
             single.start()
-        wait_until(lambda: here.get("count") == 1, "the first round")
+        wait_until(lambda: here.get("count") == 1, "the first sync")
         for admin in (near_admin, far_admin):
             wait_until(lambda a=admin: states(a, "connected") == [True], "the state of the link")
 

@@ -63,8 +63,8 @@ class BadLine:
         self._break(self._between)
         self._write_backlog()
         with ExitStack() as stack:
-            stack.enter_context(patch.multiple(exchange, PIECE_BYTES=1_000, WINDOW=16))
-            stack.enter_context(patch.multiple(sync, PAGE_ROWS=100, PAGE_BYTES=2_000))
+            stack.enter_context(patch.multiple(exchange, PIECE_BYTES=1_000, MOST_IN_FLIGHT=16))
+            stack.enter_context(patch.multiple(sync, CHUNK_ROWS=100, CHUNK_BYTES=2_000))
             network.rates.update(dict.fromkeys(self._line, RATE))
             network.restore_ways(self._line)
             self._keep_breaking()

@@ -116,7 +116,7 @@ class Board:
             raise Violation(f"a recount is a write: {card} had {before}, and has {after}")
         if key == card and write.source != "node" and write.value and after != before:
             (entry,) = after
-            self._written[entry.origin, entry.index] = json.loads(write.value)["number"]
+            self._written[entry.replica_id, entry.index] = json.loads(write.value)["number"]
         return outcome
 
     def _check(self, node: SimulatedNode) -> None:
@@ -128,7 +128,7 @@ class Board:
         for card, votes in self._votes.items():
             entries = _entries(database, card)
             for entry in entries:
-                number = self._written.get((entry.origin, entry.index))
+                number = self._written.get((entry.replica_id, entry.index))
                 if json.loads(entry.value or b"") != {"number": number}:
                     raise Violation(f"no client has written {entry}: {card} at node {node.place}")
             value = database.value(card.encode())

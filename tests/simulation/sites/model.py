@@ -19,7 +19,7 @@ from typing import Final, NamedTuple, TypeAlias
 BASE: Final = 400
 """A set writes its number above this bit, and the increments stay below it."""
 
-Seen: TypeAlias = Mapping[int, int]
+VersionVector: TypeAlias = Mapping[int, int]
 """For each origin, the highest index that was seen."""
 Id: TypeAlias = tuple[int, int]
 """An origin and an index. A run of increments is named by the id of its first one."""
@@ -28,19 +28,19 @@ Id: TypeAlias = tuple[int, int]
 class Switch(Enum):
     """A rule that is removed."""
 
-    SAME_ORIGIN = auto()
+    SAME_REPLICA_ID = auto()
     """A site keeps its origin when it goes back."""
     EPOCH_POSITION = auto()
     """A position names the epoch, which a restored directory repeats, and not the origin."""
-    NO_SEEN = auto()
+    NO_VECTOR = auto()
     """A merge takes entries that were seen before."""
-    DROP_LOSERS = auto()
+    DROP_SIBLINGS = auto()
     """A merge keeps only the winner."""
     POSITION_FIRST = auto()
     """The position is logged at the start of a round."""
-    SEEN_AT_END = auto()
+    VECTOR_AT_END = auto()
     """The receiver takes what the source has seen at the end of a round."""
-    NO_NOTES = auto()
+    NO_CONTEXTS = auto()
     """A merged key keeps no note of what its source had seen."""
     NO_SWEEP = auto()
     """A full round leaves the keys alone that the source has not listed."""
@@ -50,7 +50,7 @@ class Switch(Enum):
     """A merge that changes nothing is logged."""
     COUNT_BOOKKEEPING = auto()
     """The end of a round counts as a write."""
-    NO_SHARES = auto()
+    NO_TOTALS = auto()
     """An increment is a set of the sum."""
     NO_CUTS = auto()
     """A set or a removal does not record the totals that it saw."""
@@ -81,7 +81,7 @@ class Entry(NamedTuple):
     :ivar renews: for a share, the entries to which it has given its deadline.
     """
 
-    origin: int
+    replica_id: int
     n: int
     stamp: int
     value: int | None = None
@@ -102,7 +102,7 @@ class Held(NamedTuple):
     """
 
     entries: Entries
-    note: Seen
+    note: VersionVector
 
 
 EMPTY: Final = Held(frozenset(), {})
@@ -113,7 +113,7 @@ class Position(NamedTuple):
 
     name: int
     end: int
-    seen: Seen
+    vector: VersionVector
 
 
 class Record(NamedTuple):
@@ -122,11 +122,11 @@ class Record(NamedTuple):
     :ivar key: the key that has changed; None for bookkeeping.
     """
 
-    origin: int
+    replica_id: int
     epoch: int
     key: str | None
     keys: Mapping[str, Held]
-    seen: Seen
+    vector: VersionVector
     positions: Mapping[int, Position]
 
 
@@ -135,7 +135,7 @@ class Surroundings:
     """What all sites share.
 
     :ivar off: the rules that are removed.
-    :ivar origins: the last origin that was given out.
+    :ivar replica_ids: the last origin that was given out.
     :ivar skips_copies: whether a site leaves out of a round what it has copied from its receiver.
         A real site does that for some copies, so the rules must hold both ways.
     """
@@ -143,18 +143,21 @@ class Surroundings:
     chance: random.Random
     off: frozenset[Switch] = frozenset()
     now: int = 1000
-    origins: int = 0
+    replica_ids: int = 0
     skips_copies: bool = False
 
 
-def join(one: Seen, other: Seen) -> Seen:
+def join(one: VersionVector, other: VersionVector) -> VersionVector:
     """Return all that either has seen."""
-    return {**one, **{origin: n for origin, n in other.items() if n > one.get(origin, 0)}}
+    return {
+        **one,
+        **{replica_id: n for replica_id, n in other.items() if n > one.get(replica_id, 0)},
+    }
 
 
-def covers(seen: Seen, entry: Entry) -> bool:
+def covers(vector: VersionVector, entry: Entry) -> bool:
     """Tell whether an entry was seen."""
-    return seen.get(entry.origin, 0) >= entry.n
+    return vector.get(entry.replica_id, 0) >= entry.n
 
 
 def best_cuts(entries: Entries) -> dict[Id, tuple[int, int]]:
@@ -170,7 +173,7 @@ def best_cuts(entries: Entries) -> dict[Id, tuple[int, int]]:
 def ranked(entries: Iterable[Entry]) -> list[Entry]:
     """Return the entries that are values, with the winner first."""
     values = [entry for entry in entries if entry.value is not None]
-    return sorted(values, key=lambda entry: (entry.stamp, entry.origin), reverse=True)
+    return sorted(values, key=lambda entry: (entry.stamp, entry.replica_id), reverse=True)
 
 
 def shown(entries: Entries) -> int | None:
@@ -199,7 +202,7 @@ def visible(entries: Entries) -> list[Entry]:
 def deadline(entry: Entry, entries: Entries) -> int:
     """Return when an entry expires. Its latest renewal decides that."""
     renewals = [one for one in entries if entry[:2] in one.renews]
-    return max([entry, *renewals], key=lambda one: (one.stamp, one.origin, one.n)).expires
+    return max([entry, *renewals], key=lambda one: (one.stamp, one.replica_id, one.n)).expires
 
 
 def shown_deadline(entries: Entries) -> int:
@@ -221,7 +224,7 @@ class Site:
         self.name, self.around, self.off = name, around, around.off
         self.skew = around.chance.choice((0, 0, -500, 30, 500))
         self.log: list[Record] = []
-        self.first = self.origin = self.epoch = 0
+        self.first = self.replica_id = self.epoch = 0
         self.has_changed = False
         self.copied_from: dict[int, int] = {}
         self._load()
@@ -229,49 +232,51 @@ class Site:
 
     def _load(self) -> None:
         last = self.log[-1] if self.log else Record(0, 0, None, {}, {}, {})
-        self.keys, self.seen, self.positions = dict(last.keys), last.seen, last.positions
+        self.keys, self.vector, self.positions = dict(last.keys), last.vector, last.positions
 
     def _begin_term(self) -> None:
-        if not self.origin or Switch.SAME_ORIGIN not in self.off:
-            self.around.origins += 1
-            self.origin = self.around.origins
+        if not self.replica_id or Switch.SAME_REPLICA_ID not in self.off:
+            self.around.replica_ids += 1
+            self.replica_id = self.around.replica_ids
         self.epoch = (self.log[-1].epoch if self.log else 0) + 1
         self._append(None)
 
     def _append(self, key: str | None) -> None:
         keys = dict(self.keys)
-        self.log.append(Record(self.origin, self.epoch, key, keys, self.seen, self.positions))
+        self.log.append(Record(self.replica_id, self.epoch, key, keys, self.vector, self.positions))
         self.has_changed = True
 
     def name_of(self, index: int) -> int:
         """Return what a position says beside its index, to tell two histories apart."""
         record = self.log[index - 1]
-        return record.epoch if Switch.EPOCH_POSITION in self.off else record.origin
+        return record.epoch if Switch.EPOCH_POSITION in self.off else record.replica_id
 
     def entries(self, key: str) -> Entries:
         """Return the entries of a key."""
         return self.keys.get(key, EMPTY).entries
 
-    def context(self, key: str) -> Seen:
+    def context(self, key: str) -> VersionVector:
         """Return all that was seen of a key."""
-        return join(self.seen, self.keys.get(key, EMPTY).note)
+        return join(self.vector, self.keys.get(key, EMPTY).note)
 
-    def _hold(self, key: str, entries: Iterable[Entry], context: Seen) -> None:
-        note = {origin: n for origin, n in context.items() if n > self.seen.get(origin, 0)}
-        held = Held(frozenset(entries), {} if Switch.NO_NOTES in self.off else note)
+    def _hold(self, key: str, entries: Iterable[Entry], context: VersionVector) -> None:
+        note = {
+            replica_id: n for replica_id, n in context.items() if n > self.vector.get(replica_id, 0)
+        }
+        held = Held(frozenset(entries), {} if Switch.NO_CONTEXTS in self.off else note)
         if held == EMPTY:
             self.keys.pop(key, None)
         else:
             self.keys[key] = held
 
-    def _put(self, key: str, entries: Iterable[Entry], context: Seen) -> None:
+    def _put(self, key: str, entries: Iterable[Entry], context: VersionVector) -> None:
         self._hold(key, entries, context)
         self._append(key)
 
     def _new_entry(self) -> Entry:
         n = len(self.log) + 1
-        self.seen = {**self.seen, self.origin: n}
-        return Entry(self.origin, n, self.around.now + self.skew)
+        self.vector = {**self.vector, self.replica_id: n}
+        return Entry(self.replica_id, n, self.around.now + self.skew)
 
     # -- local writes ------------------------------------------------------------------------
 
@@ -287,13 +292,15 @@ class Site:
     def increment(self, key: str, by: int, expires: int = 0) -> None:
         """Add to the share of this origin. Without a new deadline, that of the key stays."""
         held = self.entries(key)
-        if Switch.NO_SHARES in self.off:
+        if Switch.NO_TOTALS in self.off:
             self.write(key, (shown(held) or 0) + by)
             return
-        own = next((e for e in held if e.run and e.origin == self.origin), None)
+        own = next((e for e in held if e.run and e.replica_id == self.replica_id), None)
         new = self._new_entry()
         stamp, kept = max([new.stamp, *(e.stamp + 1 for e in held)]), shown_deadline(held)
-        new = new._replace(run=(new.origin, new.n), total=by, stamp=stamp, expires=expires or kept)
+        new = new._replace(
+            run=(new.replica_id, new.n), total=by, stamp=stamp, expires=expires or kept
+        )
         if own is not None and own.run:
             is_cancelled = best_cuts(held).get(own.run, (0, 0))[0] >= own.n
             if not is_cancelled or Switch.NO_FRESH_RUN in self.off:
@@ -329,20 +336,20 @@ class Site:
 
     # -- rounds ------------------------------------------------------------------------------
 
-    def merge(self, key: str, theirs: Entries, context: Seen) -> None:
+    def merge(self, key: str, theirs: Entries, context: VersionVector) -> None:
         """Take what another site holds of a key, and has seen of it."""
         mine, known = self.entries(key), self.context(key)
         kept = {e for e in mine if e in theirs or not covers(context, e)}
-        kept |= {e for e in theirs if Switch.NO_SEEN in self.off or not covers(known, e)}
-        if Switch.DROP_LOSERS in self.off:
+        kept |= {e for e in theirs if Switch.NO_VECTOR in self.off or not covers(known, e)}
+        if Switch.DROP_SIBLINGS in self.off:
             kept -= set(ranked(kept)[1:])
         is_stale = Switch.NO_ANSWER not in self.off and not theirs <= kept
         if kept != mine or is_stale or Switch.LOG_ALL in self.off:
             self._put(key, kept, join(known, context))
 
-    def finish(self, source: int, seen: Seen, position: Position) -> None:
+    def finish(self, source: int, vector: VersionVector, position: Position) -> None:
         """End a round, and drop the notes that say no more than *seen* does now."""
-        self.seen = join(self.seen, seen)
+        self.vector = join(self.vector, vector)
         self.positions = {**self.positions, source: position}
         for key, held in list(self.keys.items()):
             self._hold(key, *held)
@@ -352,13 +359,13 @@ class Site:
 
     def go_back(self, length: int) -> None:
         """Keep only the start of the log, as after a failover, a power loss or a restore."""
-        later = self.seen
+        later = self.vector
         del self.log[length:]
         self.copied_from = {}
         self.first = min(self.first, length)
         self._load()
         if Switch.TORN_SNAPSHOT in self.off:
-            self.seen = later
+            self.vector = later
         if Switch.LINK_A_BACKUP in self.off:
             backup = {key: (shown(self.entries(key)) or 0) >> BASE << BASE for key in self.keys}
             self.log, self.first = [], 0
@@ -377,13 +384,13 @@ def round_of(source: Site, target: Site) -> Iterator[None]:
     is_full = not is_known or had.end < source.first
     logged = enumerate(source.log[had.end :], had.end + 1)
     changed = {
-        one.key for n, one in logged if one.key and source.copied_from.get(n) != target.origin
+        one.key for n, one in logged if one.key and source.copied_from.get(n) != target.replica_id
     }
     names = set(source.keys) if is_full else changed
-    seen, end = source.seen, len(source.log)
-    if not is_full and not names and had.seen == seen:
+    vector, end = source.vector, len(source.log)
+    if not is_full and not names and had.vector == vector:
         return
-    position = Position(source.name_of(end), end, seen)
+    position = Position(source.name_of(end), end, vector)
     if Switch.POSITION_FIRST in off:
         target.finish(source.name, {}, position)
     order = sorted(names)
@@ -396,10 +403,10 @@ def round_of(source: Site, target: Site) -> Iterator[None]:
         target.merge(key, entries, context)
         is_copy = len(target.log) > before and target.entries(key) == entries
         if is_copy and source.around.skips_copies:
-            target.copied_from[len(target.log)] = source.origin
+            target.copied_from[len(target.log)] = source.replica_id
     if is_full and Switch.NO_SWEEP not in off:
         for key in sorted(set(target.keys) - names):
             yield
-            target.merge(key, frozenset(), seen)
+            target.merge(key, frozenset(), vector)
     yield
-    target.finish(source.name, source.seen if Switch.SEEN_AT_END in off else seen, position)
+    target.finish(source.name, source.vector if Switch.VECTOR_AT_END in off else vector, position)

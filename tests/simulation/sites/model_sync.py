@@ -14,9 +14,9 @@ from tests.simulation.acknowledged_writes import Violation
 from tests.simulation.sites.model import (
     Entry,
     Position,
-    Seen,
     Site,
     Surroundings,
+    VersionVector,
     covers,
     join,
     ranked,
@@ -37,13 +37,13 @@ class Without(Enum):
 
     BOOKMARK = auto()
     """An interrupted round begins again."""
-    OLD_SEEN = auto()
+    OLD_VECTOR = auto()
     """A resumed round ends with what its source has seen when it resumes."""
-    SEEN_CHECK = auto()
+    VECTOR_CHECK = auto()
     """A round resumes although its source has lost some of what it had seen."""
     LOG_CHECK = auto()
     """A pass resumes although its source has another log now."""
-    EACH_PAGE = auto()
+    EACH_CHUNK = auto()
     """Looked-up keys go ahead of the first page only."""
     REMOVALS_FIRST = auto()
     """Removed looked-up keys travel among the other looked-up keys."""
@@ -65,7 +65,7 @@ class Cursor(NamedTuple):
 class Bookmark(NamedTuple):
     """The state of a round, which its receiver logs with each page."""
 
-    seen: Seen
+    vector: VersionVector
     cursors: tuple[Cursor, ...]
 
 
@@ -85,8 +85,8 @@ class OrderedSite(Site):
         super().__init__(name, around)
 
     def write(self, key: str, value: int | None, expires: int = 0) -> None:
-        new = Entry(self.origin, len(self.log) + 1, 0, value)
-        self.earlier[new.origin, new.n] = dict(self._last)
+        new = Entry(self.replica_id, len(self.log) + 1, 0, value)
+        self.earlier[new.replica_id, new.n] = dict(self._last)
         super().write(key, value, expires)
         if key in LOOKED_UP:
             self._last.append((key, new))
@@ -108,32 +108,34 @@ class OrderedSite(Site):
         self.bookmarks.append((len(self.log), source, bookmark))
 
 
-class Round:
+class Sync:
     """One round. Between its steps anything may happen, or it may be dropped."""
 
     def __init__(self, source: OrderedSite, target: OrderedSite) -> None:
         self._source, self._target, self._without = source, target, source.without
         self._had = target.positions.get(source.name, NOWHERE)
-        self._seen, self._cursors = source.seen, [Cursor(self._had)] * 3
+        self._seen, self._cursors = source.vector, [Cursor(self._had)] * 3
         self._has_sent = False
 
     def steps(self) -> Iterator[None]:
         """Resume the round that the target has a bookmark of, or begin one."""
         source, target, without = self._source, self._target, self._without
         mark = None if Without.BOOKMARK in without else target.bookmark(source.name)
-        if mark and (join(source.seen, mark.seen) == source.seen or Without.SEEN_CHECK in without):
+        if mark and (
+            join(source.vector, mark.vector) == source.vector or Without.VECTOR_CHECK in without
+        ):
             self._cursors = list(mark.cursors)
-            self._seen = source.seen if Without.OLD_SEEN in without else mark.seen
+            self._seen = source.vector if Without.OLD_VECTOR in without else mark.vector
         else:
             self._begin(VALUES)
             since = self._cursors[VALUES].since
             is_quiet = since and not any(one.key for one in source.log[since:])
-            if is_quiet and self._had.seen == source.seen and not mark:
+            if is_quiet and self._had.vector == source.vector and not mark:
                 return
         yield from self._run(VALUES)
         yield from self._catch_up(RIGHTS, len(source.log))
         until = self._cursors[VALUES].until
-        target.finish(source.name, self._seen, until._replace(seen=self._seen))
+        target.finish(source.name, self._seen, until._replace(vector=self._seen))
         target.mark(source.name, None)
 
     def _is_known(self, position: Position) -> bool:
@@ -146,7 +148,7 @@ class Round:
         since = had.end if self._is_known(had) else 0
         self._cursors[level] = Cursor(Position(source.name_of(end), end, {}), since, "")
         if level == VALUES:
-            self._seen = source.seen
+            self._seen = source.vector
 
     def _catch_up(self, level: int, index: int) -> Iterator[None]:
         if level < (RIGHTS if Without.REMOVALS_FIRST in self._without else REMOVALS):
@@ -184,7 +186,7 @@ class Round:
     def _send(self, level: int, key: str) -> Iterator[None]:
         source = self._source
         entries, context = source.entries(key), source.context(key)
-        if not (self._has_sent and Without.EACH_PAGE in self._without):
+        if not (self._has_sent and Without.EACH_CHUNK in self._without):
             yield from self._catch_up(level - 1, len(source.log))
         self._has_sent |= level == VALUES
         self._target.merge(key, entries, context)
@@ -210,7 +212,7 @@ class OrderedRun(ModelRun):
     def _advance(self, source: int, target: int, steps: int) -> None:
         if (source, target) not in self._rounds:
             ends = self._ordered[source], self._ordered[target]
-            self._rounds[source, target] = Round(*ends).steps()
+            self._rounds[source, target] = Sync(*ends).steps()
         for _ in range(steps):
             if (source, target) in self._rounds:
                 super()._advance(source, target, 1)
@@ -220,7 +222,7 @@ class OrderedRun(ModelRun):
         for key in KEYS:
             for value in ranked(site.entries(key)):
                 for writer in self._ordered:
-                    for right, write in writer.earlier.get((value.origin, value.n), {}).items():
+                    for right, write in writer.earlier.get((value.replica_id, value.n), {}).items():
                         if self._is_promised(key, right, write) and self._lacks(site, right, write):
                             raise Violation(f"a value came early: {key} before {right}")
 
@@ -237,7 +239,9 @@ class OrderedRun(ModelRun):
         if write.value is not None:
             return not covers(site.context(right), write)
         # A removal has taken effect if the site shows no earlier value of the same origin.
-        return any(e.origin == write.origin and e.n < write.n for e in ranked(site.entries(right)))
+        return any(
+            e.replica_id == write.replica_id and e.n < write.n for e in ranked(site.entries(right))
+        )
 
     def _heal(self) -> None:
         for _ in range(300):

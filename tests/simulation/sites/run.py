@@ -135,7 +135,10 @@ class SitesRun:
         chance = self._chance("limits")
         limits: dict[str, Any] = {}
         if chance.random() < 0.7:
-            limits |= {"PAGE_ROWS": chance.choice((1, 2, 3)), "WINDOW": chance.choice((1, 2, 16))}
+            limits |= {
+                "CHUNK_ROWS": chance.choice((1, 2, 3)),
+                "MOST_IN_FLIGHT": chance.choice((1, 2, 16)),
+            }
             limits |= {"PIECE_BYTES": chance.choice((150, 1_000, 1_000))}
         if chance.random() < 0.9:
             limits |= {"HEARTBEAT_SECONDS": 1.0, "SILENCE_SECONDS": 2.5}
@@ -144,7 +147,7 @@ class SitesRun:
         stack.enter_context(patch("nuntwist.storage.oplog.log.SEGMENTS", 500))
         for name, value in limits.items():
             stack.enter_context(
-                patch.object(sync if name == "PAGE_ROWS" else exchange, name, value)
+                patch.object(sync if name == "CHUNK_ROWS" else exchange, name, value)
             )
         self._trace(f"limits {limits}")
 

@@ -28,7 +28,7 @@ def expire_all(patch: Patch) -> None:
     patch.setattr(rules, "after_expiry", lambda held, removal, now: [])
 
 
-def losers_never_expire(patch: Patch) -> None:
+def siblings_never_expire(patch: Patch) -> None:
     patch.setattr(Site, "expire_due", lambda self, now: iter(()))
 
 
@@ -50,7 +50,7 @@ def counts_travel(patch: Patch) -> None:
 
 FAULTS: Final[dict[Callable[[Patch], None], tuple[int, str]]] = {
     expire_all: (11, "an expiry has removed a permanent write"),
-    losers_never_expire: (67, "has not expired"),
+    siblings_never_expire: (67, "has not expired"),
     recount_as_write: (4, "a recount is a write"),
     no_recount_after_merges: (4, "a count is wrong"),
     counts_travel: (4, "no client has written"),

@@ -13,10 +13,10 @@ from nuntwist.links import entries as real
 from tests.simulation.sites.model import (
     Entries,
     Entry,
-    Seen,
     Site,
     Surroundings,
     Switch,
+    VersionVector,
     deadline,
     join,
     live,
@@ -25,23 +25,23 @@ from tests.simulation.sites.model import (
     shown_deadline,
 )
 from tests.simulation.sites.model_run import ModelRun, main
-from tests.simulation.sites.model_sync import OrderedRun, OrderedSite, Round, Without
+from tests.simulation.sites.model_sync import OrderedRun, OrderedSite, Sync, Without
 
 pytestmark = pytest.mark.many_cases
 
 COUNTEREXAMPLES: Final = {
-    Switch.SAME_ORIGIN: (10, "a write is lost"),
+    Switch.SAME_REPLICA_ID: (10, "a write is lost"),
     Switch.EPOCH_POSITION: (66, "an increment is lost"),
-    Switch.NO_SEEN: (5, "a value came back"),
-    Switch.DROP_LOSERS: (1, "a write is lost"),
+    Switch.NO_VECTOR: (5, "a value came back"),
+    Switch.DROP_SIBLINGS: (1, "a write is lost"),
     Switch.POSITION_FIRST: (27, "a write is lost"),
-    Switch.SEEN_AT_END: (0, "a write is lost"),
-    Switch.NO_NOTES: (21, "a value came back"),
+    Switch.VECTOR_AT_END: (0, "a write is lost"),
+    Switch.NO_CONTEXTS: (21, "a value came back"),
     Switch.NO_SWEEP: (184, "the sites differ"),
     Switch.NO_ANSWER: (668, "the sites differ"),
     Switch.LOG_ALL: (0, "the sites are never silent"),
     Switch.COUNT_BOOKKEEPING: (0, "the sites are never silent"),
-    Switch.NO_SHARES: (0, "an increment is lost"),
+    Switch.NO_TOTALS: (0, "an increment is lost"),
     Switch.NO_CUTS: (0, "a count came back"),
     Switch.NO_FRESH_RUN: (57, "a count came back"),
     Switch.EARLY_HORIZON: (34, "a count came back"),
@@ -69,46 +69,46 @@ def test_the_model_breaks_without_a_rule(switch: Switch) -> None:
 
 # -- rounds that resume, and send looked-up keys first ---------------------------------------------
 
-ROUND_COUNTEREXAMPLES: Final = {
+SYNC_COUNTEREXAMPLES: Final = {
     Without.BOOKMARK: (0, "a line that keeps breaking makes no progress"),
-    Without.OLD_SEEN: (0, "a write is lost"),
-    Without.SEEN_CHECK: (1306, "a count came back"),
-    Without.EACH_PAGE: (69, "a value came early"),
+    Without.OLD_VECTOR: (0, "a write is lost"),
+    Without.VECTOR_CHECK: (1306, "a count came back"),
+    Without.EACH_CHUNK: (69, "a value came early"),
     Without.REMOVALS_FIRST: (561, "a value came early"),
     Without.TOMBSTONES: (18, "a value came early"),
 }
 
 
-def test_the_model_of_rounds_holds() -> None:
+def test_the_model_of_syncs_holds() -> None:
     assert [seed for seed in range(100) if OrderedRun(seed).run()] == []
 
 
-@pytest.mark.parametrize("rule", ROUND_COUNTEREXAMPLES, ids=lambda rule: rule.name.lower())
-def test_the_model_of_rounds_breaks_without_a_rule(rule: Without) -> None:
-    seed, failure = ROUND_COUNTEREXAMPLES[rule]
+@pytest.mark.parametrize("rule", SYNC_COUNTEREXAMPLES, ids=lambda rule: rule.name.lower())
+def test_the_model_of_syncs_breaks_without_a_rule(rule: Without) -> None:
+    seed, failure = SYNC_COUNTEREXAMPLES[rule]
     assert (OrderedRun(seed, rule).run() or "").startswith(failure)
     assert OrderedRun(seed).run() is None
 
 
 @pytest.mark.parametrize("is_checked", [True, False])
-def test_a_round_does_not_resume_in_another_log_with_the_same_seen(is_checked: bool) -> None:
+def test_a_sync_does_not_resume_in_another_log_with_the_same_seen(is_checked: bool) -> None:
     """Random histories hardly ever let a site regain all that it had lost, at other indexes."""
     around = Surroundings(random.Random(0))
     first, relay, last = (OrderedSite(name, around) for name in range(3))
     relay.without = frozenset(() if is_checked else (Without.LOG_CHECK,))
     first.write("a", 1)
-    list(Round(first, relay).steps())
-    list(Round(relay, last).steps())
+    list(Sync(first, relay).steps())
+    list(Sync(relay, last).steps())
     length = len(relay.log)
     first.write("c", 1)
     first.write("e", 1)
-    list(Round(first, relay).steps())
-    next(Round(relay, last).steps())
+    list(Sync(first, relay).steps())
+    next(Sync(relay, last).steps())
     relay.go_back(length)
     for _ in range(5):
         relay.write("a", 2)
-    list(Round(first, relay).steps())
-    list(Round(relay, last).steps())
+    list(Sync(first, relay).steps())
+    list(Sync(relay, last).steps())
     assert bool(last.entries("e")) == is_checked
 
 
@@ -118,26 +118,26 @@ PRIME: Final = 2**53 - 111
 """The numbers of the model have hundreds of bits, so sums are compared modulo this."""
 
 
-def origin_of(number: int) -> str:
+def replica_id_of(number: int) -> str:
     return f"{number:016x}"
 
 
-def real_seen(seen: Seen) -> dict[str, int]:
-    return {origin_of(origin): n for origin, n in seen.items()}
+def real_vector(vector: VersionVector) -> dict[str, int]:
+    return {replica_id_of(replica_id): n for replica_id, n in vector.items()}
 
 
 def real_entry(entry: Entry) -> real.Entry:
-    origin = origin_of(entry.origin)
+    replica_id = replica_id_of(entry.replica_id)
     if entry.run:
         total = entry.total % PRIME
-        renews = tuple(sorted((origin_of(other), n) for other, n in entry.renews))
-        share = real.Entry(origin, entry.n, entry.stamp, None, entry.expires, real.Kind.SHARE)
+        renews = tuple(sorted((replica_id_of(other), n) for other, n in entry.renews))
+        share = real.Entry(replica_id, entry.n, entry.stamp, None, entry.expires, real.Kind.TOTAL)
         return structs.replace(share, run=entry.run[1], total=total, renews=renews)
-    cuts = tuple((origin_of(run[0]), run[1], n, total % PRIME) for run, n, total in entry.cuts)
+    cuts = tuple((replica_id_of(run[0]), run[1], n, total % PRIME) for run, n, total in entry.cuts)
     if entry.value is None:
-        return real.Entry(origin, entry.n, entry.stamp, None, 0, real.Kind.REMOVAL, cuts)
+        return real.Entry(replica_id, entry.n, entry.stamp, None, 0, real.Kind.REMOVAL, cuts)
     value = b"%d" % (entry.value % PRIME)
-    return real.Entry(origin, entry.n, entry.stamp, value, entry.expires, cuts=cuts)
+    return real.Entry(replica_id, entry.n, entry.stamp, value, entry.expires, cuts=cuts)
 
 
 class ComparedSite(Site):
@@ -150,7 +150,7 @@ class ComparedSite(Site):
 
     def _next(self, value: int | None, expires: int = 0) -> real.Entry:
         index, now = len(self.log) + 1, self.around.now + self.skew
-        return real_entry(Entry(self.origin, index, now, value, expires=expires))
+        return real_entry(Entry(self.replica_id, index, now, value, expires=expires))
 
     def _compare(self, step: str, key: str, entries: real.Entries) -> None:
         self.steps[step] += 1
@@ -182,10 +182,12 @@ class ComparedSite(Site):
         super().expire(key)
         self._compare("expire", key, entries)
 
-    def merge(self, key: str, theirs: Entries, context: Seen) -> None:
-        known, others = real_seen(self.context(key)), list(map(real_entry, theirs))
-        assert real.join(known, real_seen(context)) == real_seen(join(self.context(key), context))
-        entries = real.merged(self._held(key), known, others, real_seen(context))
+    def merge(self, key: str, theirs: Entries, context: VersionVector) -> None:
+        known, others = real_vector(self.context(key)), list(map(real_entry, theirs))
+        assert real.join(known, real_vector(context)) == real_vector(
+            join(self.context(key), context)
+        )
+        entries = real.merged(self._held(key), known, others, real_vector(context))
         super().merge(key, theirs, context)
         self._compare("merge", key, entries)
 

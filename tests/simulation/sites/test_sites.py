@@ -21,16 +21,23 @@ from msgspec import structs
 
 from nuntwist.base.log_entry import INDEX, KEY, VALUE, LogEntry
 from nuntwist.database.database import Database
-from nuntwist.database.link_state import IDS_PREFIX, OWN_PREFIX, SEEN_PREFIX, LinkState, Seen
+from nuntwist.database.link_state import (
+    OWN_PREFIX,
+    RECORD_PREFIX,
+    VECTOR_PREFIX,
+    LinkState,
+    VersionVector,
+)
 from nuntwist.database.ranges import END
-from nuntwist.links import entries as rules
+from nuntwist.links import entries as crdt
 from nuntwist.links.entries import Entries, Entry, Kind
 from nuntwist.links.exchange import Exchange
-from nuntwist.links.interrupted_chunks import Transfers
-from nuntwist.links.messages import Bookmark, Cursor, Finish, Page, Position
+from nuntwist.links.interrupted_chunks import InterruptedChunks
+from nuntwist.links.messages import Bookmark, Chunk, Cursor, Finish, Position
 from nuntwist.links.passes import Passes
-from nuntwist.links.site import Site, Sites
-from nuntwist.links.sync import Round
+from nuntwist.links.registry import Sites
+from nuntwist.links.site import Site
+from nuntwist.links.sync import Sync
 from tests.simulation.__main__ import main
 from tests.simulation.run import prepare_campaign
 from tests.simulation.sites import rights
@@ -56,24 +63,24 @@ def after_each_start(patch: Patch, change: Callable[[Site], None]) -> None:
     patch.setattr(Sites, "_resume", resume)
 
 
-def change_pages(patch: Patch, change: Callable[[Exchange, Page], Page]) -> None:
+def change_chunks(patch: Patch, change: Callable[[Exchange, Chunk], Chunk]) -> None:
     """Change each page before it is sent."""
-    usual = Exchange._send_page
-    patch.setattr(Exchange, "_send_page", lambda self, page: usual(self, change(self, page)))
+    usual = Exchange._send_chunk
+    patch.setattr(Exchange, "_send_chunk", lambda self, chunk: usual(self, change(self, chunk)))
 
 
-def change_ids_in_merges(patch: Patch, ids_of: Callable[[Entries], set[object]]) -> None:
+def change_dots_in_merges(patch: Patch, dots_of: Callable[[Entries], set[object]]) -> None:
     """Change how a merge decides whether the other site holds a stale entry."""
-    patch.setattr("nuntwist.links.site.rules", SimpleNamespace(**vars(rules) | {"ids_of": ids_of}))
+    patch.setattr("nuntwist.links.site.crdt", SimpleNamespace(**vars(crdt) | {"dots_of": dots_of}))
 
 
-def same_origin(patch: Patch) -> None:
-    def keep_origin(site: Site) -> None:
-        site.origin = next(iter(site.links.own.values()), site.origin)
+def same_replica_id(patch: Patch) -> None:
+    def keep_replica_id(site: Site) -> None:
+        site.replica_id = next(iter(site.links.own.values()), site.replica_id)
         if site.links.own:
             site.claim(0)
 
-    after_each_start(patch, keep_origin)
+    after_each_start(patch, keep_replica_id)
 
 
 def epoch_position(patch: Patch) -> None:
@@ -84,63 +91,65 @@ def epoch_position(patch: Patch) -> None:
     patch.setattr(Exchange, "_position", position)
 
 
-def no_seen(patch: Patch) -> None:
+def no_vector(patch: Patch) -> None:
     def merged(mine: Entries, known: Context, theirs: Entries, context: Context) -> Entries:
-        new = [one for one in theirs if (one.origin, one.index) not in rules.ids_of(mine)]
+        new = [one for one in theirs if (one.replica_id, one.index) not in crdt.dots_of(mine)]
         return [*usual(mine, known, [one for one in theirs if one not in new], {}), *new]
 
-    usual, page = rules.merged, Site.page
-    patch.setattr(rules, "merged", merged)
-    patch.setattr(Site, "page", lambda self, keys, known, size: page(self, keys, {}, size))
+    usual, chunk = crdt.merged, Site.chunk
+    patch.setattr(crdt, "merged", merged)
+    patch.setattr(Site, "chunk", lambda self, keys, known, size: chunk(self, keys, {}, size))
 
 
-def drop_losers(patch: Patch) -> None:
+def drop_siblings(patch: Patch) -> None:
     def merged(mine: Entries, known: Context, theirs: Entries, context: Context) -> Entries:
         kept = usual(mine, known, theirs, context)
-        return [one for one in kept if one not in rules.ranked(kept)[1:]]
+        return [one for one in kept if one not in crdt.ranked(kept)[1:]]
 
-    usual = rules.merged
-    patch.setattr(rules, "merged", merged)
+    usual = crdt.merged
+    patch.setattr(crdt, "merged", merged)
 
 
 def position_first(patch: Patch) -> None:
-    def with_position(exchange: Exchange, page: Page) -> Page:
+    def with_position(exchange: Exchange, chunk: Chunk) -> Chunk:
         early = Finish(exchange._position(exchange._journal.visible), {})
-        return structs.replace(page, finish=page.finish or early)
+        return structs.replace(chunk, finish=chunk.finish or early)
 
-    change_pages(patch, with_position)
-
-
-def seen_at_end(patch: Patch) -> None:
-    def with_later_seen(exchange: Exchange, page: Page) -> Page:
-        return structs.replace(page, finish=page.finish and Finish(page.finish.position, page.seen))
-
-    change_pages(patch, with_later_seen)
+    change_chunks(patch, with_position)
 
 
-def no_notes(patch: Patch) -> None:
-    patch.setattr(Site, "_note", lambda self, note: 0)
+def vector_at_end(patch: Patch) -> None:
+    def with_later_vector(exchange: Exchange, chunk: Chunk) -> Chunk:
+        return structs.replace(
+            chunk, finish=chunk.finish and Finish(chunk.finish.position, chunk.vector)
+        )
+
+    change_chunks(patch, with_later_vector)
+
+
+def no_contexts(patch: Patch) -> None:
+    patch.setattr(Site, "_store_context", lambda self, context: 0)
     # Otherwise the next site refuses the entries, because their sender has not seen them.
-    patch.setattr("nuntwist.links.messages._check_page", lambda page: None)
+    patch.setattr("nuntwist.links.messages._check_chunk", lambda chunk: None)
 
 
 def no_sweep(patch: Patch) -> None:
-    change_pages(patch, lambda exchange, page: structs.replace(page, listed=None))
+    change_chunks(patch, lambda exchange, chunk: structs.replace(chunk, listed=None))
 
 
 def no_answer(patch: Patch) -> None:
-    change_ids_in_merges(patch, lambda entries: set())
+    change_dots_in_merges(patch, lambda entries: set())
 
 
 def log_all(patch: Patch) -> None:
-    change_ids_in_merges(patch, lambda entries: {object()})
+    change_dots_in_merges(patch, lambda entries: {object()})
     patch.setattr("tests.simulation.sites.run.MOST_LOGGED", 500)
 
 
 def count_bookkeeping(patch: Patch) -> None:
     def store(self: Site, key: bytes, value: bytes | None) -> LogEntry:
         op = usual(self, key, value)
-        if key.startswith(SEEN_PREFIX) and self._last_write:
+        if key.startswith(VECTOR_PREFIX) and self._last_write:
             self._last_write = op[INDEX]
         return op
 
@@ -149,29 +158,29 @@ def count_bookkeeping(patch: Patch) -> None:
     patch.setattr("tests.simulation.sites.run.MOST_LOGGED", 500)
 
 
-def no_shares(patch: Patch) -> None:
+def no_totals(patch: Patch) -> None:
     patch.setattr("nuntwist.operations.writes.writer._added", lambda change: None)
 
 
 def no_cuts(patch: Patch) -> None:
-    usual = rules.after_write
-    patch.setattr(rules, "after_write", lambda held, write: usual((), write))
+    usual = crdt.after_write
+    patch.setattr(crdt, "after_write", lambda held, write: usual((), write))
 
 
 def no_fresh_run(patch: Patch) -> None:
     def after_increment(held: Entries, write: Entry, by: int) -> Entries:
-        *others, share = usual(held, write, by)
+        *others, last = usual(held, write, by)
         for own in held:
-            if own.kind is Kind.SHARE and own.origin == write.origin:
-                share = structs.replace(share, run=own.run, total=own.total + by)
-        return [*others, share]
+            if own.kind is Kind.TOTAL and own.replica_id == write.replica_id:
+                last = structs.replace(last, run=own.run, total=own.total + by)
+        return [*others, last]
 
-    usual = rules.after_increment
-    patch.setattr(rules, "after_increment", after_increment)
+    usual = crdt.after_increment
+    patch.setattr(crdt, "after_increment", after_increment)
 
 
 def early_horizon(patch: Patch) -> None:
-    patch.setattr("nuntwist.links.site.HORIZON_SECONDS", 0)
+    patch.setattr("nuntwist.links.tombstones.HORIZON_SECONDS", 0)
     patch.setattr("nuntwist.links.service.HORIZON_CHECK_SECONDS", 0.0)
 
 
@@ -180,7 +189,9 @@ def link_a_backup(patch: Patch) -> None:
 
     def drop_ids(site: Site) -> None:
         for op in [op for shard in site.database.shards for op in shard.values()]:
-            if op[VALUE] is not None and op[KEY].startswith((IDS_PREFIX, SEEN_PREFIX, OWN_PREFIX)):
+            if op[VALUE] is not None and op[KEY].startswith(
+                (RECORD_PREFIX, VECTOR_PREFIX, OWN_PREFIX)
+            ):
                 site.store(op[KEY], None)
         site.claim(0)
 
@@ -189,35 +200,35 @@ def link_a_backup(patch: Patch) -> None:
 
 def torn_snapshot(patch: Patch) -> None:
     """No site starts from snapshots alone, so one that goes back keeps its later seen."""
-    latest: dict[str, Seen] = {}
+    latest: dict[str, VersionVector] = {}
 
-    def seen(self: Site) -> Seen:
+    def vector(self: Site) -> VersionVector:
         latest[self.links.site] = now = usual(self)
         return now
 
     def claim_too_much(site: Site) -> None:
-        for origin, index in rules.beyond(latest.get(site.links.site, {}), usual(site)).items():
-            site.store(SEEN_PREFIX + origin.encode(), b"%d" % index)
+        for replica_id, index in crdt.beyond(latest.get(site.links.site, {}), usual(site)).items():
+            site.store(VECTOR_PREFIX + replica_id.encode(), b"%d" % index)
 
-    usual = Site.seen
-    patch.setattr(Site, "seen", seen)
+    usual = Site.vector
+    patch.setattr(Site, "vector", vector)
     after_each_start(patch, claim_too_much)
 
 
 def no_bookmark(patch: Patch) -> None:
-    change_pages(patch, lambda exchange, page: structs.replace(page, bookmark=None))
+    change_chunks(patch, lambda exchange, chunk: structs.replace(chunk, bookmark=None))
 
 
-def no_partial_pages(patch: Patch) -> None:
-    patch.setattr(Transfers, "receive", lambda self, page_id: bytearray())
+def no_partial_chunks(patch: Patch) -> None:
+    patch.setattr(InterruptedChunks, "receive", lambda self, chunk_id: bytearray())
 
 
-def resume_with_later_seen(patch: Patch) -> None:
-    async def resume(self: Round, bookmark: Bookmark) -> Position | None:
-        return await usual(self, structs.replace(bookmark, seen=self._site.seen()))
+def resume_with_later_vector(patch: Patch) -> None:
+    async def resume(self: Sync, bookmark: Bookmark) -> Position | None:
+        return await usual(self, structs.replace(bookmark, vector=self._site.vector()))
 
-    usual = Round.resume
-    patch.setattr(Round, "resume", resume)
+    usual = Sync.resume
+    patch.setattr(Sync, "resume", resume)
 
 
 def no_passes(patch: Patch) -> None:
@@ -227,20 +238,20 @@ def no_passes(patch: Patch) -> None:
 def ahead_only_once(patch: Patch) -> None:
     """Looked-up keys go ahead of a round, and again at its end, but not ahead of each page."""
 
-    async def send(self: Round, level: int, page: Page, after: Cursor) -> None:
+    async def send(self: Sync, level: int, chunk: Chunk, after: Cursor) -> None:
         is_middle = self in begun and level == self._last and after.key != END
         skipping.update([self] * is_middle)
-        await usual_send(self, level, page, after)
+        await usual_send(self, level, chunk, after)
         skipping.discard(self)
         begun.update([self] * (level == self._last))
 
-    async def catch_up(self: Round, level: int, index: int) -> None:
+    async def catch_up(self: Sync, level: int, index: int) -> None:
         if self not in skipping:
             await usual(self, level, index)
 
-    usual_send, usual, begun, skipping = Round._send, Round._catch_up, set[Round](), set[Round]()
-    patch.setattr(Round, "_send", send)
-    patch.setattr(Round, "_catch_up", catch_up)
+    usual_send, usual, begun, skipping = Sync._send, Sync._catch_up, set[Sync](), set[Sync]()
+    patch.setattr(Sync, "_send", send)
+    patch.setattr(Sync, "_catch_up", catch_up)
 
 
 def removals_not_first(patch: Patch) -> None:
@@ -257,23 +268,23 @@ def no_tombstones(patch: Patch) -> None:
 
 
 CASES: Final[list[tuple[Callable[[Patch], None], int, str]]] = [
-    (same_origin, 14, "it has seen writes that this site has not made"),
-    (no_seen, 1, "a value came back"),
-    (drop_losers, 1, "a count came back"),
+    (same_replica_id, 14, "it has seen writes that this site has not made"),
+    (no_vector, 1, "a value came back"),
+    (drop_siblings, 1, "a count came back"),
     (position_first, 5, "a write is lost"),
-    (seen_at_end, 5, "a write is lost"),
-    (no_notes, 5, "a value came back"),
+    (vector_at_end, 5, "a write is lost"),
+    (no_contexts, 5, "a value came back"),
     (no_sweep, 24, "the sites differ"),
     (log_all, 1, "never silent"),
     (count_bookkeeping, 1, "never silent"),
-    (no_shares, 1, "does not show its own write"),
+    (no_totals, 1, "does not show its own write"),
     (no_cuts, 1, "a count came back"),
     (early_horizon, 12, "a count came back"),
     (link_a_backup, 1, "a write is lost"),
     (torn_snapshot, 16, "a write is lost"),
     (no_bookmark, 1, "makes no progress"),
-    (no_partial_pages, 1, "makes no progress"),
-    (resume_with_later_seen, 1, "a count came back"),
+    (no_partial_chunks, 1, "makes no progress"),
+    (resume_with_later_vector, 1, "a count came back"),
     (no_passes, 1, "a value came early"),
     (removals_not_first, 1, "a value came early"),
     (ahead_only_once, 66, "a value came early"),

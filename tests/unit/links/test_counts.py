@@ -57,7 +57,7 @@ def test_a_recount_neither_beats_an_edit_nor_brings_a_removed_key_back() -> None
     assert main.conflicts() == ship.conflicts() == {}
 
 
-def test_a_recount_keeps_the_losers_and_their_offers() -> None:
+def test_a_recount_keeps_the_siblings_and_their_offers() -> None:
     world, main, ship = boards("arbiter")
     world.cut(ship)
     main.do('set cards/1 {"text":"early"}')

@@ -24,7 +24,7 @@ def value(entries: Entries) -> bytes | None:
     return None if found is None else found.value
 
 
-def test_the_highest_stamp_wins_and_then_the_highest_origin() -> None:
+def test_the_highest_stamp_wins_and_then_the_highest_replica_id() -> None:
     entries = [Entry(A, 1, 9, b"a"), Entry(B, 1, 9, b"b"), Entry(C, 1, 8, b"c")]
     for order in permutations(entries):
         assert value(order) == b"b"
@@ -49,7 +49,7 @@ def test_a_set_cancels_only_the_increments_that_it_has_seen() -> None:
     assert value(merged(at_a, {A: 2}, at_b, {A: 1, B: 1})) == b"102"
 
 
-def test_a_wholly_cancelled_origin_begins_a_new_total() -> None:
+def test_a_wholly_cancelled_replica_id_begins_a_new_total() -> None:
     counted = after_increment([], Entry(A, 1, 1), 5)
     removed = after_write(counted, Entry(A, 2, 2, kind=Kind.REMOVAL))
     assert value(removed) is None
@@ -73,7 +73,7 @@ def test_an_increment_sets_the_expiry_although_another_clock_is_ahead() -> None:
     assert shown(entries) == (b"2", 70)
 
 
-def test_a_share_of_the_first_release_gives_its_deadline_to_all_earlier_entries() -> None:
-    entries = [Entry(A, 1, 1, b"1"), Entry(B, 1, 2, None, 70, Kind.SHARE, (), 1, 1)]
+def test_a_total_of_the_first_release_gives_its_deadline_to_all_earlier_entries() -> None:
+    entries = [Entry(A, 1, 1, b"1"), Entry(B, 1, 2, None, 70, Kind.TOTAL, (), 1, 1)]
     assert shown(entries) == (b"2", 70)
     assert shown(after_expiry(entries, Entry(A, 2, 3), 70)) is None

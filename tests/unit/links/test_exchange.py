@@ -12,10 +12,10 @@ from nuntwist.errors import CommandError
 from nuntwist.links import exchange, sync
 from nuntwist.links.entries import Entry, Kind
 from nuntwist.links.messages import (
+    Chunk,
     Finish,
     Hello,
     LinkEnded,
-    Page,
     Position,
     Row,
     Start,
@@ -38,7 +38,7 @@ def filled(count: int) -> tuple[World, MemorySite, MemorySite]:
     return world, main, ship
 
 
-def test_the_first_round_brings_all_keys_and_then_both_logs_stand_still() -> None:
+def test_the_first_sync_brings_all_keys_and_then_both_logs_stand_still() -> None:
     world, main, ship = filled(1_000)
     ship.link(main)
     assert ship.values() == main.values()
@@ -58,10 +58,10 @@ def test_a_site_does_not_send_back_the_keys_that_it_was_sent(
     received: list[bytes] = []
     merge = Site.merge
 
-    def noting(site: Site, page: Page, *others: Any) -> bool:
+    def noting(site: Site, chunk: Chunk, *others: Any) -> bool:
         if site.database is main.database:
-            received.extend(row.key for row in page.rows)
-        return merge(site, page, *others)
+            received.extend(row.key for row in chunk.rows)
+        return merge(site, chunk, *others)
 
     monkeypatch.setattr(Site, "merge", noting)
     ship.link(main)
@@ -116,7 +116,7 @@ def test_a_quiet_link_does_not_read_what_other_databases_log(
     assert min(read) > main.index - BLOCK - 10
 
 
-def test_a_full_round_removes_what_was_removed_and_keeps_local_writes() -> None:
+def test_a_full_sync_removes_what_was_removed_and_keeps_local_writes() -> None:
     world, main, ship = filled(500)
     ship.link(main)
     world.cut(ship)
@@ -186,7 +186,7 @@ class Stranger:
         self._world = site.world
         self.page: PageConnection = site.node.page("shop", "secret", user="peer")
         self.send(frame("hello", msgpack.encode(Hello(OTHER, OTHER, True, 1 << 20))))
-        self.send(frame("start", msgpack.encode(Start(site.database.links.family, Position()))))
+        self.send(frame("start", msgpack.encode(Start(site.database.links.lineage_id, Position()))))
 
     def send(self, text: str) -> Any:
         answer = self.page.call("link", text=text)
@@ -198,18 +198,18 @@ class Stranger:
         return [parse_frame(one["params"]["text"]) for one in self.page.told]
 
 
-def page_of(*rows: Row, **more: Any) -> list[str]:
+def chunk_of(*rows: Row, **more: Any) -> list[str]:
     good = Row(b"good", [Entry(OTHER, 1, 1, b"v")])
-    return [frame("end", msgpack.encode(Page({OTHER: 5}, [good, *rows], **more)))]
+    return [frame("end", msgpack.encode(Chunk({OTHER: 5}, [good, *rows], **more)))]
 
 
 def with_entry(*arguments: Any, **more: Any) -> list[str]:
-    return page_of(Row(b"k", [Entry(*arguments, **more)]))
+    return chunk_of(Row(b"k", [Entry(*arguments, **more)]))
 
 
 def test_a_stranger_that_keeps_to_the_protocol_is_merged() -> None:
     _, main, _ = filled(0)
-    Stranger(main).send(page_of()[0])
+    Stranger(main).send(chunk_of()[0])
     assert main.values() == {"good": "v"}
 
 
@@ -225,25 +225,25 @@ def test_a_stranger_that_keeps_to_the_protocol_is_merged() -> None:
         [frame("end", b"\x91" * 30_000)],
         [frame("piece", bytes(exchange.PIECE_BYTES + 1))],
         [frame("piece", bytes(exchange.PIECE_BYTES))] * 4,
-        page_of(Row(b"good")),
-        page_of(Row(b"$$token", [Entry(OTHER, 2, 1, b"v")])),
-        page_of(Row(b"a b")),
-        page_of(Row(b"")),
-        page_of(Row(b"\xff")),
-        page_of(Row(b"k", note=1)),
-        page_of(Row(b"k", [Entry(OTHER, 2, 1, b"v")] * 2)),
-        page_of(finish=Finish(Position(), {"not an origin_/ ": 1})),
+        chunk_of(Row(b"good")),
+        chunk_of(Row(b"$$token", [Entry(OTHER, 2, 1, b"v")])),
+        chunk_of(Row(b"a b")),
+        chunk_of(Row(b"")),
+        chunk_of(Row(b"\xff")),
+        chunk_of(Row(b"k", context_number=1)),
+        chunk_of(Row(b"k", [Entry(OTHER, 2, 1, b"v")] * 2)),
+        chunk_of(finish=Finish(Position(), {"not an origin_/ ": 1})),
         with_entry(OTHER, 6, 1, b"v"),
         with_entry(OTHER, 0, 1, b"v"),
         with_entry(OTHER, 2, 1, b"two\nlines"),
         with_entry(OTHER, 2, 1),
-        with_entry(OTHER, 2, 1, b"v", kind=Kind.SHARE),
+        with_entry(OTHER, 2, 1, b"v", kind=Kind.TOTAL),
     ],
 )
-def test_a_malformed_message_ends_the_round_and_nothing_else(
+def test_a_malformed_message_ends_the_sync_and_nothing_else(
     frames: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(exchange, "LONGEST_PAGE", 3 * exchange.PIECE_BYTES)
+    monkeypatch.setattr(exchange, "LONGEST_CHUNK", 3 * exchange.PIECE_BYTES)
     # The lag of the stranger's link is logged as time passes, whatever the stranger sends.
     monkeypatch.setattr("nuntwist.links.service.Links._store_lags", lambda self, linked: None)
     world, main, ship = filled(1)
@@ -262,43 +262,43 @@ def test_a_malformed_message_ends_the_round_and_nothing_else(
 def test_a_site_that_does_not_acknowledge_is_sent_one_window_and_then_left() -> None:
     world, main, _ = filled(5_000)
     stranger = Stranger(main)
-    assert len(stranger.frames()) == 2 + exchange.WINDOW
+    assert len(stranger.frames()) == 2 + exchange.MOST_IN_FLIGHT
     world.run(exchange.SILENCE_SECONDS + 2)
     assert stranger.page.closed
     assert "silent" in main.problem
 
 
 def test_a_value_may_be_longer_than_those_of_an_archive() -> None:
-    page = Page({OTHER: 1}, [Row(b"k", [Entry(OTHER, 1, 1, b"v" * (9 << 20))])])
-    assert decode(msgpack.encode(page), Page) == page
+    chunk = Chunk({OTHER: 1}, [Row(b"k", [Entry(OTHER, 1, 1, b"v" * (9 << 20))])])
+    assert decode(msgpack.encode(chunk), Chunk) == chunk
 
 
-def test_each_note_counts_with_all_origins_of_its_page() -> None:
-    seen = {f"{number:016}": 1 for number in range(1_000)}
+def test_each_context_counts_with_all_replica_ids_of_its_chunk() -> None:
+    vector = {f"{number:016}": 1 for number in range(1_000)}
     with pytest.raises(LinkEnded, match="entries"):
-        decode(msgpack.encode(Page(seen, notes=[{}] * 1_000)), Page)
+        decode(msgpack.encode(Chunk(vector, contexts=[{}] * 1_000)), Chunk)
 
 
-def test_a_page_ends_before_it_has_too_many_notes() -> None:
+def test_a_chunk_ends_before_it_has_too_many_contexts() -> None:
     _, main, ship = filled(0)
     ship.link(main)
     site = main.node.node.links.parts.sites.of(main.database)
     assert site is not None
-    seen = {f"{number:016}": 1 for number in range(1_000)}
+    vector = {f"{number:016}": 1 for number in range(1_000)}
     keys = [b"k%d" % number for number in range(110)]
     for index, key in enumerate(keys, 1):
-        site.merge(Page(seen | {OTHER: index}), [Row(key, [Entry(OTHER, index, 1, b"v")])])
-    page = site.page(keys, {}, sync.PAGE_BYTES)
-    assert decode(msgpack.encode(page), Page) == page
+        site.merge(Chunk(vector | {OTHER: index}), [Row(key, [Entry(OTHER, index, 1, b"v")])])
+    chunk = site.chunk(keys, {}, sync.CHUNK_BYTES)
+    assert decode(msgpack.encode(chunk), Chunk) == chunk
 
 
-def test_the_losers_of_a_key_cannot_grow_without_bound(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("nuntwist.links.site.LONGEST_PAGE", 2_500)
+def test_the_siblings_of_a_key_cannot_grow_without_bound(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("nuntwist.links.site.LONGEST_CHUNK", 2_500)
     _, main, _ = filled(0)
     stranger = Stranger(main)
     for digit in "123":
         row = Row(b"k", [Entry(digit * 16, 1, 1, digit.encode() * 1_000)])
-        stranger.send(frame("end", msgpack.encode(Page({digit * 16: 1}, [row]))))
+        stranger.send(frame("end", msgpack.encode(Chunk({digit * 16: 1}, [row]))))
     assert (len(main.conflicts()["k"]), "the values of k" in main.problem) == (2, True)
 
 
@@ -340,8 +340,8 @@ def test_sites_that_only_say_hello_count_against_the_limit(monkeypatch: pytest.M
 def test_a_site_cannot_forge_writes_that_this_one_has_yet_to_make() -> None:
     world, main, ship = filled(1)
     ship.link(main)
-    (origin,) = main.database.links.own.values()
-    forged = Page({origin: 10**6}, [Row(b"k", [Entry(origin, 10**6, 1, b"v")])])
+    (replica_id,) = main.database.links.own.values()
+    forged = Chunk({replica_id: 10**6}, [Row(b"k", [Entry(replica_id, 10**6, 1, b"v")])])
     Stranger(main).send(frame("end", msgpack.encode(forged)))
     main.do("set after 1")
     world.run()

@@ -128,7 +128,7 @@ def test_a_relay_that_never_held_a_right_passes_its_expiry_on_with_the_values() 
     assert last.values() == {"docs/1": "1"}
 
 
-def test_a_loser_from_release_1_0_0_expires() -> None:
+def test_a_sibling_from_release_1_0_0_expires() -> None:
     world, main, ship = apart()
     write(ship, value="ben", ttl_ms=20_000)
     write(main, value="ann")

@@ -197,7 +197,7 @@ def test_the_metrics_show_lag_contact_and_conflicts() -> None:
 
 
 @pytest.mark.parametrize("how", ["drop", "restore"])
-def test_a_database_that_goes_during_a_round_removes_nothing_at_the_other_site(how: str) -> None:
+def test_a_database_that_goes_during_a_sync_removes_nothing_at_the_other_site(how: str) -> None:
     world, main, ship = two()
     archive = backup(ship.node, "shop")
     ship.link(main)
@@ -299,7 +299,7 @@ def test_the_removal_of_old_ids_spares_those_of_a_new_link() -> None:
     ship.link(main)
     links, database = ship.node.node.links, ship.database
     # The work may be paused just after it has removed the last id.
-    steps = links._forget_ids(database)
+    steps = links._remove_link_state(database)
     while database.links is not None:
         next(steps, None)
     links.parts.sites.join(database, "0" * 16, "1" * 16)

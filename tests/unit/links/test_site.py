@@ -9,7 +9,7 @@ import pytest
 
 from nuntwist.base.limits import Limits, Quota
 from nuntwist.links import sync
-from nuntwist.links.site import HORIZON_SECONDS
+from nuntwist.links.tombstones import HORIZON_SECONDS
 from nuntwist.server.node import Node
 from nuntwist.storage.files import MemoryFiles
 from tests.support.memory_nodes.backups import backup, restore
@@ -51,7 +51,7 @@ def test_concurrent_values_stay_until_the_next_write() -> None:
     assert (ship.values(), ship.conflicts(), main.conflicts()) == ({"k": "both"}, {}, {})
 
 
-def test_a_decision_with_if_version_replaces_no_loser_that_came_after_the_listing() -> None:
+def test_a_decision_with_if_version_replaces_no_sibling_that_came_after_the_listing() -> None:
     world, main, ship = pair()
     shop = world.site("shop", "none")
     shop.link(main)
@@ -119,7 +119,7 @@ def test_increments_add_up_in_both_dialects() -> None:
 
 
 def test_plain_writes_and_removed_keys_leave_no_records(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sync, "PAGE_ROWS", 2)
+    monkeypatch.setattr(sync, "CHUNK_ROWS", 2)
     world, main, ship = pair()
     main.do(*(f"set k{number} v" for number in range(7)))
     world.run()
@@ -128,7 +128,7 @@ def test_plain_writes_and_removed_keys_leave_no_records(monkeypatch: pytest.Monk
     main.do(*(f"remove k{number}" for number in range(7)))
     world.heal()
     world.run(3.0)
-    assert (records(main), records(ship), ship.database.links.notes) == (set(), set(), {})
+    assert (records(main), records(ship), ship.database.links.contexts) == (set(), set(), {})
 
 
 def test_a_removed_counter_is_kept_until_the_horizon() -> None:
@@ -193,7 +193,7 @@ def test_quotas_rules_and_validators_refuse_only_local_writes() -> None:
     assert "quota" in ship.ask("set more 1")
 
 
-def test_an_arbiter_is_offered_each_loser_and_the_key_stays_writable() -> None:
+def test_an_arbiter_is_offered_each_sibling_and_the_key_stays_writable() -> None:
     world, main, ship = pair("arbiter")
     arbiter = main.node.admin("use-db shop tok", "arbiter")
     conflict(world, main, ship)
@@ -292,7 +292,7 @@ def test_the_fast_paths_step_aside() -> None:
     assert ship.values() == {"classic": "1", "k": "mine"}
 
 
-def test_an_increment_leaves_the_losers_and_their_offers() -> None:
+def test_an_increment_leaves_the_siblings_and_their_offers() -> None:
     world, main, ship = pair("arbiter")
     world.cut(ship)
     main.do("set n 10")

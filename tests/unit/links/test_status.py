@@ -103,7 +103,7 @@ def test_both_sites_warn_once_of_clocks_that_differ() -> None:
 def test_a_slow_line_is_not_taken_for_a_wrong_clock() -> None:
     now = [1_000.0]
     status = LinkStatus("shop", "ship", SimpleNamespace(wall=lambda: now[0]), Counters())
-    status.round_began(1)
+    status.sync_began(1)
     now[0] += 200.0
     status.compare_clocks((1_100_000).to_bytes(TIME_BYTES))
     assert status.clock_skew == 0.0

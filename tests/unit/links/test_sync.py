@@ -13,7 +13,8 @@ from nuntwist.access.rules.parser import parse
 from nuntwist.base.limits import Limits
 from nuntwist.links import interrupted_chunks, sync, tombstones
 from nuntwist.links.passes import Passes
-from nuntwist.links.site import HORIZON_SECONDS, Site
+from nuntwist.links.site import Site
+from nuntwist.links.tombstones import HORIZON_SECONDS
 from tests.support.memory_sets.sites import MemorySite, World
 
 SLOW = 512_000 / 8
@@ -67,7 +68,7 @@ def breaks_until(world: World, is_done: Callable[[], bool], each: Callable[[int]
 
 @pytest.mark.parametrize("is_full", [False, True], ids=["changes", "all keys"])
 @pytest.mark.parametrize("event", ["nothing", "main", "ship", "clean"])
-def test_a_round_resumes_where_it_stopped(is_full: bool, event: str) -> None:
+def test_a_sync_resumes_where_it_stopped(is_full: bool, event: str) -> None:
     world, main, ship = pair()
     world.cut(ship)
     fill(main, "k", 2_000, 1_000)
@@ -85,7 +86,7 @@ def test_a_round_resumes_where_it_stopped(is_full: bool, event: str) -> None:
     assert breaks_until(world, lambda: len(ship.values()) > 2_000, each) <= 7
     world.rate = None
     world.run(30.0)
-    assert (ship.values(), ship.database.links.notes) == (main.values(), {})
+    assert (ship.values(), ship.database.links.contexts) == (main.values(), {})
 
 
 def test_a_key_that_has_changed_often_is_sent_once_although_the_line_breaks() -> None:
@@ -97,7 +98,7 @@ def test_a_key_that_has_changed_often_is_sent_once_although_the_line_breaks() ->
     assert ship.values() == main.values()
 
 
-def test_the_lag_falls_when_a_resumed_round_is_complete() -> None:
+def test_the_lag_falls_when_a_resumed_sync_is_complete() -> None:
     world, main, ship = pair()
     world.cut(ship)
     world.run(300.0)
@@ -142,7 +143,7 @@ def test_a_restart_costs_only_the_value_that_was_on_its_way(name: str) -> None:
     assert (done, ship.values()) == (6, main.values())
 
 
-def test_a_link_that_breaks_in_a_long_round_returns_at_once_to_the_same_url() -> None:
+def test_a_link_that_breaks_in_a_long_sync_returns_at_once_to_the_same_url() -> None:
     world = World()
     main, ship = world.site("main"), world.site("ship")
     fill(main, "k", 1_000, 1_000)
@@ -156,14 +157,14 @@ def test_a_link_that_breaks_in_a_long_round_returns_at_once_to_the_same_url() ->
         world.run(0.75)
 
 
-def test_unfinished_pages_are_freed_when_the_link_stays_down() -> None:
+def test_unfinished_chunks_are_freed_when_the_link_stays_down() -> None:
     world, main, ship = pair()
     world.rate = SLOW
     main.do("set big " + "v" * 1_000_000)
     world.run(5.0)
     (sender,), (receiver,) = (one.node.node.links._linked.values() for one in (main, ship))
-    sent = next(iter(sender.callers.values())).transfers
-    received = next(iter(receiver.dialers.values())).status.transfers
+    sent = next(iter(sender.callers.values())).interrupted
+    received = next(iter(receiver.dialers.values())).status.interrupted
     world.cut(ship)
     world.run(60.0)
     assert (len(sent.sent), bool(received.received)) == (1, True)
@@ -171,7 +172,7 @@ def test_unfinished_pages_are_freed_when_the_link_stays_down() -> None:
     assert (sent.sent, received.received) == ({}, b"")
 
 
-def test_the_lag_lasts_until_the_round_after_a_resumed_one_has_ended() -> None:
+def test_the_lag_lasts_until_the_sync_after_a_resumed_one_has_ended() -> None:
     world, main, ship = pair()
     world.cut(ship)
     fill(main, "k", 600, 1_000)
@@ -181,7 +182,7 @@ def test_the_lag_lasts_until_the_round_after_a_resumed_one_has_ended() -> None:
 
 @pytest.mark.parametrize("is_regained", [False, True])
 @pytest.mark.parametrize("is_full", [False, True])
-def test_a_round_claims_nothing_that_its_sender_has_lost(is_regained: bool, is_full: bool) -> None:
+def test_a_sync_claims_nothing_that_its_sender_has_lost(is_regained: bool, is_full: bool) -> None:
     world, main, relay = pair()
     last = world.site("last")
     last.link(relay)
@@ -283,7 +284,7 @@ def test_a_right_ends_before_later_documents_arrive_at_a_third_site(
     if way == "forgotten":
         site = main.node.node.links.parts.sites.of(main.database)
         assert site is not None
-        list(site.drop_removed_counters(4e9 + HORIZON_SECONDS))
+        list(tombstones.drop_old_tombstones(site, 4e9 + HORIZON_SECONDS))
         assert not main.database.links.valueless
     if way in ("full", "forgotten"):
         clean(main)
@@ -350,7 +351,7 @@ def test_only_the_removal_of_a_looked_up_key_is_remembered() -> None:
 
 
 @pytest.mark.parametrize("is_broken", [False, True])
-def test_a_round_begins_again_when_the_rules_look_up_other_keys(is_broken: bool) -> None:
+def test_a_sync_begins_again_when_the_rules_look_up_other_keys(is_broken: bool) -> None:
     world, main, ship = pair()
     with_rules(main, ship)
     world.rate = SLOW

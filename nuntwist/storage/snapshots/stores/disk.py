@@ -57,7 +57,7 @@ class DiskStorage:
     :ivar changing: held while a manifest is replaced or removed.
     """
 
-    _log = Logger()
+    _logger = Logger()
 
     def __init__(
         self,
@@ -134,7 +134,7 @@ class DiskStorage:
         left = [n for n in self.files.names() if WRITTEN.fullmatch(n) and n not in kept]
         if not left:
             return succeed(None)
-        self._log.info("removing {count} files of unfinished snapshots", count=len(left))
+        self._logger.info("removing {count} files of unfinished snapshots", count=len(left))
 
         def remove() -> None:
             # Until the names are flushed, a crash may bring back a manifest that needs these files.
@@ -209,7 +209,7 @@ class DiskStorage:
 
     def _not_removed(self, reason: Failure) -> None:
         reason.trap(OSError)
-        self._log.error(
+        self._logger.error(
             "a file of an old snapshot could not be removed; the next start tries again: {error}",
             error=str(reason.value),
         )

@@ -246,7 +246,7 @@ class BucketCopy:
     :param inflight: how many requests may run at the same time.
     """
 
-    _log = Logger()
+    _logger = Logger()
 
     def __init__(
         self,
@@ -315,7 +315,7 @@ class BucketCopy:
         admin = [one for one in snapshots if one.header.database_id == ADMIN_ID]
         self._in_threads(write_manifest, [one for one in snapshots if one not in admin])
         self._in_threads(write_manifest, admin)
-        self._log.info(
+        self._logger.info(
             "got the snapshots of {count} databases from {place}",
             count=len(snapshots),
             place=source.uri(),
@@ -380,7 +380,7 @@ class BucketCopy:
             target.remove(sorted(there - parts))
             self._there = parts
         except StorageUnavailable as error:
-            self._log.warn("old snapshots will be removed later: {error}", error=str(error))
+            self._logger.warn("old snapshots will be removed later: {error}", error=str(error))
 
     def _save_known(self, known: set[str]) -> None:
         self._known = known

@@ -1,0 +1,99 @@
+"""The :class:`Site` of each linked database of a node, for the epoch that the node leads."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from twisted.logger import Logger
+
+from nuntwist.base.log_entry import NO_EPOCH, SET
+from nuntwist.base.log_entry import Position as LogPosition
+from nuntwist.commit.journal import Journal
+from nuntwist.database.database import Database
+from nuntwist.database.link_state import LINEAGE_KEY, OPEN, SITE_KEY, VECTOR_PREFIX, LinkState
+from nuntwist.links.site import Site, is_empty
+from nuntwist.pipeline.state_machine import StateMachine
+
+_logger = Logger()
+
+
+@dataclass(eq=False)
+class Sites:
+    """The linked databases of a node, while it is primary.
+
+    :param random_bytes: gives so many random bytes.
+    """
+
+    _state: StateMachine
+    _journal: Journal
+    _random_bytes: Callable[[int], bytes]
+    _sites: dict[Database, Site] = field(default_factory=dict)
+    _began = 0
+    _is_torn = False
+
+    def new_id(self) -> str:
+        """Draw an origin, or the id of a site or a family."""
+        return self._random_bytes(8).hex()
+
+    def lead(self) -> None:
+        """This node has become primary, and has logged nothing in its epoch yet."""
+        self._sites = {}
+        self._began = self._journal.index
+        # A log that has just begun without an epoch follows on snapshots alone, which are of no
+        # single moment. Seen may claim writes that are missing, and a round would remove them
+        # everywhere.
+        oplog = self._journal.oplog
+        self._is_torn = oplog.last == LogPosition(NO_EPOCH, oplog.base)
+
+    def of(self, database: Database) -> Site | None:
+        """Return the site of a database; None if it is not linked.
+
+        :raise CommandError: if this is its first use in the epoch, and the node takes no writes.
+        """
+        site, links = self._sites.get(database), database.links
+        if links is None or not links.lineage_id:
+            return None
+        return site if site is not None else self._resume(database, links)
+
+    def _resume(self, database: Database, links: LinkState) -> Site | None:
+        site = Site(database, self._state, self._journal, self.new_id())
+        if self._is_torn:
+            site.store(LINEAGE_KEY, None)
+            _logger.warn(
+                "the database {name} is no longer linked, because it was loaded from snapshots"
+                " alone; to get the data of the other sites, link an empty database",
+                name=database.name.decode(),
+            )
+            return None
+        # The last origin may have written more than the log still has. Those writes must not count
+        # as seen, so that they return from the other sites.
+        for replica_id in [one for one in links.own.values() if one not in links.vector]:
+            site.store(VECTOR_PREFIX + replica_id.encode(), b"%d" % self._began)
+        self._sites[database] = site
+        return site
+
+    def join(self, database: Database, lineage_id: str, site_id: str) -> Site:
+        """Make a plain database a linked one. Its keys must be sorted.
+
+        :raise CommandError: if the node takes no writes.
+        """
+        has_data = not is_empty(database)
+        self._state.change(database, SET, LINEAGE_KEY, lineage_id.encode() + OPEN * (not has_data))
+        site = self._sites[database] = Site(database, self._state, self._journal, self.new_id())
+        site.store(SITE_KEY, site_id.encode())
+        if has_data:
+            site.claim(0)
+        return site
+
+    def is_current(self, site: Site) -> bool:
+        """Whether this node still leads the epoch of a site, and its database is still linked."""
+        return self._sites.get(site.database) is site and self._journal.not_primary is None
+
+    def forget(self, number: int) -> None:
+        """The database with an id was dropped or replaced, or is no longer linked.
+
+        Its rounds must stop at once. The memory of a dropped database is freed, and a round that
+        went on would tell the other sites that its keys were removed.
+        """
+        self._sites = {one: site for one, site in self._sites.items() if one.number != number}

@@ -1,0 +1,102 @@
+"""The read side of the log: its segments, its epochs and its entries."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from operator import itemgetter
+
+from nuntwist.base.log_entry import NO_EPOCH, Epoch, LogEntry, Position
+from nuntwist.storage.files import Files, pieces_of
+from nuntwist.storage.oplog.segment import Segment
+
+
+class LogContents:
+    """Answers queries about a log. Its subclass ``FileOplog`` opens the log and changes it."""
+
+    def __init__(self, files: Files) -> None:
+        self._files = files
+        self._reset()
+
+    def _reset(self) -> None:
+        self._segments: list[Segment] = []
+        # Each epoch with its first index. Only restarts and elections add to this list.
+        self._epochs: list[tuple[Epoch, int]] = []
+        self._epoch = NO_EPOCH
+        # The last index that was appended, and the last one that the operating system has.
+        self._last = self._written = 0
+        # The last index in the segments that a thread is removing; 0 if it is removing none.
+        self._dropping = 0
+
+    @property
+    def last(self) -> Position:
+        """The position of the last operation, written or waiting."""
+        return Position(self._epoch, self._last)
+
+    @property
+    def first(self) -> int:
+        """The index of the first operation in the log."""
+        return self._segments[0].first if self._segments else 1
+
+    @property
+    def count(self) -> int:
+        """The number of operations in the log."""
+        return self._last - self.first + 1
+
+    @property
+    def segments(self) -> int:
+        """The number of files."""
+        return len(self._segments)
+
+    @property
+    def file_names(self) -> frozenset[str]:
+        """The files the log needs, without those that are being removed."""
+        needed = (one.name for one in self._segments if one.last > self._dropping or one.handle)
+        return frozenset(needed)
+
+    def epoch_at(self, index: int) -> Epoch | None:
+        """The epoch of an operation; None if the log does not know it."""
+        begun = self._epochs_up_to(index)
+        return self._epochs[begun - 1][0] if begun and index <= self._last else None
+
+    def _epochs_up_to(self, index: int) -> int:
+        return bisect_right(self._epochs, index, key=itemgetter(1))
+
+    def _add_epoch(self, epoch: Epoch, first: int) -> None:
+        if epoch != self._epoch:
+            self._epoch = epoch
+            self._epochs.append((epoch, first))
+
+    def latest_epochs(self, count: int) -> Sequence[tuple[Epoch, int]]:
+        """The last epochs, each with its first index."""
+        return tuple(self._epochs[-count:])
+
+    def records(self, after: int, limit: int) -> bytes:
+        """Return records of one segment only, so they may be fewer than the limit allows. Records
+        that wait to be written are left out.
+        """
+        if self._written <= after <= self._last:
+            return b""
+        for segment in self._segments:
+            if segment.first <= after + 1 <= segment.last:
+                # A thread may have just removed it.
+                with suppress(FileNotFoundError):
+                    begin, end = segment.span(after, limit)
+                    return b"".join(pieces_of(self._files, segment.name, begin, end))
+        raise ValueError(f"no record begins with index {after + 1}")
+
+    def read(self, after: int) -> Iterator[Sequence[LogEntry]]:
+        """Return the written operations after an index, a record at a time."""
+        for segment in tuple(self._segments):
+            if segment.last > after:
+                yield from segment.read(after)
+
+    def _scan(self, segments: list[Segment]) -> None:
+        for before, segment in zip([None, *segments], segments, strict=False):
+            if gap := segment.gap_after(before):
+                raise gap
+            for _ in segment.scan(segment is segments[-1]):
+                pass
+            for epoch, first in segment.epochs:
+                self._add_epoch(epoch, first)
