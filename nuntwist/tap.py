@@ -1,7 +1,7 @@
 """Runs a node under twistd: the options of ``twistd nundb``, logging, and errors at the start.
 
 ``makeService`` reads options and environment into a NodeConfig, builds a
-:class:`nuntwist.server.service.NodeProgram` from it, and puts that into a
+:class:`nuntwist.server.program.NodeProgram` from it, and puts that into a
 :class:`TwistdNode`, which handles what is special about twistd:
 
 - Logging. twistd uses the ILogObserver of the application, if there is one. The service sets it
@@ -179,7 +179,7 @@ def _make(options: Mapping[str, str | None], twistd: TwistdSettings) -> IService
         require_unix("A node")
         config = make_config(options, os.environ)
         # Import late, because --help and errors about settings do not need the node.
-        from nuntwist.server.service import NodeProgram
+        from nuntwist.server.program import NodeProgram
 
         node = NodeProgram(config)
     except StartError as error:

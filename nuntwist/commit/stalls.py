@@ -29,12 +29,12 @@ from nuntwist.protocol.calls.requests import TIMEOUT_MS
 from nuntwist.sessions.output import Delivery
 from nuntwist.sessions.session import Event, ParkedAnswers, ReadAnswers, Session
 
-STALL_ROUNDS: Final = 1.25
+STALL_TIMEOUTS: Final = 1.25
 """Election timeouts between two checks of the commit index. A stall is found after one or two such
 periods: later than a failover ends, and within three election timeouts."""
 NO_MAJORITY: Final = outcome_unknown(b"no majority has confirmed the write")
 
-_log = Logger()
+_logger = Logger()
 
 
 class Stalls:
@@ -58,7 +58,7 @@ class Stalls:
     ) -> None:
         self._journal, self._delivery, self._concerns = journal, delivery, concerns
         self._commit, self._cut_off, self._clock = commit, cut_off, clock
-        self._release_parked, self._clock = release_parked, clock
+        self._release_parked = release_parked
         self.election_timeout = 1.0
         self._timer: IDelayedCall | None = None
         self._last_visible = 0
@@ -75,13 +75,13 @@ class Stalls:
         """Some operations are not committed: check later that the commit index has advanced."""
         if self._timer is None and not self._journal.is_stalled:
             self._last_visible = self._journal.visible
-            self._timer = self._clock.callLater(STALL_ROUNDS * self.election_timeout, self._check)
+            self._timer = self._clock.callLater(STALL_TIMEOUTS * self.election_timeout, self._check)
 
     def progress(self) -> None:
         """End the stall if more is committed, or the state was replaced."""
         journal = self._journal
         if journal.visible != self._last_visible or journal.visible == journal.index:
-            _log.info("the replica set commits writes again")
+            _logger.info("the replica set commits writes again")
             journal.is_stalled = False
             self.stop()
             if journal.visible < journal.index:
@@ -102,7 +102,7 @@ class Stalls:
         if journal.visible != self._last_visible:
             self.expect_commit()
             return
-        _log.warn(
+        _logger.warn(
             "the writes after {index} are not committed, so reads that depend on them are answered"
             " with unavailable. Check that a majority of the members runs and can write, or that"
             " the engine can be reached",
@@ -118,7 +118,7 @@ class Stalls:
     def _rest_of_timeout(self) -> float:
         """The seconds that are left of the timeout of a write when a stall is found."""
         milliseconds = self._concerns.default.milliseconds or TIMEOUT_MS
-        return max(0.0, milliseconds / 1000.0 - STALL_ROUNDS * self.election_timeout)
+        return max(0.0, milliseconds / 1000.0 - STALL_TIMEOUTS * self.election_timeout)
 
     # -- held answers ------------------------------------------------------------------------
 

@@ -1,10 +1,10 @@
-"""Detects that the clocks of two nodes differ, by the stamps of operations.
+"""Detects clock skew between a secondary and its primary, from the stamps of log entries.
 
-The primary stamps each operation with its own clock. If a stamp is more than ``AHEAD`` ahead of the
-clock of this node, one of the two clocks is wrong. The operation is applied all the same, because
-the log is the same on all nodes. No decision depends on clocks: positions say what a node has,
-timers are monotonic, and stamps rise through any change of primary. Only the time that a stamp
-shows is wrong. So this is counted, and logged when it begins and ends.
+The primary stamps each entry with its own clock. If a stamp is more than ``AHEAD`` ahead of this
+node's clock, one of the two clocks is wrong. The entry is applied anyway: replication and elections
+use log positions and monotonic timers, and do not depend on the wall clock. But the expiry of keys
+and tokens, and last-writer-wins between linked sites, do depend on it. So the skew is counted, and
+logged when it begins and ends.
 """
 
 from __future__ import annotations

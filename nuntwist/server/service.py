@@ -18,8 +18,6 @@ import atexit
 import contextlib
 import os
 import random
-import resource
-import signal
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from functools import partial
@@ -28,7 +26,6 @@ from typing import Any, NoReturn
 from twisted.application.service import IService, Service
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.protocol import Factory
-from twisted.internet.selectreactor import SelectReactor
 from twisted.internet.task import LoopingCall, deferLater
 from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
@@ -37,8 +34,7 @@ from zope.interface import implementer
 
 from nuntwist.access.tokens.secrets import ScryptSecrets
 from nuntwist.base.addresses import listening_name
-from nuntwist.base.limits import OUTPUT_LIMIT, Limits, Quota
-from nuntwist.base.log_entry import NO_EPOCH, Epoch, freeze_heap, tune_heap
+from nuntwist.base.log_entry import NO_EPOCH, Epoch, freeze_heap
 from nuntwist.base.metrics import NodeInfo
 from nuntwist.client.connection import Connection, Settings
 from nuntwist.client.twisted import new_connection
@@ -50,20 +46,19 @@ from nuntwist.config import NodeConfig
 from nuntwist.errors import CommandError, CorruptData, StartError, counted, damaged_file
 from nuntwist.interfaces import Engine
 from nuntwist.net.clock import ConnectingReactor, MonotonicClock
-from nuntwist.net.connection_limits import ConnectionPolicy, PolicySettings
+from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.fast_reactor import fast_loop
 from nuntwist.net.http.monitoring import Monitoring
 from nuntwist.net.http.routes import HttpResource
 from nuntwist.net.http.server import HttpSite
 from nuntwist.net.listeners import SPARE, Listeners, share_port
 from nuntwist.net.tcp import TcpFactory
-from nuntwist.net.timeouts import PING_SECONDS
 from nuntwist.net.tls import Certificates
 from nuntwist.net.websocket import WebSocketFactory
 from nuntwist.operations.admin.figures import SAMPLE_SECONDS
 from nuntwist.operations.in_process.local_database import LocalDatabase
 from nuntwist.operations.writes.conflicts import DecidedConflicts
-from nuntwist.server import notify
+from nuntwist.server.configured_limits import allowed_connections, node_limits, policy_settings
 from nuntwist.server.deleted_files import DeletedFiles
 from nuntwist.server.logger import AuditFile
 from nuntwist.server.node import Node
@@ -91,12 +86,6 @@ THREADS = 2
 """Threads for each kind of work: hashing, writing snapshots, flushing the log."""
 TICK_SECONDS = 1.0
 """How often the log is told that time has passed."""
-OPEN_FILES = 200
-"""Files that a node may need to open, without the connections of clients."""
-SELECT_FILES = 1024
-"""``FD_SETSIZE``: ``select``, which Twisted uses on macOS, fails for a descriptor from here on."""
-DARWIN_OPEN_MAX = 10_240
-"""The limit of open files that every version of macOS grants."""
 GRACE_SECONDS = 5.0
 """How long a stop waits for clients to read their last answers."""
 
@@ -174,37 +163,6 @@ class NodeService(Service):
         for warning in warnings:
             self._logger.warn("{warning}", warning=warning)
 
-    def _allowed_connections(self) -> int:
-        """The configured limit of connections, or fewer if the process cannot serve so many."""
-        most = self.config.max_connections
-        # A snapshot opens a file for each partition.
-        own = max(OPEN_FILES, OPEN_FILES // 2 + self.config.s3_number_of_partitions)
-        wanted = most + own
-        watchable = (
-            min(wanted, SELECT_FILES) if isinstance(self._reactor, SelectReactor) else wanted
-        )
-        allowed = _raise_file_limit(watchable)
-        if allowed == wanted:
-            return most
-        fitting = max(1, allowed - own)
-        if allowed < watchable:
-            reason, remedy = "this process may open", f"ulimit -n {wanted}"
-        else:
-            reason, remedy = (
-                "Twisted's select reactor can watch",
-                "another reactor (twistd --reactor)",
-            )
-        self._logger.info(
-            "{reason} {allowed} files, so {fitting} connections are allowed and not {most}"
-            " (NUN_MAX_CONNECTIONS); {remedy} allows them",
-            reason=reason,
-            allowed=allowed,
-            fitting=fitting,
-            most=most,
-            remedy=remedy,
-        )
-        return fitting
-
     def _build(self) -> None:
         config = self.config
         plugins = [*find_plugins(config.plugins), *self._plugins]
@@ -248,7 +206,7 @@ class NodeService(Service):
             ),
             clock=self._clock,
             call_at_end=None if self._fast_loop is None else self._fast_loop.call_at_end,
-            limits=_limits(config),
+            limits=node_limits(config),
             is_new=identity.epoch == NO_EPOCH,
             plugins=plugins,
             fetch=self._fetch,
@@ -381,7 +339,7 @@ class NodeService(Service):
         pipeline, config = self.node.pipeline, self.config
         certificates = self._certificates = Certificates(self._clock, config.peer_ca)
         certificates.check_authority()
-        settings = policy_settings(config, self._allowed_connections())
+        settings = policy_settings(config, allowed_connections(config, self._reactor))
         policy = self._policy = ConnectionPolicy(self.node.counters, self._clock, settings)
         listeners = self._listeners = Listeners(self._reactor, policy, certificates, config.peer_ca)
         self._closing.callback(listeners.close)
@@ -524,11 +482,9 @@ class NodeService(Service):
         :return: fires with None when everything is on the disk.
         """
         super().stopService()
-        return Deferred.fromCoroutine(self._stop_gracefully())
+        return Deferred.fromCoroutine(self._stop()) if self._started else succeed(None)
 
-    async def _stop_gracefully(self) -> None:
-        if not self._started:
-            return
+    async def _stop(self) -> None:
         self._is_open = self._started = False
         self.node.replica_set.impose(Obstacle("this node is stopping"))
         self._ready_notice.stop()
@@ -544,7 +500,7 @@ class NodeService(Service):
         self._lines.finish_all()
         self._frames.finish_all()
         self._rest.finish_all()
-        await self._clients_gone()
+        await self._wait_for_clients()
         await workers_stopped
         self._policy.stop()
         self.node.archives.close()
@@ -562,7 +518,7 @@ class NodeService(Service):
     def _last_snapshot(self) -> Deferred[None]:
         return self.node.snapshots.take_changed()
 
-    async def _clients_gone(self) -> None:
+    async def _wait_for_clients(self) -> None:
         until = self._clock.seconds() + GRACE_SECONDS
         counters = self.node.counters
         # Wait for closing connections too: the end of the process would reset a connection with
@@ -577,101 +533,8 @@ class NodeService(Service):
             )
 
 
-class NodeProgram(NodeService):
-    """A node that is the whole program: it also handles signals, notifies systemd, and tunes the
-    garbage collector."""
-
-    _stopping = False
-
-    def privilegedStartService(self) -> None:
-        """Start the node, then tune the garbage collector."""
-        super().privilegedStartService()
-        tune_heap()
-
-    def stopService(self) -> Deferred[None]:
-        """Notify systemd, then stop the node."""
-        if self._started:
-            self._notify(notify.STOPPING)
-        return super().stopService()
-
-    def _ready(self) -> None:
-        # With Twisted's own handlers twistd ends by the signal itself, which service managers
-        # count as a failure.
-        for number in (signal.SIGTERM, signal.SIGINT):
-            signal.signal(number, self._stop_on_signal)
-        signal.signal(signal.SIGHUP, self._reload_on_signal)
-        super()._ready()
-
-    def _notify(self, state: bytes) -> None:
-        notify.notify(state, os.environ)
-
-    def _expelled(self, sentence: str) -> Deferred[None]:
-        return super()._expelled(sentence).addBoth(lambda _: exit_with_failure())
-
-    def _stop_on_signal(self, number: int, frame: object) -> None:
-        self._reactor.callFromThread(self._stop_reactor, signal.Signals(number).name)
-
-    def _reload_on_signal(self, number: int, frame: object) -> None:
-        self._reactor.callFromThread(self.reload_certificates)
-
-    def _stop_reactor(self, name: str) -> None:
-        if self._stopping:
-            # The reactor runs until the stop is complete, and cannot be stopped twice.
-            self._logger.info("already stopping, {name} changes nothing", name=name)
-            return
-        self._stopping = True
-        self._logger.info("stopping on {name}", name=name)
-        if self._reactor.running:
-            self._reactor.stop()
-
-
 def exit_with_failure() -> NoReturn:
     """End the process at once, with status 1."""
     # Run the exit handlers, which write the queued log lines.
     atexit._run_exitfuncs()
     os._exit(1)
-
-
-def _raise_file_limit(wanted: int) -> int:
-    """Raise the soft limit of open files; return how many of ``wanted`` the process may open."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft == resource.RLIM_INFINITY or soft >= wanted:
-        return wanted
-    allowed = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
-    # macOS reports no hard limit, but refuses more than a limit of the kernel.
-    for attempt in (allowed, min(allowed, DARWIN_OPEN_MAX)):
-        if attempt > soft:
-            with contextlib.suppress(OSError, ValueError):
-                resource.setrlimit(resource.RLIMIT_NOFILE, (attempt, hard))
-                return attempt
-    return soft
-
-
-def _limits(config: NodeConfig) -> Limits:
-    """The limits of the engine."""
-    return Limits(
-        line=config.max_line,
-        # Leave room for a few of the longest values, so that a watcher may lag a little.
-        output_limit=max(OUTPUT_LIMIT, 4 * config.max_line),
-        output_total=config.client_memory,
-        watch_total=config.client_memory,
-        presence_grace=config.presence_grace,
-        replay=config.max_oplog_bytes // 4,
-        partitions=config.s3_number_of_partitions,
-        quota=Quota(config.max_keys, config.max_database_size),
-    )
-
-
-def policy_settings(config: NodeConfig, connections: int) -> PolicySettings:
-    """The limits that the transports apply to clients.
-
-    :param connections: the limit of connections.
-    """
-    return PolicySettings(
-        connections=connections,
-        per_address=config.max_connections_of_one,
-        ping=PING_SECONDS,
-        rate=config.command_rate,
-        proxies=config.trusted_proxies,
-        input_total=config.client_memory // 2,
-    )

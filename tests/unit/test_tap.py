@@ -40,14 +40,14 @@ class FakeNode(Service):
 def made(monkeypatch: pytest.MonkeyPatch) -> list[FakeNode]:
     """The nodes that were built, with the composition root replaced."""
     nodes: list[FakeNode] = []
-    module = ModuleType("nuntwist.server.service")
+    module = ModuleType("nuntwist.server.program")
 
     def make(config: NodeConfig, reactor: object = None) -> IService:
         nodes.append(FakeNode(config))
         return nodes[-1]
 
     module.NodeProgram = make  # type: ignore[attr-defined]
-    monkeypatch.setitem(sys.modules, "nuntwist.server.service", module)
+    monkeypatch.setitem(sys.modules, "nuntwist.server.program", module)
     for setting in SETTINGS:
         monkeypatch.delenv(setting.variable, raising=False)
     return nodes

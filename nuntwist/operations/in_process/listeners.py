@@ -76,7 +76,7 @@ class Listening:
 
     listener: IChangeListener
     database: LocalDatabase
-    open_session: Callable[[], NodeSession]
+    open_session: Callable[[Callable[[bytes | None], None]], NodeSession]
     catalogue: Catalogue
     journal: Journal
     scheduler: Scheduler
@@ -139,8 +139,9 @@ class Listening:
         database = self.catalogue.by_name.get(self.database.name.encode())
         if database is None or self._current_term() != self._term:
             return
-        local, inbox = self.open_session(), _Inbox()
-        local.heard, local.session.peer = inbox.add, f"the watch of {self.listener.name}"
+        inbox = _Inbox()
+        local = self.open_session(inbox.add)
+        local.session.peer = f"the watch of {self.listener.name}"
         local.select(database)
         params = WatchParams(list(self.listener.patterns), self._position)
         try:

@@ -109,17 +109,19 @@ class NodeSession(LocalSession):
     It is an admin's, is not counted in ``$connections``, and does not delay a stop. It reports all
     that comes back in order, but in a later turn, so that other code never runs in the pipeline.
 
-    :ivar heard: is called with the JSON parameters of each notification ``changes``, and with None
+    :param heard: is called with the JSON parameters of each notification ``changes``, and with None
         when the session has ended.
     :ivar unanswered: the Deferreds of its calls that have no result yet.
     """
 
     is_own = True
 
-    def __init__(self, pipeline: Pipeline) -> None:
+    def __init__(
+        self, pipeline: Pipeline, heard: Callable[[bytes | None], None] | None = None
+    ) -> None:
         super().__init__(pipeline, "this node", _changes_only)
         self.session.principal = Principal(admin=True)
-        self.heard: Callable[[bytes | None], None] = lambda message: None
+        self._heard = heard or (lambda message: None)
         self.unanswered: deque[Deferred[Any]] = deque()
         self._reports: deque[tuple[Callable[[Any], None], Any]] = deque()
 
@@ -150,14 +152,14 @@ class NodeSession(LocalSession):
 
     def notified(self, data: bytes) -> None:
         for message in data.split(b"\0")[:-1]:
-            self._report(self.heard, message)
+            self._report(self._heard, message)
 
     def end(self) -> None:
         if not self.session.closed:
             super().end()
             while self.unanswered:
                 self.answered(Call(""), outcome_unknown(b"the node has stopped"))
-            self._report(self.heard, None)
+            self._report(self._heard, None)
 
     def _report(self, function: Callable[[Any], None], argument: Any) -> None:
         if not self._reports:

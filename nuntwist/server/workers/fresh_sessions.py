@@ -32,15 +32,15 @@ class FreshSessions:
 
     def _read(self) -> None:
         if self._next and not self._is_reading:
-            clients, self._next, self._is_reading = self._next, {}, True
+            sessions, self._next, self._is_reading = self._next, {}, True
             done = self._pipeline.batches.concerns.when_fresh()
             # Without a primary reads go on, as on any secondary.
             done.addErrback(lambda reason: reason.trap(CommandError))
-            done.addCallback(lambda _: self._release(clients))
+            done.addCallback(lambda _: self._release(sessions))
 
-    def _release(self, clients: dict[Session, None]) -> None:
+    def _release(self, sessions: dict[Session, None]) -> None:
         self._is_reading = False
-        for session in clients:
+        for session in sessions:
             session.waiting = False
             # Its input may also wait in its transport, so an empty backlog says nothing.
             if not session.closed:

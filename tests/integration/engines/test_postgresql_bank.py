@@ -16,9 +16,9 @@ from tests.support.processes.harness import wait_until
 from tests.support.servers.postgresql import PASSWORD, WAITING, Postgres, url_of
 
 MANY_CHECKPOINTS = """
-from nuntwist.server import service
-limits = service.Limits
-service.Limits = lambda **given: limits(**given | {"replay": 8 << 10})
+from nuntwist.server import configured_limits
+limits = configured_limits.Limits
+configured_limits.Limits = lambda **given: limits(**given | {"replay": 8 << 10})
 """
 """Makes the nodes write checkpoints, and trim the log, during the faults."""
 

@@ -225,7 +225,7 @@ def test_every_watcher_gets_every_change_once_and_in_order(node: Process) -> Non
 
 
 def test_a_slow_reader_is_cut_and_others_go_on(start: Start) -> None:
-    limit = "from nuntwist.server import service; service.OUTPUT_LIMIT = 0"
+    limit = "from nuntwist.server import configured_limits; configured_limits.OUTPUT_LIMIT = 0"
     node = start(variables={"NUN_MAX_LINE": "64KiB"}, setup=limit)
     node.create("d")
     slow, quick = selected(node, "d"), selected(node, "d")

@@ -33,7 +33,7 @@ PRELOADED = (
     "twisted.application.app",
     "twisted.scripts._twistd_unix",
     "nuntwist.tap",
-    "nuntwist.server.service",
+    "nuntwist.server.program",
     "boto3",
     "botocore.session",
 )

@@ -58,8 +58,8 @@ def with_policy(**settings: float) -> str:
 
 
 def _other_values(kind: str, values: dict[str, float]) -> str:
-    change = f"service.{kind} = functools.partial(service.{kind}, **{values})"
-    return f"import functools; from nuntwist.server import service; {change}"
+    change = f"configured_limits.{kind} = functools.partial(configured_limits.{kind}, **{values})"
+    return f"import functools; from nuntwist.server import configured_limits; {change}"
 
 
 def wait_until(condition: Callable[[], object], what: str, limit: float = LIMIT) -> None:

@@ -12,7 +12,7 @@ from nuntwist.base.limits import Limits
 from nuntwist.config import make_config
 from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.net.timeouts import set_socket_options
-from nuntwist.server.service import policy_settings
+from nuntwist.server.configured_limits import policy_settings
 from nuntwist.testing import (
     Connection,
     FrameConnection,

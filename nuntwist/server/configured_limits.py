@@ -1,0 +1,99 @@
+"""Derives the limits of a node from its configuration and from the limit of open files."""
+
+from __future__ import annotations
+
+import contextlib
+import resource
+from typing import Any
+
+from twisted.internet.selectreactor import SelectReactor
+from twisted.logger import Logger
+
+from nuntwist.base.limits import OUTPUT_LIMIT, Limits, Quota
+from nuntwist.config import NodeConfig
+from nuntwist.net.connection_limits import PolicySettings
+from nuntwist.net.timeouts import PING_SECONDS
+
+OPEN_FILES = 200
+"""Files that a node may need to open, without the connections of clients."""
+SELECT_FILES = 1024
+"""``FD_SETSIZE``: ``select``, which Twisted uses on macOS, fails for a descriptor from here on."""
+DARWIN_OPEN_MAX = 10_240
+"""The limit of open files that every version of macOS grants."""
+
+_logger = Logger()
+
+
+def allowed_connections(config: NodeConfig, reactor: Any) -> int:
+    """The configured limit of connections, or fewer if the process cannot serve so many."""
+    most = config.max_connections
+    # A snapshot opens a file for each partition.
+    own = max(OPEN_FILES, OPEN_FILES // 2 + config.s3_number_of_partitions)
+    wanted = most + own
+    watchable = min(wanted, SELECT_FILES) if isinstance(reactor, SelectReactor) else wanted
+    allowed = _raise_file_limit(watchable)
+    if allowed == wanted:
+        return most
+    fitting = max(1, allowed - own)
+    if allowed < watchable:
+        reason, remedy = "this process may open", f"ulimit -n {wanted}"
+    else:
+        reason, remedy = (
+            "Twisted's select reactor can watch",
+            "another reactor (twistd --reactor)",
+        )
+    _logger.info(
+        "{reason} {allowed} files, so {fitting} connections are allowed and not {most}"
+        " (NUN_MAX_CONNECTIONS); {remedy} allows them",
+        reason=reason,
+        allowed=allowed,
+        fitting=fitting,
+        most=most,
+        remedy=remedy,
+    )
+    return fitting
+
+
+def _raise_file_limit(wanted: int) -> int:
+    """Raise the soft limit of open files; return how many of ``wanted`` the process may open."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if soft == resource.RLIM_INFINITY or soft >= wanted:
+        return wanted
+    allowed = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
+    # macOS reports no hard limit, but refuses more than a limit of the kernel.
+    for attempt in (allowed, min(allowed, DARWIN_OPEN_MAX)):
+        if attempt > soft:
+            with contextlib.suppress(OSError, ValueError):
+                resource.setrlimit(resource.RLIMIT_NOFILE, (attempt, hard))
+                return attempt
+    return soft
+
+
+def node_limits(config: NodeConfig) -> Limits:
+    """The limits of the engine."""
+    return Limits(
+        line=config.max_line,
+        # Leave room for a few of the longest values, so that a watcher may lag a little.
+        output_limit=max(OUTPUT_LIMIT, 4 * config.max_line),
+        output_total=config.client_memory,
+        watch_total=config.client_memory,
+        presence_grace=config.presence_grace,
+        replay=config.max_oplog_bytes // 4,
+        partitions=config.s3_number_of_partitions,
+        quota=Quota(config.max_keys, config.max_database_size),
+    )
+
+
+def policy_settings(config: NodeConfig, connections: int) -> PolicySettings:
+    """The limits that the transports apply to clients.
+
+    :param connections: the limit of connections.
+    """
+    return PolicySettings(
+        connections=connections,
+        per_address=config.max_connections_of_one,
+        ping=PING_SECONDS,
+        rate=config.command_rate,
+        proxies=config.trusted_proxies,
+        input_total=config.client_memory // 2,
+    )

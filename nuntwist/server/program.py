@@ -1,0 +1,60 @@
+"""The node of ``twistd nundb``, which owns its process."""
+
+from __future__ import annotations
+
+import os
+import signal
+
+from twisted.internet.defer import Deferred
+
+from nuntwist.base.log_entry import tune_heap
+from nuntwist.server import notify
+from nuntwist.server.service import NodeService, exit_with_failure
+
+
+class NodeProgram(NodeService):
+    """A node that is the whole program: it also handles signals, notifies systemd, and tunes the
+    garbage collector."""
+
+    _stopping = False
+
+    def privilegedStartService(self) -> None:
+        """Start the node, then tune the garbage collector."""
+        super().privilegedStartService()
+        tune_heap()
+
+    def stopService(self) -> Deferred[None]:
+        """Notify systemd, then stop the node."""
+        if self._started:
+            self._notify(notify.STOPPING)
+        return super().stopService()
+
+    def _ready(self) -> None:
+        # With Twisted's own handlers twistd ends by the signal itself, which service managers
+        # count as a failure.
+        for number in (signal.SIGTERM, signal.SIGINT):
+            signal.signal(number, self._stop_on_signal)
+        signal.signal(signal.SIGHUP, self._reload_on_signal)
+        super()._ready()
+
+    def _notify(self, state: bytes) -> None:
+        notify.notify(state, os.environ)
+
+    def _expelled(self, sentence: str) -> Deferred[None]:
+        return super()._expelled(sentence).addBoth(lambda _: exit_with_failure())
+
+    def _stop_on_signal(self, number: int, frame: object) -> None:
+        self._reactor.callFromThread(self._stop_reactor, signal.Signals(number).name)
+
+    def _reload_on_signal(self, number: int, frame: object) -> None:
+        self._reactor.callFromThread(self.reload_certificates)
+
+    def _stop_reactor(self, name: str) -> None:
+        if self._stopping:
+            # The reactor runs until the stop is complete, and cannot be stopped twice.
+            self._logger.info("already stopping, {name} changes nothing", name=name)
+            return
+        self._stopping = True
+        self._logger.info("stopping on {name}", name=name)
+        if self._reactor.running:
+            self._reactor.stop()
