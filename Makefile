@@ -18,17 +18,17 @@ help:
 	@echo "make run            start a node (ARGS='--tcp-address :4014' passes options)"
 	@echo "make test           lint, types, unit tests, and each main feature with real processes"
 	@echo "make test-system    all other tests with real processes: crashes, partitions, browsers"
-	@echo "make campaign       all cases of the tests that try a sample in make test (hours)"
-	@echo "make simulate       sets in memory under faults (SEEDS=100000 for more)"
-	@echo "make fuzz           odd input for every parser (TARGET=archive SECONDS_EACH=3600)"
+	@echo "make campaign       run all cases of the tests of which make test runs a sample (hours)"
+	@echo "make simulate       simulate replica sets under faults (SEEDS=100000 for more)"
+	@echo "make fuzz           fuzz every parser (TARGET=archive SECONDS_EACH=3600)"
 	@echo "make demo           a temporary node with a gallery of the examples, and the console"
 	@echo "make demo-sites     two linked sites with a board each, and a button that cuts the link"
-	@echo "make bench          measure beside Redis; make bench-compare REV=HEAD~1"
+	@echo "make bench          benchmark against Redis, or a revision: make bench-compare REV=HEAD~1"
 	@echo "make dist           build the wheel and the npm package into dist/ (needs npm)"
 	@echo "make docs           write the tables of commands, methods and settings into docs/reference"
-	@echo "make picture        take the picture of the README anew (needs chromium)"
+	@echo "make picture        retake the screenshot in the README (needs chromium)"
 	@echo "make format         format the sources"
-	@echo "make clean          remove what these commands made (not the data in dbs)"
+	@echo "make clean          remove the files that these commands made (not the data in dbs)"
 
 run: $(VENV)/.run-installed
 	$(BIN)/twistd -n --pidfile= nundb $(ARGS)
