@@ -12,7 +12,7 @@ from twisted.plugin import getPlugins
 
 from nuntwist.errors import StartError
 from nuntwist.interfaces import IChangeListener, ICommandProvider, IWriteValidator
-from nuntwist.plugins import Command
+from nuntwist.operations.plugin_types import Command
 
 _logger = Logger()
 INTERFACES: Final = (ICommandProvider, IWriteValidator, IChangeListener)

@@ -22,11 +22,11 @@ from nuntwist.cluster.full_sync import state_file
 from nuntwist.cluster.shared_log.entries import CALL_SECONDS
 from nuntwist.errors import CommandError
 from nuntwist.testing import PASSWORD, USER
-from nuntwist.testing.engine import MemoryEngine, StoredLog
 from tests.simulation.acknowledged_writes import Violation
 from tests.simulation.clients.client import Request
 from tests.simulation.cluster import Cluster
 from tests.simulation.node import SimulatedNode
+from tests.support.memory_sets.memory_engine import MemoryEngine, StoredLog
 
 Steps: TypeAlias = Iterator[float]
 """The course of a fault: a generator that yields the seconds to wait before its next step."""

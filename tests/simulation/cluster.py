@@ -15,7 +15,6 @@ from nuntwist.commit.scheduler import Scheduler
 from nuntwist.errors import LogFailed, StartError
 from nuntwist.testing import HeapClock
 from nuntwist.testing.clock import Process
-from nuntwist.testing.engine import MemoryEngine
 from tests.simulation.acknowledged_writes import Violation
 from tests.simulation.count_checks import SlowRecounts
 from tests.simulation.engine_checks import EngineInvariants
@@ -23,6 +22,7 @@ from tests.simulation.invariants import Invariants
 from tests.simulation.network import Network
 from tests.simulation.node import SimulatedNode, address_of
 from tests.simulation.plan import Plan
+from tests.support.memory_sets.memory_engine import MemoryEngine
 
 BUSY: Final = 1_000
 """More events a second than this, on average, are taken for an endless loop."""

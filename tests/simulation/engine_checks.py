@@ -20,10 +20,10 @@ from nuntwist.base.log_entry import INDEX, NO_EPOCH
 from nuntwist.cluster.shared_log.entries import Entry, decode
 from nuntwist.commit.journal import Staleness
 from nuntwist.storage.oplog.record import split
-from nuntwist.testing.engine import StoredLog
 from tests.simulation.acknowledged_writes import Violation
 from tests.simulation.invariants import Invariants
 from tests.simulation.node import SimulatedNode
+from tests.support.memory_sets.memory_engine import StoredLog
 
 
 @dataclass(slots=True)

@@ -33,8 +33,9 @@ from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import EPOCH_2026, PASSWORD, USER
 from nuntwist.testing.clock import Process, SkewedClock
-from nuntwist.testing.engine import MemoryEngine
+from tests.support.memory_sets.memory_engine import MemoryEngine
 from tests.simulation.network import Network, SimulatedEndpoint
+from tests.support.memory_sets.memory_engine import MemoryEngine
 
 CHECK_SECONDS = 2.0
 """Time between two comparisons of the state; so short that each run has some."""

@@ -53,12 +53,12 @@ from nuntwist.sessions.session import ReadScope, Session
 from nuntwist.storage.files import Files, MemoryFiles
 from nuntwist.storage.oplog.segment import Segment
 from nuntwist.storage.recovery import Recovery
-from nuntwist.testing.engine import StoredLog
 from nuntwist.watches.notifications import Notifications
 from nuntwist.watches.resume import ChangeHistory
 from tests.simulation.clients.pages import Page
 from tests.simulation.plan import PLANS, Plan
 from tests.simulation.run import Run, simulate
+from tests.support.memory_sets.memory_engine import StoredLog
 
 pytestmark = pytest.mark.many_cases
 

@@ -26,8 +26,8 @@ from nuntwist.errors import RequestFailed, StorageUnavailable
 from nuntwist.interfaces import IChangeListener
 from nuntwist.operations.in_process.local_database import LocalDatabase
 from nuntwist.operations.in_process.local_session import NodeSession
+from nuntwist.operations.plugin_types import Changes
 from nuntwist.operations.writes.validators import PluginCalls
-from nuntwist.plugins import Changes
 from nuntwist.protocol.jsonrpc.methods import WatchParams, watch
 from nuntwist.watches.resume import index_of
 

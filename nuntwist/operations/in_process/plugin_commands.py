@@ -15,13 +15,13 @@ from nuntwist.database.json_values import key_of, stored_text, to_json
 from nuntwist.errors import Error, StartError
 from nuntwist.interfaces import ICommandProvider
 from nuntwist.operations.common import selected
+from nuntwist.operations.plugin_types import Command
 from nuntwist.operations.reads import Reads
 from nuntwist.operations.writes.conventions import CONVENTIONS
 from nuntwist.operations.writes.plan import Author
 from nuntwist.operations.writes.validators import PluginCalls
 from nuntwist.operations.writes.writer import Writer
 from nuntwist.pipeline.registry import Registry
-from nuntwist.plugins import Command
 from nuntwist.protocol.calls.call import Needs, Operation
 from nuntwist.protocol.calls.requests import Write
 from nuntwist.protocol.calls.results import Written

@@ -19,7 +19,7 @@ from nuntwist.base.metrics import Counters
 from nuntwist.database.database import Database
 from nuntwist.errors import CommandError, ErrorKind
 from nuntwist.interfaces import IWriteValidator
-from nuntwist.plugins import ProposedWrite
+from nuntwist.operations.plugin_types import ProposedWrite
 from nuntwist.protocol.calls.requests import Write
 
 _Result = TypeVar("_Result")

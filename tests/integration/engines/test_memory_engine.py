@@ -8,7 +8,7 @@ from twisted.internet import reactor
 
 from nuntwist.interfaces import Engine
 from nuntwist.testing.conformance.shared_log import SharedLogConformance
-from nuntwist.testing.engine import MemoryEngine
+from tests.support.memory_sets.memory_engine import MemoryEngine
 
 ENGINE = MemoryEngine(reactor, random.Random(1))
 

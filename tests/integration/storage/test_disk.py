@@ -23,8 +23,8 @@ from nuntwist.storage.files import DiskFiles, replace_durably, write_all
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.segment import segment_name
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
-from nuntwist.testing.conformance.oplog import EPOCH, OplogConformance, all_of, run
 from nuntwist.testing.conformance.storage import StorageConformance, entries, header, load
+from tests.support.conformance.oplog import EPOCH, OplogConformance, all_of, run
 
 
 class TestFileOplogOnDisk(OplogConformance):
@@ -197,7 +197,7 @@ from nuntwist.errors import LogFailed, StorageUnavailable
 from nuntwist.storage.files import DiskFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
-from nuntwist.testing.conformance.oplog import EPOCH, run
+from tests.support.conformance.oplog import EPOCH, run
 from nuntwist.testing.conformance.storage import entries, header, save
 signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
 resource.setrlimit(resource.RLIMIT_FSIZE, ({SIZE_LIMIT}, {SIZE_LIMIT}))
@@ -267,7 +267,7 @@ def test_a_log_of_a_killed_process_holds_what_it_returned_from(tmp_path: Path) -
 import sys
 from nuntwist.storage.files import DiskFiles
 from nuntwist.storage.oplog.log import FileOplog
-from nuntwist.testing.conformance.oplog import EPOCH, run
+from tests.support.conformance.oplog import EPOCH, run
 log = FileOplog(DiskFiles(sys.argv[1]), 1)
 log.open()
 first = 1

@@ -28,10 +28,10 @@ from nuntwist.testing import (
     PageConnection,
 )
 from nuntwist.testing.clock import Process
-from nuntwist.testing.engine import MemoryEngine
 from tests.simulation.node import CHECK_SECONDS, SimulatedNode, address_of
 from tests.support.inputs.examples import DATABASE, Example
 from tests.support.memory_nodes.plugins import Commands
+from tests.support.memory_sets.memory_engine import MemoryEngine
 from tests.support.memory_sets.quiet_set import QuietSet
 
 KINDS: Final = {

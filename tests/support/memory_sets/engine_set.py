@@ -7,8 +7,8 @@ from dataclasses import replace
 
 from nuntwist.config import NodeConfig
 from nuntwist.testing.clock import Process
-from nuntwist.testing.engine import MemoryEngine, StoredLog
 from tests.simulation.node import SimulatedNode, address_of
+from tests.support.memory_sets.memory_engine import MemoryEngine, StoredLog
 from tests.support.memory_sets.quiet_set import QuietSet
 
 SET = NodeConfig().set_name

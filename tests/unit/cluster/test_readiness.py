@@ -16,9 +16,9 @@ from nuntwist.commit.replica_set import Obstacle
 from nuntwist.errors import EngineUnavailable
 from nuntwist.interfaces import LARGEST_ENTRY
 from nuntwist.testing import PASSWORD, USER, MemoryNode
-from nuntwist.testing import engine as memory_engine
 from tests.simulation.clients.client import Request
 from tests.simulation.node import address_of
+from tests.support.memory_sets import memory_engine
 from tests.support.memory_sets.engine_set import EngineSet
 from tests.support.memory_sets.quiet_set import QuietSet
 

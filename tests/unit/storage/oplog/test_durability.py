@@ -21,8 +21,8 @@ from nuntwist.storage.files import IN_MEMORY_RESERVE, DiskFiles, Stopped
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.record import split
 from nuntwist.testing import MemoryNode
-from nuntwist.testing.conformance.oplog import EPOCH, LATER, all_of, run
-from nuntwist.testing.conformance.records import RecordsConformance, received
+from tests.support.conformance.oplog import EPOCH, LATER, all_of, run
+from tests.support.conformance.records import RecordsConformance, received
 from tests.support.memory_nodes.faulty import FaultyFiles, Threads
 from tests.support.memory_nodes.oplogs import ENDS, opened
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from nuntwist.base.log_entry import Epoch
 from nuntwist.storage.files import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
-from nuntwist.testing.conformance.oplog import run
+from tests.support.conformance.oplog import run
 
 
 def test_the_row_of_epochs() -> None:

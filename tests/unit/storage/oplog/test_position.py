@@ -13,7 +13,7 @@ from nuntwist.storage.files import MemoryFiles
 from nuntwist.storage.oplog import segment
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.segment import INDEX_EVERY, segment_name
-from nuntwist.testing.conformance.oplog import EPOCH, all_of, op
+from tests.support.conformance.oplog import EPOCH, all_of, op
 
 
 class Counted(io.BytesIO):

@@ -21,9 +21,9 @@ from nuntwist.storage.oplog import segment
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.record import encode
 from nuntwist.storage.oplog.segment import SEGMENT_HEAD, segment_name
-from nuntwist.testing.conformance.oplog import EPOCH, LATER, all_of, run
-from nuntwist.testing.conformance.records import RecordsConformance
 from tests.support.cases import bits
+from tests.support.conformance.oplog import EPOCH, LATER, all_of, run
+from tests.support.conformance.records import RecordsConformance
 from tests.support.memory_nodes.faulty import Threads
 
 NAME = segment_name(1)

@@ -11,7 +11,7 @@ from nuntwist.interfaces import IOplog, Received
 from nuntwist.storage.files import MemoryFiles
 from nuntwist.storage.oplog.record import encode, split
 from nuntwist.storage.oplog.segment import SEGMENT_HEAD
-from nuntwist.testing.conformance.oplog import EPOCH, LATER, OplogConformance, all_of, run
+from tests.support.conformance.oplog import EPOCH, LATER, OplogConformance, all_of, run
 
 OTHER_NODE = 0x77
 

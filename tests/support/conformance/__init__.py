@@ -1,0 +1,1 @@
+"""Test suites for the operation log, which no plugin can replace."""
