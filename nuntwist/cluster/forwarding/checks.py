@@ -1,7 +1,8 @@
 """Decides whether the primary can run a call that another node has sent.
 
-Operations rely on their dialect for the shape of their arguments. A forwarded call was parsed by
-another node, which may have other plugins or be of another version, so that is checked again here.
+Operations assume that the parser has validated their arguments. A forwarded call was parsed by
+another node, which may have other plugins or another version, so its arguments are validated again
+here.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ _NUMBERS: Final = (Kind.VERSION, Kind.NUMBER)
 class CallChecker:
     """Decodes and checks forwarded calls.
 
-    :param registry: of this node.
+    :param registry: the operations that this node knows.
     """
 
     def __init__(self, registry: Registry) -> None:
@@ -31,9 +32,9 @@ class CallChecker:
         self._parameters: dict[str, list[tuple[str, type]]] = {}
 
     def decode(self, data: bytes, is_alone: bool) -> Call | None:
-        """Decode a call; None if it is not one that this node runs for others.
+        """Decode a call; return None if it is malformed, unknown, or not allowed to be forwarded.
 
-        :param is_alone: whether it is the only call of its request, as one that waits must be.
+        :param is_alone: whether it is the only call of its request. A blocking call must be.
         """
         call = decode_call(data)
         if call is None:
@@ -43,7 +44,8 @@ class CallChecker:
             return None
         if operation.waits and (not is_alone or call.numbering is not None):
             return None
-        # A numbered write that its dialect has refused comes without arguments.
+        # A numbered write that the parser has refused is forwarded without arguments, so that its
+        # refusal is stored under its number.
         is_refused = call.error is not None and call.operation == "write"
         fits = is_refused or self._arguments_fit(call, operation)
         return call if fits and (not call.name or _words_fit(call)) else None
@@ -64,7 +66,7 @@ class CallChecker:
 
 
 def _is_valid(name: str, argument: object, kinds: Container[str]) -> bool:
-    """Whether a dialect of this node could have made an argument."""
+    """Whether an argument is one that this node's own parsers could have produced."""
     if isinstance(argument, Write):
         return (
             argument.kind in kinds
@@ -75,12 +77,14 @@ def _is_valid(name: str, argument: object, kinds: Container[str]) -> bool:
         )
     if isinstance(argument, Transaction):
         return all(_is_valid(name, write, kinds) for write in argument.writes)
-    # Keys and names are text. A value comes as its client has sent it, and the writer checks it.
+    # Keys and names must be UTF-8. Values are forwarded unchecked, and are validated when they are
+    # written.
     return not isinstance(argument, bytes) or name == "value" or is_text(argument)
 
 
 def _words_fit(call: Call) -> bool:
-    """Whether the audit log can tell which words of a command are secret."""
+    """Whether the words of a command match its declared arguments, which the audit log needs in
+    order to hide secrets."""
     command = BY_WORD.get(call.name.encode())
     return command is None or [isinstance(word, int) for word in call.words] == [
         argument.kind in _NUMBERS for argument in command.arguments

@@ -1,15 +1,16 @@
 """Runs forwarded requests on the primary, each once.
 
-For each client in a request a session without a connection is made. Its commands are authorised and
-decided like those of any other client. The results are kept with the changes
-(:mod:`nuntwist.pipeline.idempotency`), and are sent back at once, with the index of the last
-operation: the secondary answers its clients when it has applied that.
+The primary creates a session without a connection for each client in a request, and authorises and
+runs its commands like those of a local client. The results are logged in the same batch as the
+changes (:mod:`nuntwist.pipeline.idempotency`). They are sent back at once with the index of the
+last log entry, and the secondary answers its clients when it has applied that entry.
 
-A request has the limits of a turn on the direct path. When its time or its room for results is used
-up, the remaining calls are not run and get no result; the sender forwards them again.
+A request has the same limits on time and output as the commands of a local client in one turn. When
+a limit is reached, the remaining calls are not run and get no result, and the sender forwards them
+again.
 
-A request that changed nothing is not kept. If it comes again it runs again, because its sender
-never got an answer.
+The results of a request that changed nothing are not stored, because it is safe to run such a
+request again.
 """
 
 from __future__ import annotations
@@ -35,14 +36,15 @@ from nuntwist.protocol.classic.encoding import LINES
 from nuntwist.sessions.session import GONE, Session
 
 Answer = Callable[[int, int, tuple[WriteResult, ...], tuple[int, ...]], None]
-"""Called with the session, the index that the results depend on, the results, and the microseconds
-that each has taken."""
+"""Sends the answer to a request: the id of the sender's session, the log index that the results
+depend on, the results, and the microseconds that each call has taken."""
 NOT_KNOWN: Final = Error(
     ErrorKind.INVALID,
     b"the primary does not know this command: give all nodes the same plugins and version",
 )
 REQUEST_TURNS: Final = 3
-"""The time of a request, in turns. A full request of small writes fits, so it is sent once."""
+"""The time limit of a forwarded request, in multiples of ``Limits.turn_seconds``. A full request of
+small writes fits into it, and so need not be sent twice."""
 
 
 class Executor:
@@ -60,19 +62,20 @@ class Executor:
         self._dispatcher, self._idempotency, self._catalogue = dispatcher, idempotency, catalogue
         self._journal, self._scheduler, self._limits = journal, scheduler, limits
         self._checker = CallChecker(dispatcher.registry)
-        # Requests that wait for a hash, with the client.
+        # These requests wait for a token to be hashed in a thread.
         self._waiting: dict[tuple[int, int], Session] = {}
 
     def stop(self) -> None:
-        """This node is primary no longer: what waits for a hash must not be decided later."""
+        """Cancel the requests that wait for a token hash, because this node is no longer
+        primary."""
         for session in self._waiting.values():
             session.closed = True
         self._waiting.clear()
 
     def run(self, sender: str, message: Forward, answer: Answer) -> None:
-        """Run a request, or answer it again.
+        """Run a request. If it has run before, send its stored results instead.
 
-        :param sender: the address of the node, for logs.
+        :param sender: the address of the forwarding node, for messages.
         :param answer: called once, now or later; not at all if this node stops being primary first.
         """
         journal, admin = self._journal, self._catalogue.admin
@@ -116,7 +119,8 @@ class Executor:
                 return
             results.append(outcome)
             if session.principal.is_visitor and isinstance(outcome, Error):
-                # No rate limits the refusals of a visitor, so they take little room in the log.
+                # A visitor's refused writes are not rate-limited, so store only a short error in
+                # the log.
                 to_keep.append(Error(outcome.kind, b"refused", retry=outcome.retry))
             else:
                 to_keep.append(outcome)
@@ -132,7 +136,8 @@ class Executor:
         place = message.session, message.request
 
         def answered(result: WriteResult) -> None:
-            # Nothing happens between the decision and this, so both are in one batch.
+            # This runs in the same turn as the change, so the change and its stored result are in
+            # one batch.
             if not session.closed:
                 self._waiting.pop(place, None)
                 self._answer(
@@ -150,7 +155,8 @@ class Executor:
         to_keep: Sequence[WriteResult],
         microseconds: Sequence[int] = (),
     ) -> None:
-        """Send results. ``to_keep`` is their form for the table; empty if nothing has changed."""
+        """Store and send the results of a request. ``to_keep`` has the results as the idempotency
+        table stores them; it is empty if the request has changed nothing."""
         if to_keep:
             admin = self._catalogue.admin
             kept = self._idempotency.find(admin, message.session) or SavedAnswers(1, {})
@@ -164,8 +170,8 @@ class Executor:
         name, owner = identity.name, identity.owner
         session = Session(GONE, LINES, sender, principal=principal, name=name, owner=owner)
         now = stamp_milliseconds(self._journal.stamps.wall()) / 1000.0
-        # A dropped database counts as not selected, and so does one whose signed token has expired
-        # while the call waited.
+        # The session gets no database if that was dropped, or if the client's signed token expired
+        # while the call was waiting.
         if database is not None and (principal.expires is None or now < principal.expires):
             session.database = self._catalogue.by_id.get(database)
         if session.database is None:

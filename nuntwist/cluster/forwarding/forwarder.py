@@ -1,29 +1,31 @@
 """Forwards the writes of a secondary's clients to the primary, and answers them.
 
 A session that sends a write is marked as forwarding (``Session.forwards``) until all its forwarded
-commands are answered. The writes that it sends together go into one request, and all further
-commands wait in its backlog. So the fast path needs no check for forwarding, and the primary may
-run only the beginning of a request: the rest returns to the backlogs, and keeps its order.
+commands are answered. Writes that it has pipelined go into one request, and all later commands wait
+in its backlog. So the fast path needs no check for forwarding. If the primary runs only the first
+calls of a request, the others return to the backlogs in their order.
 
-Commands that come in one turn are sent as one request, if their clients wait equally long for a
-write concern; a blocking command is sent alone. Requests
-are numbered in a session of this node on the primary (:mod:`nuntwist.pipeline.idempotency`), and up
-to ``OPEN_REQUESTS`` are open::
+Commands that arrive in one reactor turn are sent as one request, if their sessions have the same
+timeout for the write concern; a blocking command is sent alone. Requests are numbered, so that the
+primary recognises a repeated one (:mod:`nuntwist.pipeline.idempotency`). Up to ``OPEN_REQUESTS``
+may be unanswered::
 
     queued ──▶ sent ──Outcome──▶ decided there ──applied here──▶ answered
                 ▲                      │
                 └── another primary ───┘   (the same request again, which runs once)
 
-Visitors pay for the time that the primary reports. The commands of heavy ones
-(:mod:`nuntwist.commit.scheduler`) go into separate requests, only one of which is open, so others
-never wait behind many of them. After each such request the primary may ask for a pause.
+The processor time that the primary reports is charged to the visitor that caused it. Visitors that
+have used much time are *heavy* (:mod:`nuntwist.commit.scheduler`). Their commands go into separate
+requests, only one of which is unanswered at a time, so that they cannot delay other clients. After
+each such request the primary may ask for a pause.
 
 The clients are answered when their changes are applied *here*, so a client can read its own writes
 on this node.
 
-Without a primary all commands wait, up to a timeout after they came or after the primary was lost,
-whichever is later. Then commands that were never sent fail, and for the others the outcome is
-unknown. The same happens while forwarding is *held*, because the primary commits nothing.
+Without a primary, a command waits until a timeout has passed since its arrival or since the loss of
+the primary, whichever is later. A command that was never sent then fails, and for one that was sent
+the outcome is unknown. The same applies while forwarding is *held*, that is, suspended because the
+primary cannot commit.
 """
 
 from __future__ import annotations
@@ -63,11 +65,13 @@ RESTORE_THERE: Final = (
 OPEN_REQUESTS: Final = 16
 """Requests that may be open at the same time; further commands wait."""
 HEAVY_SESSIONS: Final = 32
-"""Sessions in the request of heavy visitors. The primary returns those it has no time for."""
+"""The maximum number of sessions in a request of heavy visitors. The primary returns the calls that
+it has no time to run."""
 HELD_SECONDS: Final = 1.0
-"""How long a command waits at most while forwarding is held."""
+"""Seconds after which a command fails while forwarding is suspended, because the primary cannot
+commit."""
 OVERHEAD: Final = 200
-"""Bytes of memory that a command needs beside its text, about."""
+"""The approximate bytes of memory that a queued command needs in addition to its text."""
 
 Items: TypeAlias = tuple[tuple[ClientIdentity, bytes], ...]
 Send = Callable[[int, int, int, Items, bool], None]
@@ -75,10 +79,10 @@ Send = Callable[[int, int, int, Items, bool], None]
 
 
 class _Entry(NamedTuple):
-    """One call.
+    """A call that is queued for forwarding, or was sent.
 
     :ivar data: the call as it is sent.
-    :ivar came: when it came, in seconds.
+    :ivar came: when the call arrived, by the monotonic clock.
     """
 
     session: Session
@@ -95,10 +99,10 @@ _Answer: TypeAlias = tuple[_Entry, WriteResult]
 
 @dataclass(slots=True, eq=False)
 class _Open:
-    """An open request.
+    """A request that was sent to the primary, and whose clients are not answered yet.
 
     :ivar outcome: the answer of the primary.
-    :ivar timer: ends the wait until that is applied here.
+    :ivar timer: limits the wait until this node has applied the changes of that answer.
     """
 
     entries: list[_Entry]
@@ -107,7 +111,8 @@ class _Open:
     timer: IDelayedCall | None = None
 
     def drop_outcome(self) -> None:
-        """Discard the answer: it was delivered, or may be lost with its primary."""
+        """Discard the primary's answer, because it was delivered or because a failover may undo
+        it."""
         self.outcome = None
         if self.timer is not None and self.timer.active():
             self.timer.cancel()
@@ -148,7 +153,7 @@ class Forwarder(WriteForwarder):
     # -- commands come in --------------------------------------------------------------------
 
     def takes(self, session: Session, call: Call) -> bool:
-        """Whether a call must be forwarded; then call :meth:`take_over`."""
+        """Whether a call must be forwarded. If so, the caller then calls :meth:`take_over`."""
         refusal = self._pipeline.journal.refusal
         if refusal is not NO_PRIMARY and refusal is not NOT_PRIMARY:
             return False
@@ -164,7 +169,7 @@ class Forwarder(WriteForwarder):
         return (self._obstacle() or reason) if reason is NO_PRIMARY else reason
 
     def take_over(self, session: Session) -> None:
-        """The next command in the backlog of a session must be forwarded."""
+        """Mark a session as forwarding, because the next command in its backlog is a write."""
         session.forwards = ForwardedCommands()
         session.waiting = True
 
@@ -186,7 +191,7 @@ class Forwarder(WriteForwarder):
             self._release(session)
         elif not (backlog or session.paused or session.stalled):
             session.connection.resume_reading()
-        # At the end of the turn, so that commands of other sessions go with the same request.
+        # Send at the end of the turn, so that commands of other sessions share the request.
         self._pipeline.scheduler.open_turn()
 
     def _take(self, session: Session, forwards: ForwardedCommands, lines: Inputs, at: int) -> int:
@@ -232,7 +237,7 @@ class Forwarder(WriteForwarder):
         return True
 
     def _release(self, session: Session) -> None:
-        """All forwarded commands of a session are answered: it continues normally."""
+        """Let a session run its commands locally again, after all forwarded ones were answered."""
         session.forwards = None
         session.waiting = bool(session.parked)
         self._pipeline.scheduler.enqueue(session)
@@ -240,9 +245,10 @@ class Forwarder(WriteForwarder):
     # -- the primary -------------------------------------------------------------------------
 
     def found(self, address: str, send: Send) -> None:
-        """There is a primary, and this node is in sync with it; it may be this node itself.
+        """Begin to forward to a primary, which may be this node, and send it all unanswered
+        requests.
 
-        :param address: where clients reach it.
+        :param address: the primary's address for clients.
         """
         self._send, self._address = send, address.encode()
         self._clear_timer()
@@ -253,7 +259,8 @@ class Forwarder(WriteForwarder):
         self.start()
 
     def lost(self) -> None:
-        """There is no primary: answers that are not applied here yet may be lost."""
+        """Stop forwarding, because the primary is lost. Answers whose changes are not applied here
+        yet are discarded, because the next primary may lack those changes."""
         if self._is_forwarding:
             self._lost_at = self._clock.seconds()
         self._send = None
@@ -263,8 +270,8 @@ class Forwarder(WriteForwarder):
         self._set_timer()
 
     def hold(self, is_held: bool) -> None:
-        """Begin or end to treat commands as if there were no primary. The outcomes of open requests
-        still count."""
+        """Suspend or resume the forwarding. While it is suspended, commands time out as if there
+        were no primary, but answers to requests that were sent are still delivered."""
         if is_held == self._is_held:
             return
         if self._is_forwarding:
@@ -278,7 +285,7 @@ class Forwarder(WriteForwarder):
         return self._send is not None and not self._is_held
 
     def stop(self) -> None:
-        """The node stops: answer waiting commands with what is known of them."""
+        """Fail all waiting commands, because the node stops. Sent ones get ``outcome_unknown``."""
         self.lost()
         self._wait = 0.0
         self._clear_timer()
@@ -297,7 +304,8 @@ class Forwarder(WriteForwarder):
 
     def _open_requests(self) -> None:
         scheduler = self._pipeline.scheduler
-        # The primary serves requests in their order, so here a busy address has to go last too.
+        # The primary runs requests in their order, so sessions from an address that has used much
+        # time must be sent last.
         heavy = {
             session: None
             for session in self._queue
@@ -315,8 +323,8 @@ class Forwarder(WriteForwarder):
         self._send_request(self._last, request)
 
     def _first(self, waiting: Iterable[Session]) -> list[_Entry]:
-        """Take the commands of the next request from the queue: those of the first of some
-        sessions, and of the following ones that fit."""
+        """Remove the commands for one request from the queue: all those of the first session in
+        ``waiting``, and those of the following sessions as far as they fit."""
         time_of = self._pipeline.batches.concerns.time_of
         taken: list[_Entry] = []
         sessions, size = [], 0
@@ -346,7 +354,7 @@ class Forwarder(WriteForwarder):
     # -- outcomes ----------------------------------------------------------------------------
 
     def outcome(self, outcome: Outcome) -> None:
-        """The primary has answered a request."""
+        """Record the primary's answer. The clients get it when its changes are applied here."""
         if self._send is None:
             return
         if outcome.request == 0:
@@ -376,7 +384,8 @@ class Forwarder(WriteForwarder):
         self.start()
 
     def on_visible(self) -> None:
-        """More of the log is applied here, or committed."""
+        """Answer the requests whose changes are now applied on this node, and committed if their
+        write concern requires that."""
         visible = self._pipeline.journal.visible
         opening = self._opening
         if opening is not None and opening.index <= visible:
@@ -387,7 +396,8 @@ class Forwarder(WriteForwarder):
                 self._done(number, request, outcome.results)
 
     def _opened(self, outcome: Outcome) -> None:
-        """The session is open, or the primary refuses writes."""
+        """Handle the primary's answer to the request for a session id. If the primary has refused
+        it, fail all queued commands with that error."""
         self._opening, self._is_opening = None, False
         self._session, self._last = outcome.session, 0
         if outcome.session == 0:
@@ -397,7 +407,8 @@ class Forwarder(WriteForwarder):
         self.start()
 
     def _end_session(self) -> None:
-        """The primary has dropped the session, so open requests may have run, or not."""
+        """Fail all sent requests as unknown, because the primary has dropped this node's entry in
+        the idempotency table."""
         self._session = 0
         failed: list[_Answer] = []
         for request in self._requests.values():
@@ -407,7 +418,7 @@ class Forwarder(WriteForwarder):
         self._answer(failed)
 
     def _are_met(self, request: _Open) -> bool:
-        """Whether the write concerns of all its clients are met."""
+        """Whether the write concerns of all clients in a request are met."""
         journal, outcome = self._pipeline.journal, request.outcome
         return outcome is not None and (
             outcome.index <= journal.committed
@@ -423,7 +434,8 @@ class Forwarder(WriteForwarder):
         returned: dict[Session, list[Call]] = {}
         for entry in request.entries[len(answers) :]:
             if entry.session in served:
-                # It waits like input on the direct path: for its turn, and until its client reads.
+                # The call returns to the backlog, where it waits like local input: for the
+                # session's next turn, and until the client has read its output.
                 returned.setdefault(entry.session, []).append(entry.call)
                 self._forget(entry)
             else:
@@ -432,12 +444,12 @@ class Forwarder(WriteForwarder):
             if not (session.closed or session.revoked):
                 session.backlog.appendleft((tuple(calls), 0, False))
         if first:
-            # Sessions that the primary has not reached keep their place, so that none starves.
+            # Sessions of which the primary ran no call stay first in the queue, so none starves.
             self._queue = first | self._queue
         self._answer(answers)
 
     def _expire(self, number: int, outcome: Outcome, milliseconds: int) -> None:
-        """The changes were not applied here in time, or a write concern was not met."""
+        """Answer a request whose changes were not applied or committed within the timeout."""
         unmet = not_met(milliseconds)
         results = [one if isinstance(one, Error) else unmet for one in outcome.results]
         self._done(number, self._requests[number], results)
@@ -514,9 +526,9 @@ class Forwarder(WriteForwarder):
 
 
 def _data_of(entry: _Entry) -> bytes:
-    """Return what is sent for a call. The renewal of an ephemeral key is withdrawn when its
-    connection has closed: it has no number, so it could overtake the renewal of the session's next
-    connection, and this node would then own the key and remove it."""
+    """Return the encoded call, or ``WITHDRAWN`` for the renewal of an ephemeral key whose
+    connection has closed. A renewal has no sequence number, so it could overtake the renewal from
+    the session's next connection. This node would then own the key, and remove it."""
     if entry.session.closed:
         writes = (one for one in entry.call.arguments if isinstance(one, Write))
         if any(one.renew for one in writes) and entry.call.numbering is None:

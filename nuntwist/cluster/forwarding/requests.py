@@ -1,4 +1,4 @@
-"""Forwarded commands, as both the secondary and the primary see them."""
+"""The messages that carry forwarded calls and their results between a secondary and the primary."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from nuntwist.sessions.audit import is_audited
 from nuntwist.sessions.session import Session
 
 REQUEST_ITEMS: Final = 512
-"""Calls in one request, at most: some milliseconds of the primary's time."""
+"""The maximum number of calls in one request. The primary needs some milliseconds for so many."""
 REQUEST_BYTES: Final = 256 << 10
 """Bytes of calls in one request, at most; a longer call is sent alone."""
 WITHDRAWN: Final = msgpack.encode(None)
@@ -32,7 +32,8 @@ class ClientIdentity(Struct, frozen=True, array_like=True, gc=False):
     """The client that made a call; the primary checks its rights by its own state.
 
     :ivar database: the id of the selected database.
-    :ivar name: of its session; so is ``owner``.
+    :ivar name: the name that the client has given its session at the login.
+    :ivar owner: the id under which the session owns its ephemeral keys.
     """
 
     database: int | None
@@ -69,7 +70,7 @@ def encode_call(call: Call, operation: Operation) -> bytes:
 def decode_call(data: bytes) -> Call | None:
     """Decode a call of another node.
 
-    :return: None if the bytes are no call.
+    :return: None if the bytes are malformed.
     """
     try:
         sent = _decode_call(data)
@@ -89,14 +90,16 @@ def decode_call(data: bytes) -> Call | None:
 
 
 class Forward(Message):
-    """Secondary to primary: run these commands of my clients.
+    """A secondary asks the primary to run commands of the secondary's clients.
 
-    :ivar session: of this node (:mod:`nuntwist.pipeline.idempotency`); 0 to open one.
+    :ivar session: the sender's id in the primary's idempotency table
+        (:mod:`nuntwist.pipeline.idempotency`); 0 asks for a new id.
     :ivar request: its number in that session.
     :ivar lowest: the lowest request that is not answered yet.
     :ivar items: the encoded calls, in order, each with its client.
-    :ivar encrypted: whether their texts are; see :class:`RequestCipher`.
-    :ivar is_heavy: whether its clients have used much time (:mod:`nuntwist.commit.scheduler`).
+    :ivar encrypted: whether the calls are encrypted; see :class:`RequestCipher`.
+    :ivar is_heavy: whether the clients have recently used much processor time, and so have a lower
+        priority (:mod:`nuntwist.commit.scheduler`).
     """
 
     session: int
@@ -108,13 +111,13 @@ class Forward(Message):
 
 
 class Outcome(Message):
-    """Primary to secondary: the results of a request.
+    """The primary's answer to a :class:`Forward`.
 
     :ivar session: 0 if the primary does not know the session.
-    :ivar index: must be visible on the secondary before the clients are answered.
-    :ivar results: of its first calls, in order; the others were not run.
-    :ivar microseconds: the primary's time for each of these calls, which their clients pay for.
-    :ivar pause: the microseconds for which the secondary is to send no heavy request.
+    :ivar index: the log index that the secondary must have applied before it answers the clients.
+    :ivar results: the results of the first calls, in order. Calls without a result were not run.
+    :ivar microseconds: the primary's time for each call, which is charged to the call's client.
+    :ivar pause: the microseconds for which the secondary must send no request with ``is_heavy``.
     """
 
     session: int
@@ -131,14 +134,14 @@ class RequestCipher:
 
     AES-SIV (RFC 5297) needs no nonce, so a request can be sent again safely.
 
-    :param key: made from the secret of the set.
+    :param key: a key that is derived from the cluster secret.
     """
 
     def __init__(self, key: bytes) -> None:
         self._cipher = AESSIV(hmac.digest(key, b"forwarded commands", "sha512"))
 
     def encrypt(self, message: Forward) -> Forward:
-        """Encrypt a request of one command: those with a secret are blocking, so they go alone."""
+        """Encrypt a request if it has only one call. Calls with secrets are always sent alone."""
         return _convert(message, self._cipher.encrypt) if len(message.items) == 1 else message
 
     def decrypt(self, message: Forward) -> Forward | None:
@@ -150,7 +153,7 @@ class RequestCipher:
 
 
 def _convert(message: Forward, convert: Callable[[bytes, list[bytes]], bytes]) -> Forward:
-    # Equal commands in two requests must not look equal.
+    # The associated data keeps equal commands in two requests from having equal ciphertexts.
     context = [b"%d %d" % (message.session, message.request)]
     items = tuple((identity, convert(text, context)) for identity, text in message.items)
     return structs.replace(message, items=items, encrypted=not message.encrypted)

@@ -1,9 +1,10 @@
 """Forwarding on one node: it sends requests as a secondary, and runs them as the primary.
 
-Each message carries the *number* of the epoch that the primary serves, and messages of other epochs
-are ignored: a secondary sends its open requests again to each new primary. It does so when the
-first records of that primary have come. Then the log here is a prefix of the primary's, so an index
-means the same on both. A node that becomes primary runs its own open requests in the same way.
+Each message carries the number of the primary's epoch, and messages of other epochs are ignored. A
+secondary sends its unanswered requests again to each new primary, as soon as it has received that
+primary's first log records. From then on its log is a prefix of the primary's, so a log index means
+the same on both nodes. A node that becomes primary runs its own unanswered requests in the same
+way.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ NO_PART: Final = Error(
 class ForwardingService:
     """Forwarding on one node.
 
-    :param trouble: gives the reason why the log here takes nothing new.
+    :param trouble: returns why the local log refuses new entries; None if it accepts them.
     """
 
     def __init__(
@@ -60,7 +61,8 @@ class ForwardingService:
         peers.handlers[Outcome] = self._answered
 
     def follow(self) -> None:
-        """This node is in sync with another primary, is the primary, or is not in sync."""
+        """Redirect the forwarding after a change of the primary. The new primary may be this node,
+        or there may be none."""
         peers, primary = self._peers, self._peers.in_sync_with
         self._executor.stop()
         if primary is None:
@@ -75,9 +77,9 @@ class ForwardingService:
         self.forwarder.found(peers.address_of(primary), send)
 
     def hold(self, error: Error | None) -> None:
-        """Forward nothing, because the primary would not answer.
+        """Suspend or resume the forwarding. It is suspended while the primary cannot commit.
 
-        :param error: for the writes that wait in vain; None to forward again.
+        :param error: the answer to writes that time out meanwhile; None resumes the forwarding.
         """
         self._held_by = error
         self.forwarder.hold(error is not None)
@@ -94,15 +96,15 @@ class ForwardingService:
     def _send(self, node: int, message: Forward | Outcome) -> None:
         peers = self._peers
         if node == peers.me:
-            # In a later turn, not within what this node does now.
+            # Deliver a message to this node itself in a later turn, to avoid reentrancy.
             handle: Any = peers.handlers[type(message)]
             peers.clock.callLater(0.0, handle, node, message)
         else:
             peers.send(node, message)
 
     def _received(self, sender: int, message: Forward) -> None:
-        """Run a request in its turn, so that heartbeats and clients do not wait. Each node has at
-        most ``OPEN_REQUESTS`` in the queue."""
+        """Queue a forwarded request in the scheduler, so that it delays neither heartbeats nor
+        local clients. Each node has at most ``OPEN_REQUESTS`` in the queue."""
         connection = self._peers.connections.get(sender)
         self._scheduler.run_soon(None, partial(self._run, sender, connection, message))
 
@@ -122,17 +124,18 @@ class ForwardingService:
 
         request = self._cipher.decrypt(message)
         if request is None:
-            # It is sent again over the next connection.
+            # The request was corrupted. Its sender repeats it after reconnecting.
             peers.connections[sender].close()
         else:
             self._executor.run(peers.address_of(sender), request, answer)
 
     def _account_for(self, sender: int, is_heavy: bool, seconds: float) -> int:
-        """Account for the time of a request; return the microseconds of the pause that follows.
+        """Charge the processor time of a request to its sender; return the microseconds for which
+        the sender must hold back its heavy clients, those that have used much time.
 
-        The heavy clients of a node share one account here, and so pause together with the primary's
-        own. They pause on their node: a request that waited here would keep the answers to all
-        later ones in the table of retries.
+        All heavy clients of a node share one account on the primary. The pause takes place on their
+        own node, because a request that waited here would keep the answers to all later requests in
+        the idempotency table.
         """
         scheduler = self._scheduler
         if not is_heavy:

@@ -1,8 +1,8 @@
-"""Full sync: a secondary replaces all it holds by the state of its primary.
+"""Full sync: a secondary replaces its whole state with the state of its primary.
 
-A secondary needs this when its log cannot be continued: the log of the primary no longer reaches
-back to where the two diverge, or this node has applied entries that the primary does not have. An
-operator can order it with the command ``full-sync``::
+A secondary needs a full sync if it cannot catch up from the primary's log: that log no longer
+contains the last entry that both logs share, or the secondary has applied entries that the primary
+lacks. An operator can also order one with the command ``full-sync``::
 
     secondary                        primary
                        ◀───────      SyncNeeded: its log does not reach back so far

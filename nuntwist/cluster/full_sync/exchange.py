@@ -1,10 +1,10 @@
 """Exchanges the state in memory for a received one, in one reactor turn.
 
-A database that exists in both states remains the same object: sessions that selected it or watch
-single keys notice only events of changed keys. Those that watch patterns are closed, as are watches
-of the JSON dialect, which go on from their position. A database that no longer exists is left as
-after a drop. Long reads of the old state (a listing, a backup) continue on it; its memory is
-released in slices.
+A database that exists in both states remains the same object, so sessions that have selected it
+stay connected, and watchers of single keys get events for the changed keys. Classic sessions that
+watch patterns are closed. Watches of the JSON dialect are ended, and their clients resume them from
+their positions. A database that the new state lacks is treated as dropped. Long reads (a listing, a
+backup) finish on the old state, whose memory is released in slices.
 """
 
 from __future__ import annotations
@@ -43,10 +43,10 @@ class StateSwap:
     _orders: OrderCache
 
     def run(self, staged: StateLoader) -> int:
-        """Exchange the states, and send events to watchers of keys whose value differs from what
-        they were told.
+        """Exchange the states, and send an event to the watchers of each key whose new value
+        differs from the last value that they received.
 
-        :return: how many keys these are.
+        :return: the number of such keys.
         """
         visible = self._journal.visible
         pairs: list[tuple[Database, Database]] = []
@@ -68,7 +68,7 @@ class StateSwap:
     def _replace(self, staged: StateLoader) -> list[tuple[Database, Database]]:
         """Exchange the states.
 
-        :return: the databases that remain, each with one that has its old content.
+        :return: each database that exists in both states, paired with its old content.
         """
         catalogue, coming, pairs = self._catalogue, staged.catalogue, []
         old_by_id, new_by_id = catalogue.by_id, coming.by_id
@@ -93,7 +93,7 @@ class StateSwap:
             replaced = database.name in catalogue.by_name
             self._connections.database_gone(database, replaced)
         self._foreign_stamps.observe(staged.begin.stamp)
-        # The primary may have sent more than what is committed.
+        # The received state may include uncommitted entries, so the commit index stays.
         journal = self._journal
         journal.reset(staged.begin.position.index, journal.committed)
         left = [*gone, *(content for _, content in pairs)]
@@ -113,19 +113,20 @@ class StateSwap:
 
 
 def is_same(admin: Database, coming: Database, old: Database, new: Database | None) -> bool:
-    """Whether a database is the same one in both states. Its id is the index of the entry that
-    created it, and in another log that index may have created another database."""
+    """Whether a database is the same one in both states. Equal ids do not prove that: an id is the
+    index of the entry that created the database, and a divergent log may have created another
+    database at that index."""
     if new is None or old.name != new.name:
         return False
     here, there = admin.find(old.name), coming.find(old.name)
     if here is None or there is None:
         return here is there
-    # A stamp of 0 means unknown.
+    # A stamp of 0 means that the time of the creation is unknown.
     return here[STAMP] == there[STAMP] or not (here[STAMP] and there[STAMP])
 
 
 def differ(old: LogEntry | None, new: LogEntry | None) -> bool:
-    """Whether watchers that know one entry of a key need an event for the other."""
+    """Whether a key has changed so that its watchers need an event."""
     if old is None or new is None:
         # A tombstone counts as a missing key.
         return old is not new and (old or new or ())[VALUE : VALUE + 1] != (None,)

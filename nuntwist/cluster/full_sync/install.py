@@ -4,9 +4,10 @@
 2. The last entries of the old log that other nodes may not have are copied to a file.
 3. In one reactor turn the file is renamed, the log starts again after it, and the state in memory
    is exchanged (:mod:`nuntwist.cluster.full_sync.exchange`).
-4. The old snapshots are removed, and the next round writes new ones. Then the file is removed.
+4. The old snapshots are removed, and new ones are written. Then the received file is removed.
 
-The node votes throughout, because either state has all committed entries that it acknowledged.
+The node may vote in elections meanwhile, because both the old and the new state contain all
+committed entries that it has acknowledged.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ class Installer:
         self._in_thread = in_thread
 
     def stage(self, begin: SyncBegin) -> StagedState:
-        """Begin a new state.
+        """Create the file and the empty catalogue that receive the new state.
 
         :raise OSError: if its file cannot be created.
         """
@@ -118,7 +119,8 @@ class Installer:
             try:
                 count: int = await oplog.keep(index, name)
             except ValueError as error:
-                # No record ends there, or an earlier attempt has left a shorter file.
+                # The log cannot be copied from this index: no record ends there, or an earlier
+                # attempt has left a shorter file. Try the start of the log.
                 reason = str(error)
                 continue
             _logger.warn(
@@ -133,10 +135,11 @@ class Installer:
         raise StorageUnavailable(f"the end of the log cannot be copied to a file: {reason}")
 
     def release(self, covered: int) -> int | None:
-        """Remove the file of the last full sync, if snapshots cover it.
+        """Remove the state file of the last full sync, once this node's own snapshots replace it.
 
-        :param covered: the index up to which they cover the log.
-        :return: the index after which the file still needs the log; None if there is no file.
+        :param covered: the log index up to which the snapshots contain all changes.
+        :return: the index after which the log must be kept, because a restart would replay it on
+            the state file; None if there is no such file.
         """
         base: int = self._journal.oplog.base
         if covered < base:

@@ -10,19 +10,19 @@ from nuntwist.cluster.peers.frames import Message
 
 
 class SyncNeeded(Message):
-    """Primary: request a full sync, also if one was under way."""
+    """The primary tells a secondary to request a full sync, even if one is running."""
 
 
 class SyncRequest(Message):
-    """Secondary: send your state, from its beginning."""
+    """A secondary asks the primary to send the whole state."""
 
 
 class SyncBegin(Message):
-    """Primary: the archive follows.
+    """The primary announces the archive that holds its state.
 
-    :ivar position: the position of the last entry in it.
-    :ivar stamp: the highest stamp in it.
-    :ivar databases: for each database in it, its id and the index of its last entry.
+    :ivar position: the log position of the last entry that the state includes.
+    :ivar stamp: the highest timestamp in the state.
+    :ivar databases: the id of each database, and the index of its last log entry.
     """
 
     position: Position
@@ -31,12 +31,12 @@ class SyncBegin(Message):
 
 
 class SyncData(Message):
-    """Primary: the next bytes of the archive."""
+    """The primary sends the next bytes of the archive."""
 
     data: bytes
 
 
 class SyncAck(Message):
-    """Secondary: this many more bytes were processed."""
+    """The secondary acknowledges that it has processed ``size`` more bytes."""
 
     size: int

@@ -6,10 +6,10 @@
                   ▲                              │                        │
                   └── reconnected, SyncNeeded ◀──┴── failed: retry later ─┘
 
-Entries are staged in a file and a catalogue, while clients read the old state. Each piece is
-acknowledged when its entries were added, so no more is in flight than the window of the primary. If
-the full sync ends before it is installed (:mod:`nuntwist.cluster.full_sync.install`), nothing has
-changed.
+The received entries are collected in a file and in a separate catalogue, while clients read the old
+state. Each piece is acknowledged after it was processed, which gives the primary flow control. A
+full sync that is aborted before its installation (:mod:`nuntwist.cluster.full_sync.install`)
+changes nothing.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ RETRY_SECONDS: Final = 5.0
 
 
 class SyncReceiver:
-    """The full syncs of one node.
+    """Requests, receives and installs the full syncs of a secondary.
 
     :param send: sends a message to the primary.
     :param on_installed: called when the state is in use, so that this node follows the log again.
@@ -72,7 +72,8 @@ class SyncReceiver:
         return self._staged is not None and self._staged.complete
 
     def follow(self, number: int) -> None:
-        """Follow the primary of an epoch, perhaps over a new connection."""
+        """Accept messages from the primary of an epoch. After a reconnect to the same primary,
+        request an unfinished full sync again."""
         if number != self._number:
             self.end()
             self._number = number
@@ -91,7 +92,7 @@ class SyncReceiver:
             self.request()
 
     def request(self) -> None:
-        """Request a full sync from its beginning, unless one is being installed."""
+        """Request the whole state again, unless a received state is being installed."""
         if not self._installs:
             self._forget()
             self.is_wanted = True

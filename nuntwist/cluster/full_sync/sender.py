@@ -1,11 +1,11 @@
 """Sends the state of a primary to the secondaries that need a full sync.
 
-The state is read like a backup, from views that begin in one reactor turn. So it has every entry up
-to one index and none after it, while clients go on writing, and no second copy is made. A piece is
-made when there is room for it in the window, so a slow secondary costs no more memory than that.
+The state is read like a backup, from consistent views of all databases at one log index. Clients
+keep writing meanwhile, and the data is not copied in memory. A piece is encoded only when the
+flow-control limit allows it to be sent, so a slow secondary costs at most that much memory.
 
-The log keeps all entries after the state until the secondary follows from there. If the connection
-is lost, or the log grows too long meanwhile, the full sync begins again.
+The log retains all entries after that index until the secondary replicates from there. If the
+connection is lost, or the log grows too long meanwhile, the full sync restarts.
 """
 
 from __future__ import annotations
@@ -38,17 +38,17 @@ PIECE: Final = 64 << 10
 FLOW_LIMIT: Final = 2 << 20
 """Bytes that are in flight to one secondary."""
 TIMEOUT: Final = 60.0
-"""Seconds for which a secondary may be silent. It has as long to install the state and to follow
-the log."""
+"""Seconds that a secondary may take to acknowledge a piece, or to install the state and resume
+replication, before its transfer is abandoned."""
 LONG_LOG: Final = 6
-"""The log is kept for full syncs until it is this many times as long as ``Limits.replay``: one and
-a half times the configured limit. At twice that limit writes are refused."""
+"""A running full sync stops retaining the log when the log is this many times ``Limits.replay``,
+which is 1.5 times NUN_MAX_OP_LOG_SIZE. At twice that setting, writes would be refused."""
 
 
 def whole_state(catalogue: Catalogue, journal: Journal, number: int) -> tuple[SyncBegin, Backup]:
     """Begin to read all databases as they are now. The current batch must be empty.
 
-    :param number: of the epoch.
+    :param number: the number of the primary's epoch.
     """
     databases = [database for _, database in sorted(catalogue.by_id.items())]
     ends = tuple((database.number, database.last_index) for database in databases)
@@ -60,7 +60,7 @@ class _Transfer:
     """The state on its way to one secondary.
 
     :ivar in_flight: bytes that are not acknowledged.
-    :ivar room: fires when there is room in the window again.
+    :ivar room: fires when the flow-control limit allows another piece.
     """
 
     def __init__(self, backup: Backup, timer: IDelayedCall) -> None:
@@ -76,7 +76,7 @@ class _Transfer:
         return self.all_sent and not self.in_flight
 
     def wake(self) -> None:
-        """Resume sending, because the window has room or the transfer is over."""
+        """Resume the sender, because a piece was acknowledged or the transfer has ended."""
         room, self.room = self.room, None
         if room is not None:
             room.callback(None)
@@ -90,8 +90,8 @@ class SyncSender:
     :param epoch: gives the number of the epoch in which this node is primary; None if it is not.
     :param send: sends a message to a node.
     :param on_sent: called with the id of a node that has received the whole state.
-    :param is_committed: whether a state is sent only when it is committed. In a Bully set the
-        commit may need the very node that waits for the state.
+    :param is_committed: whether to wait until a state is committed before sending it. A Bully set
+        must not wait, because the commit may need the acknowledgement of the receiving node.
     """
 
     _logger = Logger()
@@ -125,14 +125,14 @@ class SyncSender:
         return sum(not transfer.complete for transfer in self._transfers.values())
 
     def offer(self, node: int) -> None:
-        """Tell a secondary to request a full sync, because this log cannot continue its log."""
+        """Tell a secondary to request a full sync, because it cannot catch up from this log."""
         number = self._epoch()
         if number is not None:
             self.end(node)
             self._send(node, SyncNeeded(number))
 
     def requested(self, node: int, message: SyncRequest) -> None:
-        """Begin a full sync; an earlier one to that node ends."""
+        """Begin to send the state to a node, and abort an earlier transfer to that node."""
         if message.number != self._epoch():
             return
         self.end(node)
@@ -165,7 +165,7 @@ class SyncSender:
             yield None
 
     def acknowledged(self, node: int, message: SyncAck) -> None:
-        """Make room in the window for a piece that a secondary has processed."""
+        """Count a piece as acknowledged, so that the next one can be sent."""
         transfer = self._transfers.get(node)
         if transfer is None or message.number != self._epoch():
             return
@@ -176,10 +176,10 @@ class SyncSender:
             self._on_sent(node)
 
     def keep_after(self) -> int | None:
-        """Tell the log, which is about to drop entries, what it must keep. If it is too long by
-        now, unfinished full syncs begin again.
+        """Return which log entries the running full syncs still need. If the log has grown too
+        long, restart those full syncs, so that it can be compacted.
 
-        :return: the index after which it must keep all entries; None if there is no full sync.
+        :return: the index after which the log must keep all entries; None without a full sync.
         """
         journal, limits = self._journal, self._limits
         if self._transfers and journal.oplog.size > LONG_LOG * limits.replay:

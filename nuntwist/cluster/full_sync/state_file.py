@@ -48,7 +48,7 @@ class StateLoader:
         self._current = catalogue.admin
 
     def feed(self, data: bytes) -> None:
-        """Take the next bytes.
+        """Load the next bytes of the archive.
 
         :raise CorruptData: if they are damaged.
         """
@@ -79,7 +79,7 @@ class StagedState(StateLoader):
 
     :param files: the data directory.
     :raise OSError: if the file cannot be created.
-    :ivar discarded: whether it is no longer wanted.
+    :ivar discarded: whether the full sync was aborted.
     """
 
     def __init__(
@@ -94,7 +94,7 @@ class StagedState(StateLoader):
         self._file = files.create(NAME + NEW)
 
     def feed(self, data: bytes) -> None:
-        """Take the next bytes.
+        """Write the next bytes of the archive to the file, and load them.
 
         :raise CorruptData: if they are damaged.
         :raise OSError: if they cannot be written.
@@ -126,7 +126,7 @@ class StagedState(StateLoader):
         with suppress(OSError):
             self._files.remove(NAME + NEW)
         if not self.complete:
-            # Otherwise a thread flushes and closes it.
+            # A complete file is flushed and closed by a thread.
             with suppress(OSError):
                 self._file.close()
         return chain.from_iterable(one.free() for one in tuple(self.catalogue.by_id.values()))
@@ -156,7 +156,7 @@ def clean_up(files: Files) -> None:
 def load(files: Files, catalogue: Catalogue) -> SyncBegin | None:
     """Load the file into an empty catalogue.
 
-    :return: its first line; None if there is no such file.
+    :return: the message in the file's first line; None if there is no such file.
     :raise StartError: if it cannot be used.
     """
     if NAME not in files.names():
