@@ -13,6 +13,7 @@ _MODULES = {
     "LocalDatabase": "nuntwist.operations.in_process.local_database",
     "NodeConfig": "nuntwist.config",
     "NodeService": "nuntwist.server.service",
+    "make_tac_service": "nuntwist.tap",
 }
 __all__ = [*_MODULES]
 

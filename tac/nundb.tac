@@ -7,7 +7,7 @@ import sys
 
 from twisted.application.service import Application
 
-from nuntwist.tap import make_tac_service
+from nuntwist import make_tac_service
 
 application = Application("nundb")
 make_tac_service(sys.argv[1:]).setServiceParent(application)

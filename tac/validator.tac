@@ -3,12 +3,12 @@
 In the database ``board``, each card needs a text, and the node records who has written it.
 """
 
-from nuntwist.plugins import Refused
 from twisted.application.service import Application
 from zope.interface import implementer
 
 from nuntwist import NodeConfig, NodeService
 from nuntwist.interfaces import IWriteValidator
+from nuntwist.plugins import Refused
 
 
 @implementer(IWriteValidator)

@@ -18,7 +18,6 @@ from functools import cached_property
 from typing import Any, NamedTuple
 
 import treq
-from nuntwist.plugins import Changes, Refused
 from twisted.internet.defer import Deferred
 from twisted.plugin import IPlugin
 from twisted.web.client import readBody
@@ -27,6 +26,7 @@ from zope.interface import implementer
 from nuntwist import LocalDatabase
 from nuntwist.errors import StartError
 from nuntwist.interfaces import IChangeListener
+from nuntwist.plugins import Changes, Refused
 
 POSITION_KEY = "webhooks/position"
 MOST_KEYS = 1_000

@@ -1,4 +1,4 @@
-"""What a plugin gets and gives; :mod:`nuntwist.interfaces` has the interfaces that it provides.
+"""The types of commands, validators and listeners. Plugins import them from ``nuntwist.plugins``.
 
 Keys are ``str``. Values are what ``json.loads`` gives: dict, list, str, int, float, bool or None.
 docs/extend.md has examples.
@@ -16,8 +16,6 @@ from msgspec import json
 from nuntwist.access.policy import Principal
 from nuntwist.database.json_values import stored_text, to_json
 from nuntwist.errors import CommandError, ErrorKind, shorten
-
-__all__ = ["Changes", "Command", "CommandContext", "Principal", "ProposedWrite", "Refused"]
 
 LONGEST_REASON = 500
 """Bytes of the reason of a refusal that the client is sent."""

@@ -10,7 +10,8 @@ test says so. Its clients send and receive the real bytes of all three protocols
 
 Nothing sleeps: ``send`` runs the turns of the reactor until nothing is due.
 
-:mod:`nuntwist.testing.conformance` has the test suites for a storage, a log and an election.
+``StorageConformance``, ``ElectionConformance`` and ``SharedLogConformance`` are the test suites for
+storage, election and engine plugins. They need pytest, so they are imported on first use.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from __future__ import annotations
 import json
 import random
 from collections.abc import Callable, Sequence
+from importlib import import_module
 from typing import Any
 
 from twisted.internet.defer import execute
@@ -60,6 +62,17 @@ UPGRADE = (
     b"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13\r\n\r\n"
 )
 """The request that opens a WebSocket at a path."""
+_SUITES = {
+    "ElectionConformance": "election",
+    "SharedLogConformance": "shared_log",
+    "StorageConformance": "storage",
+}
+
+
+def __getattr__(name: str) -> Any:
+    if name not in _SUITES:
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    return getattr(import_module(f"{__name__}.conformance.{_SUITES[name]}"), name)
 
 
 class MemoryTransport(StringTransport):

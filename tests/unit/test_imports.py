@@ -19,7 +19,7 @@ PACKAGE = ROOT / "nuntwist"
 BASE = {"", "base", "errors", "interfaces", "config"}
 PURE = BASE | {"database", "access", "protocol"}
 PIPELINE = PURE | {"sessions", "commit", "watches", "pipeline"}
-OPERATIONS = PIPELINE | {"client", "links", "plugins", "storage", "operations"}
+OPERATIONS = PIPELINE | {"client", "links", "storage", "operations"}
 TOP = OPERATIONS | {"net", "cluster", "server"}
 
 MAY_IMPORT = {
@@ -30,7 +30,6 @@ MAY_IMPORT = {
     "database": BASE,
     "access": BASE | {"database"},
     "protocol": BASE | {"database", "access"},
-    "plugins": BASE | {"database", "access"},
     "sessions": PURE,
     "commit": PURE | {"sessions"},
     "watches": PURE | {"sessions", "commit"},
@@ -44,6 +43,7 @@ MAY_IMPORT = {
     "client": set(),
     "pytest_plugin": {"client"},
     "server": TOP,
+    "plugins": TOP,
     "testing": TOP,
     "tap": TOP,
     "cli": TOP | {"tap"},

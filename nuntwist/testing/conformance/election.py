@@ -1,7 +1,6 @@
-"""What every IElection does. An implementation's tests are a class with one of these as its base.
+"""The test suite of elections. Subclass ``ElectionConformance`` and implement ``make_kind``.
 
-``One`` is for all of them, ``Several`` for those that elect one of several nodes over the links of
-their members. The nodes of a ``Room`` have links that delay, cut and lose.
+The tests run in a ``Room``: simulated nodes whose messages are delayed, and can be dropped.
 """
 
 from __future__ import annotations
@@ -201,7 +200,7 @@ class One:
         assert room.nodes[1].election.number > before
 
 
-class Several(One):
+class ElectionConformance(One):
     """Of three nodes. Any of ``leaders`` can be the primary."""
 
     leaders: ClassVar[frozenset[int]] = frozenset((1, 2, 3))
@@ -367,3 +366,7 @@ class Several(One):
         room.cut.clear()
         room.run(20.0)
         assert room.primary in self.leaders
+
+
+Several = ElectionConformance
+"""The name of the suite in release 1.0.0."""

@@ -137,7 +137,7 @@ def test_the_command_line_is_installed(programs: Path, tmp_path: Path) -> None:
 
 PLUGIN_TESTS = """
 from nuntwist.cluster.bully.election.kinds import BULLY
-from nuntwist.testing.conformance import oplog, records, storage
+from nuntwist.testing import ElectionConformance, StorageConformance
 from nuntwist.testing.conformance.election import One
 
 class TestElection(One):

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from nuntwist.plugins import Changes, Command, CommandContext, ProposedWrite, Refused
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from nuntwist.interfaces import IChangeListener, ICommandProvider, IWriteValidator
+from nuntwist.plugins import Changes, Command, CommandContext, ProposedWrite, Refused
 from nuntwist.testing import HeapClock, MemoryNode
 from tests.support.memory_sets.memory_set import MemorySet
 

@@ -6,13 +6,13 @@ import json
 from typing import Any
 
 import pytest
-from nuntwist.plugins import Command, CommandContext, Refused
 from twisted.internet.defer import succeed
 from twisted.logger import capturedLogs
 from zope.interface import implementer
 
 from nuntwist.errors import StartError
 from nuntwist.interfaces import ICommandProvider
+from nuntwist.plugins import Command, CommandContext, Refused
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.plugins import (
     APPEND,

@@ -7,10 +7,10 @@ import sys
 from typing import Any
 
 import pytest
-from nuntwist.plugins import ProposedWrite, Refused
 from twisted.logger import capturedLogs
 
 from nuntwist.errors import StartError
+from nuntwist.plugins import ProposedWrite, Refused
 from tests.support.memory_nodes.plugins import Validator, node_with, result, set_with
 
 

@@ -17,19 +17,19 @@ from nuntwist.cluster.bully.election.kinds import BULLY, FIXED, BullyElection, f
 from nuntwist.config import make_config
 from nuntwist.errors import CommandError, ConfigError, StartError
 from nuntwist.interfaces import IElection, IElectionKind
-from nuntwist.testing.conformance.election import Room, Several
+from nuntwist.testing.conformance.election import ElectionConformance, Room
 from tests.support.cases import seeds
 from tests.support.memory_sets.memory_set import MemorySet
 
 
-class TestBully(Several):
+class TestBully(ElectionConformance):
     seeds = seeds(4)
 
     def make_kind(self) -> Any:
         return BULLY
 
 
-class TestFixed(Several):
+class TestFixed(ElectionConformance):
     seeds = seeds(4)
     named = 2
     leaders = frozenset((2,))

@@ -1,0 +1,43 @@
+"""The classes that a plugin uses. :mod:`nuntwist.interfaces` has the interfaces that it implements.
+
+This module only gathers them, so that plugins do not depend on where they are defined.
+docs/extend.md has examples.
+
+- Commands, validators and listeners: ``Command``, ``CommandContext``, ``ProposedWrite``,
+  ``Changes``, ``Principal`` and ``Refused``.
+- Snapshot storages: ``StorageSetup``, ``LogEntry``, and the built-in ``DiskStorage`` with its
+  ``DiskFiles``.
+- Elections: ``Voter``, ``Epoch``, ``Position``, and the built-in ``BullyElection``.
+"""
+
+from nuntwist.access.policy import Principal
+from nuntwist.base.log_entry import Epoch, LogEntry, Position
+from nuntwist.cluster.bully.election.kinds import BullyElection
+from nuntwist.cluster.bully.election.voter import Voter
+from nuntwist.operations.plugin_types import (
+    Changes,
+    Command,
+    CommandContext,
+    ProposedWrite,
+    Refused,
+)
+from nuntwist.storage.files import DiskFiles
+from nuntwist.storage.snapshots.stores.disk import DiskStorage
+from nuntwist.storage.snapshots.stores.kinds import StorageSetup
+
+__all__ = [
+    "BullyElection",
+    "Changes",
+    "Command",
+    "CommandContext",
+    "DiskFiles",
+    "DiskStorage",
+    "Epoch",
+    "LogEntry",
+    "Position",
+    "Principal",
+    "ProposedWrite",
+    "Refused",
+    "StorageSetup",
+    "Voter",
+]
