@@ -1,7 +1,7 @@
-"""Errors: the value that refuses a request, and the exceptions that parts raise for each other.
+"""Errors: the value that describes a refused request, and the exceptions of a node.
 
-An :class:`Error` has a kind, by which code decides, and a message, which only people read. Each
-dialect encodes it in its own way. ``CommandError`` carries one out of the code that has found it.
+An :class:`Error` has a kind, which code may test, and a message, which only people read. Each
+dialect encodes it in its own way. ``CommandError`` is the exception that carries an ``Error``.
 ``ConfigError`` and ``StartError`` are for the operator: one sentence, and exit status 1.
 """
 
@@ -19,7 +19,7 @@ SHOWN: Final = 64
 
 
 class ErrorKind(Enum):
-    """Why a request has failed. The values are stable, and clients decide by them."""
+    """Why a request has failed. The values are stable, because clients depend on them."""
 
     INVALID = "invalid"
     UNAUTHORIZED = "unauthorized"
@@ -56,11 +56,11 @@ class Error(Struct, frozen=True, array_like=True, tag=True, omit_defaults=True):
     """Why a request has failed.
 
     :ivar message: for people, in UTF-8.
-    :ivar code: names an error for which a dialect has a text or a number of its own.
+    :ivar code: identifies an error that a dialect encodes with a special text or number.
     :ivar retry: whether the client should connect again and repeat the request, as in a failover.
-    :ivar index: the place of the refused write in its transaction.
+    :ivar index: the position of the refused write within its transaction.
     :ivar current: after a conflict, the entry that the key has, if the client may read it.
-    :ivar details: further members for the client, such as the template whose rules refuse.
+    :ivar details: further fields for the client, such as the key template whose rules refused.
     """
 
     kind: ErrorKind
@@ -107,7 +107,8 @@ NOT_RUNNING: Final = Error(ErrorKind.UNAVAILABLE, b"the node is not running")
 
 
 def outcome_unknown(why: bytes) -> Error:
-    """Return the error for a write that may have been done, and can be repeated by its number."""
+    """Return the error for a write that may have been applied. Its client can retry it safely with
+    the same sequence number."""
     return Error(ErrorKind.OUTCOME_UNKNOWN, b"outcome unknown: " + why, retry=True)
 
 
@@ -125,7 +126,7 @@ def wrong_parameters(why: str) -> CommandError:
 
 
 def shorten(text: bytes, longest: int = SHOWN) -> bytes:
-    """Cut a text of a client to a length for an error message, between two characters."""
+    """Truncate a client's text for an error message, at a UTF-8 character boundary."""
     if len(text) <= longest:
         return text
     return text[:longest].decode("utf-8", "ignore").encode() + b"..."
@@ -139,7 +140,7 @@ class CommandError(NuntwistError):
     """A request is refused; nothing has changed.
 
     :param error: the error, or only its message in UTF-8.
-    :param kind: goes with such a message.
+    :param kind: the kind of the error, if ``error`` is only a message.
     :ivar error: the error.
     """
 
@@ -162,11 +163,12 @@ class RequestFailed(CommandError):
 
 
 class StorageUnavailable(NuntwistError):
-    """The log takes nothing new, or a snapshot could not be written. Nothing has changed."""
+    """The log accepts no new writes, or a snapshot could not be written. Nothing has changed."""
 
 
 class EngineUnavailable(NuntwistError):
-    """The engine of a shared log has not done a call, or has not said that it did."""
+    """A call to the engine of a shared log has failed or was not answered. It may have had
+    effect."""
 
 
 class EngineRefuses(EngineUnavailable):
@@ -175,13 +177,14 @@ class EngineRefuses(EngineUnavailable):
 
 
 class LogFailed(NuntwistError):
-    """The log could not be written, although nothing may be refused any more. The process must end:
-    only a restart finds out what is on the disk.
+    """Writes that were already applied in memory could not be written to the log. The process must
+    exit, because only recovery can find out what is on the disk.
     """
 
 
 class NeedsFullSync(NuntwistError):
-    """A node has applied operations that the rest of its set does not have. Nothing has changed."""
+    """This node has applied log entries that the rest of its set does not have, so it needs a full
+    copy of the state. Nothing has changed."""
 
 
 class CorruptData(NuntwistError):
@@ -208,13 +211,13 @@ class ConfigError(StartError):
 
 
 def counted(number: int, one: str, many: str = "") -> str:
-    """``1 key``, ``2,000 keys``."""
+    """Format a number with its noun: ``1 key``, ``2,000 keys``."""
     return f"{number:,} {one if number == 1 else many or one + 's'}"
 
 
 def reason_of(reason: object) -> str:
-    """The reason of an error, without error numbers and names of functions."""
-    # They take long to load, and raise no such error where they are not used.
+    """Describe an exception for the operator, without error numbers and function names."""
+    # Imported here because OpenSSL is slow to load.
     from OpenSSL.crypto import Error as CertificateError
     from OpenSSL.SSL import Error as SSLError
 
@@ -231,7 +234,7 @@ def reason_of(reason: object) -> str:
 
 
 def damaged_file(error: CorruptData, where: str) -> StartError:
-    """The error for a damaged file or object, with what to do.
+    """Return the start error for a damaged file or S3 object, with advice on how to recover.
 
     :param where: the data directory.
     """
@@ -247,10 +250,10 @@ def damaged_file(error: CorruptData, where: str) -> StartError:
 
 
 def require_unix(what: str) -> None:
-    """Refuse to go on where the files of a node cannot be locked and flushed, as on Windows.
+    """Refuse to run on a system without POSIX file locks, such as Windows.
 
     :param what: the subject of the error message.
-    :raise StartError: if this is no Unix.
+    :raise StartError: if the system is not Unix.
     """
     try:
         import fcntl  # noqa: F401

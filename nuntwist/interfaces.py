@@ -1,14 +1,14 @@
-"""The interfaces behind which a part of a node can be replaced.
+"""The interfaces that plugins implement; :mod:`nuntwist.plugins` has the classes that they use.
 
-- :class:`IOplog`: the copy of the log that one node has.
-- :class:`IStorage`: keeps snapshots; :class:`IStorageKind` makes one, also as a plugin.
-- :class:`IElection`: elects the primary of a set; :class:`IElectionKind` makes one, also as a
-  plugin.
+- :class:`ICommandProvider`, :class:`IWriteValidator` and :class:`IChangeListener` add to a node.
+  One object may provide several of them.
+- :class:`IStorageKind` creates an :class:`IStorage`, which stores snapshots.
+- :class:`IElectionKind` creates an :class:`IElection`, which elects the primary of a replica set.
+- :class:`ISharedLogKind` connects to an external engine that stores an :class:`ISharedLog`.
 
-Each has a suite of tests that an implementation must pass (``nuntwist.testing.conformance``).
+:mod:`nuntwist.testing` has a conformance suite for storages, elections and engines.
 
-A plugin adds to a node with :class:`ICommandProvider`, :class:`IWriteValidator` and
-:class:`IChangeListener`; one object may provide several of them.
+:class:`IOplog`, a node's own copy of the operation log, is internal: no plugin can replace it.
 """
 
 from __future__ import annotations
@@ -30,13 +30,13 @@ class SnapshotHeader:
     """The description of a snapshot.
 
     :ivar database_id: the id of the database, see :mod:`nuntwist.base.log_entry`.
-    :ivar name: its name, UTF-8.
-    :ivar strategy: ``none``, ``newer`` or ``arbiter``.
-    :ivar index: the last index of the log when the snapshot began. Some entries are later, because
-        writes went on while they were read. Replaying all operations after ``index`` corrects that,
-        because operations hold outcomes.
+    :ivar name: the name of the database, in UTF-8.
+    :ivar strategy: its conflict strategy: ``none``, ``newer`` or ``arbiter``.
+    :ivar index: the last index of the log when the snapshot began. Writes continue during a
+        snapshot, so some of its values are newer. Replaying the log after ``index`` makes the state
+        consistent, because log entries hold resulting values and can be applied twice.
     :ivar epoch: the epoch of the node that took the snapshot.
-    :ivar stamp: when it began, by the hybrid clock; 0 if that is not known.
+    :ivar stamp: the hybrid logical clock's time when the snapshot began; 0 if unknown.
     :ivar partitions: the number of partitions; a hash of the key selects one.
     :ivar databases: only for ``$admin``: id and name of every other database that existed at
         ``index``; None for all others.
@@ -54,11 +54,11 @@ class SnapshotHeader:
 
 @dataclass(frozen=True, slots=True)
 class Received:
-    """A record of a log that another node has sent.
+    """A log record (a batch of log entries) that another node has sent.
 
-    :ivar epoch: in which its operations were decided.
-    :ivar ops: the operations.
-    :ivar data: the whole record, as in a file.
+    :ivar epoch: the epoch in which the entries were written.
+    :ivar ops: the decoded log entries.
+    :ivar data: the encoded record, as it is stored in a segment file.
     """
 
     epoch: Epoch
@@ -67,27 +67,27 @@ class Received:
 
 
 class IOplog(Interface):
-    """The log of a node: all operations in one total order."""
+    """The operation log of a node: all log entries in one total order, stored in records."""
 
-    last = Attribute("The Position of the last operation; values.START if there is none.")
+    last = Attribute("The Position of the last entry; log_entry.START if there is none.")
     last_stamp = Attribute("The highest stamp in the log; 0 if there is none.")
-    count = Attribute("The number of operations in the log.")
+    count = Attribute("The number of entries in the log.")
     size = Attribute("The size of the log, in bytes.")
-    first = Attribute("The index of the first operation; last.index + 1 if there is none.")
-    segments = Attribute("The number of parts that can be removed separately.")
+    first = Attribute("The index of the first entry; last.index + 1 if there is none.")
+    segments = Attribute("The number of segments, which are removed separately.")
     appended = Attribute("Bytes appended since open().")
     durable = Attribute("The last index that is as durable as configured.")
     committed = Attribute("The commit index that the last record held when the log was opened.")
     refusal = Attribute(
-        "Why nothing new may be decided now, as on a full disk; None while it may. What was decided"
-        " before can still be appended."
+        "Why new writes must be refused now, such as a full disk; otherwise None. Writes that were"
+        " already accepted can still be appended."
     )
-    failed = Attribute("Why nothing new may be decided until a restart; None while it may.")
+    failed = Attribute("Why new writes must be refused until a restart; otherwise None.")
     progressed = Attribute(
         "A function that is called when ``durable`` or ``refusal`` has changed outside of a call of"
         " ``append`` or ``append_records``."
     )
-    base = Attribute("The index that the log begins after; 0 for a log with the first operation.")
+    base = Attribute("The index that the log begins after; 0 if it still has the first entry.")
     written = Attribute(
         "None, or a function that is called each time records have been written, with their first"
         " index, their last index and their bytes: it sends them to secondaries."
@@ -103,21 +103,21 @@ class IOplog(Interface):
         """
 
     def begin_after(position: Position) -> None:
-        """Let an empty log continue after a position: the end of the snapshots.
+        """Make an empty log continue after a position, the one at which the snapshots end.
 
-        :raise StartError: if it could not be written.
+        :raise StartError: if the position could not be written to disk.
         """
 
     def read(after: int) -> Iterator[Sequence[LogEntry]]:
-        """Return the operations with an index above ``after``, in order, a record at a time."""
+        """Return the entries with an index above ``after``, in order, one record at a time."""
 
     def append(epoch: Epoch, entries: Sequence[LogEntry], committed: int = 0) -> None:
-        """Append operations as one record: after a crash all of them are there, or none.
+        """Append entries as one record, which is atomic in a crash.
 
-        This cannot fail: a log that cannot be written ends the process. ``durable`` advances when
-        the record is safe, which may be later.
+        This cannot fail: if the log cannot be written, the process exits. ``durable`` advances when
+        the record is durable, which may be later.
 
-        :param epoch: in which they were decided.
+        :param epoch: the epoch in which the entries were written.
         :param entries: one or more; the first has the index ``last.index + 1``, and there is no
             gap.
         :param committed: the commit index.
@@ -127,8 +127,8 @@ class IOplog(Interface):
         """Append records of another node, byte for byte: all of them, or none. (After a crash only
         the first ones may be there, each of them complete.)
 
-        :param records: one or more; their operations continue the log without a gap, and no epoch
-            is lower than the one before it.
+        :param records: one or more; their entries continue the log without a gap, and their epochs
+            never decrease.
         :raise ValueError: if there is a gap, or an epoch is lower.
         """
 
@@ -141,73 +141,72 @@ class IOplog(Interface):
     def records(after: int, limit: int) -> bytes:
         """Return complete records as they were appended, at least one if there is one.
 
-        :param after: the last index of a record, or the index before the first operation.
-        :param limit: in bytes; a longer first record is given alone.
-        :return: nothing at the end of the log.
+        :param after: the last index of a record, or the index before the first entry.
+        :param limit: the most bytes to return; a first record that is longer is returned alone.
+        :return: empty bytes at the end of the log.
         :raise ValueError: if no record begins there.
         :raise CorruptData: if the log was damaged after it was checked.
         """
 
     def epoch_at(index: int) -> Epoch | None:
-        """The epoch of an operation; None if the log does not know it.
+        """Return the epoch of the entry at an index; None if it is unknown.
 
-        It also knows the epoch of the operation before the first one, if the log was begun after a
-        position with an epoch, or has removed that operation since it was opened.
+        The epoch of the entry just before the first one is known too, if it was passed to
+        ``begin_after``, or if that entry was removed since the log was opened.
         """
 
     def latest_epochs(count: int) -> Sequence[tuple[Epoch, int]]:
-        """The last epochs, rising, each with the index of its first operation."""
+        """Return the last ``count`` epochs, ascending, each with the index of its first entry."""
 
     def sync() -> Deferred[None]:
         """Flush everything that was appended so far to the disk.
 
-        :return: fires with None when it is there; fails with StorageUnavailable if the log is
+        :return: fires with None after the flush; fails with StorageUnavailable if the log is
             closed.
         """
 
     def forget(index: int, keep: int | None = None) -> Deferred[int]:
-        """Remove old operations that are no longer needed.
+        """Compact the log: remove old segments that snapshots have made unnecessary.
 
-        :param index: the last operation that snapshots cover; none after it is removed.
-        :param keep: bytes of the log that may stay; None for its limit.
-        :return: fires with the number of bytes removed. A part that cannot be removed stays, and is
-            logged.
+        :param index: the last entry that snapshots cover; no later entry is removed.
+        :param keep: how many bytes of the log to retain; None for the configured limit.
+        :return: fires with the number of bytes removed. A segment that cannot be removed stays, and
+            the error is logged.
         """
 
     def cut(index: int, kept_as: str) -> int:
-        """Remove all operations after an index, and continue there. The disk has the change on
-        return.
+        """Truncate the log after an index. The change is on disk when this returns.
 
-        The operations are first copied into a file with the format of a segment. If the process
-        ends meanwhile, the log still opens; it holds everything up to the index, and perhaps some
-        operations after it. The same cut again completes it. No ``read`` may be running.
+        The removed entries are first copied into a file with the format of a segment. After a crash
+        during the call the log still opens, with all entries up to the index and perhaps some later
+        ones; repeating the call completes the truncation. No ``read`` may be running.
 
-        :param index: the last of a record, or the index before the first operation.
+        :param index: the last index of a record, or the index before the first entry.
         :param kept_as: the name of the file; no file is made if there is nothing to remove.
-        :return: how many operations were removed.
+        :return: how many entries were removed.
         :raise ValueError: if no record ends there, or the file exists and was not made by an
             earlier attempt of the same cut. Nothing was removed.
         :raise CorruptData: if the log was damaged after it was checked. Nothing was removed.
-        :raise StorageUnavailable: if the operations could not be copied. Nothing was removed.
+        :raise StorageUnavailable: if the entries could not be copied. Nothing was removed.
         """
 
     def keep(index: int, kept_as: str) -> Deferred[int]:
-        """Copy all operations after an index into a file, as ``cut`` does, without removing them.
+        """Copy all entries after an index into a file, as ``cut`` does, without removing them.
 
         Nothing may be appended or removed meanwhile.
 
         :param index: as for ``cut``.
-        :return: fires with the number of operations (no file is made for 0); fails with ValueError,
+        :return: fires with the number of entries (no file is made for 0); fails with ValueError,
             CorruptData or StorageUnavailable, as ``cut`` does.
         """
 
     def replace(position: Position, commit: Callable[[], None]) -> None:
-        """Remove all operations, and continue after a position.
+        """Remove all entries, and continue the log after a position.
 
-        If the process ends meanwhile, the log may be the old one, the new one, or not open at all.
+        After a crash during the call, the log may be the old one or the new one, or fail to open.
 
         :param commit: called before the first change. It must make sure that the next start does
-            not use the old log; an OSError of it ends the process.
+            not use the old log. If it raises OSError, the process exits.
         :raise StorageUnavailable: if the log cannot be replaced now; nothing has changed.
         """
 
@@ -219,15 +218,16 @@ class ISnapshotWriter(Interface):
     """Writes one snapshot, which has no effect until it is committed."""
 
     def write(partition: int, entries: Sequence[LogEntry]) -> None:
-        """Add entries.
+        """Add keys to the snapshot.
 
-        :param partition: a partition that is to be written.
-        :param entries: SET operations of this database.
-        :raise StorageUnavailable: if it failed; abort the snapshot.
+        :param partition: one of the partitions that ``IStorage.begin`` was told to write.
+        :param entries: one SET entry for each key, a tuple of value, version, index, stamp, kind,
+            database id and key.
+        :raise StorageUnavailable: if writing failed; the caller then aborts the snapshot.
         """
 
     def commit() -> Deferred[None]:
-        """Replace the previous snapshot of the database, in one step.
+        """Atomically replace the previous snapshot of the database.
 
         :return: fires with None when the new one is on the disk; fails with StorageUnavailable, and
             then the previous one stays.
@@ -252,17 +252,17 @@ class IStorage(Interface):
     def load(
         database: Callable[[SnapshotHeader], None], entries: Callable[[Sequence[LogEntry]], None]
     ) -> Deferred[None]:
-        """Load all snapshots, by rising id.
+        """Load all snapshots, in ascending order of database id.
 
-        :param database: called with the header of each.
-        :param entries: called after that with its entries, some at a time.
-        :return: fires with None at the end; fails with CorruptData or StartError, and with any
-            exception of the functions.
+        :param database: called with the header of each snapshot.
+        :param entries: called after each header with the entries of that snapshot, in batches.
+        :return: fires with None at the end; fails with CorruptData or StartError, or with the
+            exception that one of the two callbacks has raised.
         """
 
     def tidy() -> Deferred[None]:
         """Remove files that belong to no snapshot. Called only after a successful start, because
-        the files may be the rest of a damaged snapshot.
+        otherwise the files may be needed to repair a damaged snapshot.
 
         :return: fires with None; a file that cannot be removed stays, and is logged.
         """
@@ -277,9 +277,11 @@ class IStorage(Interface):
         """
 
     def finish_round() -> Deferred[None]:
-        """Called when a round of snapshots is complete, for a storage that keeps a copy of them.
+        """Called when all databases that were due have a new snapshot, so that a storage can update
+        a remote copy.
 
-        :return: fires with None; fails with StorageUnavailable: the next round tries again.
+        :return: fires with None; fails with StorageUnavailable, and is then called again after the
+            next snapshots.
         """
 
     def drop(database_id: int) -> Deferred[None]:
@@ -305,16 +307,16 @@ class IStorageKind(Interface):
         """Make a storage; the node opens and closes it. A node with an empty data directory begins
         with the snapshots in it.
 
-        :param setup: a :class:`nuntwist.storage.snapshots.stores.kinds.StorageSetup`.
+        :param setup: a :class:`nuntwist.plugins.StorageSetup`.
         :raise StartError: if the configuration does not allow it.
         """
 
 
 class LogPage(NamedTuple):
-    """Entries of a shared log.
+    """A batch of entries that was read from a shared log.
 
-    :ivar last: the number of the newest entry of the log; 0 if it has never had one. It may be a
-        moment old, but is not below the number of any entry in this page.
+    :ivar last: the number of the newest entry of the log; 0 if it has never had one. It may be
+        slightly stale, but is not below the number of any entry in this batch.
     :ivar entries: each with its number, ascending. Entries that were trimmed or lost are missing.
     """
 
@@ -323,36 +325,37 @@ class LogPage(NamedTuple):
 
 
 class ISharedLog(Interface):
-    """A log in an outside engine. Its entries are opaque, and numbered from 1 without gaps.
+    """A log in an external engine. Its entries are opaque, and numbered from 1 without gaps.
 
-    An entry has up to ``LARGEST_ENTRY`` bytes. Only committed entries are read or told. Each
-    Deferred fires in the thread of the reactor, or fails with EngineUnavailable, whose text has no
-    credentials. The node cancels a call that takes too long, and then calls again; a call that
-    hangs must not keep later ones waiting for ever. The log connects again by itself.
+    An entry has up to ``LARGEST_ENTRY`` bytes. Only committed entries may be returned or announced.
+    Each Deferred fires in the reactor thread, or fails with EngineUnavailable, whose text has no
+    credentials. The node cancels a call that takes too long, and then retries; a call that hangs
+    must not block later ones for ever. The implementation reconnects by itself.
     """
 
     def append(after: int, data: bytes) -> Deferred[bool]:
-        """Append an entry if the log ends at a number, also if its entries were trimmed.
+        """Compare and append: add an entry only if the number of the last entry is ``after``.
 
-        :return: fires with True when the engine cannot lose the entry any more; with False if the
-            log ends elsewhere. After a failure or a cancellation it may be appended or not.
+        :return: fires with True when the entry is durable; with False if the last entry has another
+            number. After a failure or a cancellation, the entry may or may not have been appended.
             Fail with EngineRefuses if the engine is full or read-only: the primary then keeps its
-            role and refuses writes at once, since no other node would fare better.
+            role and refuses writes at once, since no other node could append either.
         """
 
     def read(after: int, limit: int) -> Deferred[LogPage]:
         """Read the first entries after a number.
 
-        :param limit: how many at most. The page may have fewer, and should end at about 1 MiB, but
-            it has one if there is any.
+        :param limit: the most entries to return. The batch may have fewer, and should end at about
+            1 MiB, but it has at least one entry if any exists.
         """
 
     def follow(tell: Callable[[int, bytes | None], None]) -> None:
-        """From now on, call a function with the number of each new entry, and with its content if
-        that is at hand. Calls may be lost, late or repeated."""
+        """Subscribe to new entries: call ``tell`` with the number of each, and with its content or
+        None. Calls may be lost, late or repeated."""
 
     def trim(before: int) -> Deferred[None]:
-        """Remove the entries below a number, which is not above that of the newest one."""
+        """Remove the entries with a number below ``before``. The newest entry is never among
+        them."""
 
 
 LARGEST_ENTRY: Final = (512 << 10) + 4096
@@ -363,8 +366,8 @@ class Engine:
     """An open connection to an engine, for one set.
 
     :ivar entries: the log of the set.
-    :ivar checkpoints: a second log, for whole states.
-    :ivar close: ends the connection; it blocks for a few seconds at most.
+    :ivar checkpoints: a second log, which stores snapshots of the whole state.
+    :ivar close: closes the connection; it blocks for a few seconds at most.
     :ivar description: names the engine for the operator, without credentials.
     :ivar warnings: sentences that the node logs when it starts.
     """
@@ -392,11 +395,11 @@ class ISharedLogKind(Interface):
 
 
 class IElection(Interface):
-    """Says which node of a set is primary, as one node sees it.
+    """Runs the election on one node, and reports which member of the replica set is primary.
 
-    An implementation sets ``number`` and ``primary``, and calls ``voter.updated()`` then.
-    It guarantees, whatever messages are lost and whenever nodes stop: an epoch has one primary, and
-    a higher number than those before; and a new primary has all entries that a majority has.
+    An implementation sets ``number`` and ``primary``, and then calls ``voter.updated()``. Despite
+    lost messages and crashes, it guarantees that an epoch has one primary and a higher number than
+    earlier epochs, and that a new primary has all entries that a majority has.
     """
 
     number = Attribute("The number of the current epoch; 0 before the first one.")
@@ -410,7 +413,7 @@ class IElection(Interface):
         """Stop taking part in elections, and release everything."""
 
     def step_down(successor: int = 0) -> None:
-        """Let another node be primary. On a node that is not primary, ask for an election.
+        """Give up the role of primary. On a node that is not primary, request an election.
 
         :param successor: the id of the next primary; 0 for any, which may be this one.
         """
@@ -418,27 +421,29 @@ class IElection(Interface):
     def confirm() -> Deferred[None]:
         """Find out whether this node is still primary.
 
-        :return: fires with None if no other node was primary until this call; fails with
-            CommandError if that cannot be found out.
+        :return: fires with None if no other node had become primary at the time of this call; fails
+            with CommandError if that cannot be confirmed.
         """
 
 
 class IElectionEvents(Interface):
-    """An :class:`IElection` that also provides this interface is told what happens in its set."""
+    """Optional for an :class:`IElection`: notifications about members, connections and
+    replication."""
 
     def update() -> None:
-        """Act on an event that may have changed the members or the connections."""
+        """Called when the members or the peer connections may have changed."""
 
     def log_received(node: int, number: int) -> None:
-        """Note that the primary ``node`` of the epoch ``number`` has sent part of its log or state.
+        """Called when ``node``, the primary of epoch ``number``, has sent log records or snapshot
+        data.
 
-        That counts as a heartbeat, because a real one may have to wait behind the data.
+        That counts as a heartbeat, because real heartbeats may be queued behind the data.
         """
 
     def log_acknowledged(node: int, number: int, sent: float) -> None:
-        """Note that the secondary ``node`` has acknowledged part of the log in an epoch.
+        """Called when the secondary ``node`` has acknowledged log records in epoch ``number``.
 
-        :param sent: when that part was sent, in seconds of the node's clock.
+        :param sent: when this node sent those records, in seconds of its own clock.
         """
 
 
@@ -453,8 +458,8 @@ class IElectionKind(Interface):
         """Make an election for one node and one set; when the node joins another set, a new one is
         made.
 
-        :param voter: a :class:`nuntwist.cluster.bully.election.voter.Voter`. It has the members,
-            the end of the log, the clock and the connections, and keeps epochs on disk.
+        :param voter: a :class:`nuntwist.plugins.Voter`. It provides the members, the last log
+            position, the clock and the peer connections, and stores epochs on disk.
         :raise StartError: if it cannot be made as it is configured.
         """
 
@@ -467,10 +472,10 @@ class ICommandProvider(Interface):
 
 
 class IWriteValidator(Interface):
-    """A plugin that is asked about writes before they are applied, on the primary.
+    """A plugin that checks writes on the primary, before they are applied.
 
-    It sees the writes of clients, arbiters and commands of plugins. It does not see a restore, nor
-    the end of a key with a TTL or of an ephemeral key.
+    It is called for the writes of clients, arbiters and plugin commands. It is not called for a
+    restore, nor when a TTL expires or an ephemeral key is removed with its session.
     """
 
     name = Attribute("Its name in NUN_PLUGINS: str.")
@@ -489,21 +494,21 @@ class IWriteValidator(Interface):
 
 
 class IChangeListener(Interface):
-    """A plugin that is told committed changes. No write waits for it.
+    """A plugin that is notified of committed changes. No write waits for it.
 
-    Both methods may return a Deferred or be ``async``; neither is called again until that has
-    ended. It is cancelled when the node stops, and with ``primary_only`` when the node steps down.
-    After an exception the method is called again, with a delay that doubles from 1 s to 60 s. Their
-    argument ``db`` is a :class:`nuntwist.LocalDatabase` for the database of the listener.
+    Both methods may return a Deferred or be ``async``; neither is called again until that call has
+    completed. The call is cancelled when the node stops, and with ``primary_only`` when the node
+    steps down. After an exception the method is called again, with a delay that doubles from 1 s to
+    60 s. The argument ``db`` is a :class:`nuntwist.LocalDatabase` for the listener's database.
     """
 
     name = Attribute("Its name in NUN_PLUGINS: str.")
     database = Attribute("The name of its database, which need not exist yet: str.")
-    patterns = Attribute("The keys that it is told of: a list of keys, or of prefixes with *.")
+    patterns = Attribute("The keys that it listens to: a list of keys, or of prefixes with *.")
     primary_only = Attribute("Whether it runs only on the primary, or on every node: bool.")
 
     def position(db: Any) -> Any:
-        """Return the stored position to go on from, or None to begin with all keys. It is called
+        """Return the stored position to resume from, or None to begin with all keys. It is called
         after a start, and with ``primary_only`` each time the node becomes primary."""
 
     def changed(db: Any, changes: Any) -> Any:
@@ -518,7 +523,7 @@ def find_plugin(kind: Any, built_in: Mapping[str, Any], name: str, asked: str) -
 
     :param kind: the interface of the plugins, which must have the attribute ``name``.
     :param built_in: built-in implementations, by name; a plugin cannot replace them.
-    :param asked: what is looked for and which setting names it, for the error.
+    :param asked: for the error message: describes what is wanted, and which setting names it.
     :raise StartError: if there is none.
     """
     found = built_in.get(name)

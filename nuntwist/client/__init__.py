@@ -4,17 +4,18 @@
 :mod:`nuntwist.client.asyncio` and :mod:`nuntwist.client.twisted` have the same names. No module
 here imports the server, and only ``twisted`` imports Twisted.
 
-The *core* does no I/O, and runs in one thread. The module for browsers has the same parts:
+The *core* does no I/O, and runs in one thread. The JavaScript client has the same parts:
 
-- ``connection`` tries the URLs, logs in, notices silence, and hands each message to its part.
-- ``requests`` numbers the writes, keeps them in order, and repeats what was not answered.
+- ``connection`` tries the URLs, logs in, detects dead connections, and dispatches messages.
+- ``requests`` gives writes sequence numbers, keeps them in order, and retries unanswered requests.
 - ``presence`` restores the ephemeral keys after a reconnect.
-- ``state`` keeps the watches and their position, and collects what has changed for each.
+- ``state`` keeps the watches and their position, and collects the changes for each watch.
 
-``database``, ``watches`` and ``admin`` write each public call once, as a coroutine that waits for
+``database``, ``watches`` and ``admin`` define each public call once, as a coroutine that waits for
 the core through a :class:`~nuntwist.client.watches.Driver`. An *adapter* (``blocking``, ``asyncio``
 or ``twisted``) provides that driver, the WebSocket and the timers. Values are encoded and decoded
-in the thread of the caller; the core holds only their JSON text.
+(``values``) in the thread of the caller; the core holds only their JSON text. ``errors`` has the
+exceptions, and ``testing`` starts a node for the tests of an application.
 """
 
 from nuntwist.client.admin import InvalidValues, Verdict

@@ -18,10 +18,10 @@ from nuntwist.client.watches import Driver
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """Whether the rules allow something; it is true if they do.
+    """The result of ``check_access``. It is truthy if the rules allow the action.
 
-    :ivar template: the one that has decided; None if none matches.
-    :ivar reason: the condition that allows it, or the message of the refusal.
+    :ivar template: the key template whose rules decided; None if no template matches.
+    :ivar reason: the condition that allows the action, or the message of the refusal.
     """
 
     allowed: bool
@@ -41,13 +41,13 @@ class InvalidValues:
 
 
 class Admin:
-    """The calls of an admin. Each has a connection of its own, so there is nothing to close.
+    """The admin API. Each call opens its own connection, so there is nothing to close.
 
-    They raise as those of ``Database`` do. A change whose answer is lost is not repeated; it raises
-    ``OutcomeUnknown``.
+    The calls raise the same exceptions as those of ``Database``. A change whose response is lost is
+    not retried; it raises ``OutcomeUnknown``.
 
     :param new_driver: makes the driver of an adapter.
-    :param url: of a node, or of several nodes of a set.
+    :param url: the URL of a node, or the URLs of several members of a replica set.
     """
 
     def __init__(
@@ -83,7 +83,7 @@ class Admin:
     ) -> None:
         """Create a database.
 
-        :param strategy: for the conflicts of classic clients.
+        :param strategy: how conflicting writes of classic clients are resolved.
         :raise Conflict: if it exists.
         """
         await self._run("$admin", _command("create-db", name, token, strategy))
@@ -97,12 +97,12 @@ class Admin:
 
     async def databases(self) -> dict[str, dict[str, Any]]:
         """Return the databases by name, each with its ``keys``, ``bytes``, ``connections`` and the
-        other members of ``debug list-dbs json``. The node counts all keys for that."""
+        other fields of ``debug list-dbs json``. This makes the node count all keys."""
         listed = json.decode(await self._run("$admin", "debug list-dbs json"))
         return {one["name"]: one for one in listed if one["name"] != "$admin"}
 
     async def status(self) -> dict[str, Any]:
-        """Return what the node knows of itself and its set, as ``cluster-state json`` does."""
+        """Return the status of the node and its replica set, as ``cluster-state json`` does."""
         text = await self._run("$admin", "cluster-state json")
         return json.decode(text, type=dict[str, Any])
 
@@ -115,7 +115,7 @@ class Admin:
         """
         commands = [_command("create-user", name, token)]
         if permissions is not None:
-            # A list that is refused then leaves no user behind.
+            # Set the permissions first, so that no user is created if they are invalid.
             commands.insert(0, f"{_command('set-permissions', name)} {permissions}")
         await self._run(database, *commands)
 
@@ -152,10 +152,10 @@ class Admin:
         user: str | None = None,
         roles: Sequence[str] = (),
     ) -> Verdict:
-        """Tell whether a visitor would be allowed something now, apart from the rates.
+        """Check whether the rules allow a visitor an action now. Rate limits are ignored.
 
         :param key: a key, or a pattern for ``list``.
-        :param value: if it is given, the schema checks it.
+        :param value: if given, it is validated against the schema.
         :param user: an id such as ``signed:ann``; None for a visitor without a user.
         :raise NotFound: if the database has no rules.
         """
@@ -181,7 +181,7 @@ class Admin:
         This returns when the link is stored; :meth:`link_state` tells whether it has connected.
         A second call with the same ``url`` replaces the user and the token.
 
-        :param url: of the other site. If that is a set, name all its members.
+        :param url: the URL of the other site. If that is a replica set, list all its members.
         :param user: a user of the other site's database, with the permissions ``s *``.
         :param token: the token of that user.
         :raise NotFound: if this site has no such database.
@@ -193,8 +193,9 @@ class Admin:
     async def unlink_database(self, database: str, name: str) -> None:
         """Remove a link. The keys stay, and the database can be linked again.
 
-        :param name: as :meth:`link_state` gives it. The name ``all`` removes all links and the
-            record of conflicts, and the other sites refuse the database as unrelated afterwards.
+        :param name: the link's name in :meth:`link_state`. The name ``all`` removes all links and
+            the recorded conflicts; the other sites then treat the database as unrelated and refuse
+            it.
         :raise NotFound: if there is no such database or link.
         """
         await self._run("$admin", _command("unlink-db", database, name))
@@ -216,12 +217,13 @@ class Admin:
         """List the keys to which sites have written different values concurrently.
 
         :param after: the ``next`` of the previous answer, for the next 100 keys.
-        :return: ``total``, ``next`` (None at the end) and ``conflicts``. Each of those has ``key``,
-            ``version`` (for ``if_version``), a ``winner`` and a list of ``losers``. These have
-            ``value``, ``time`` (seconds since 1970) and ``local`` (whether this site wrote it).
+        :return: ``total``, ``next`` (None at the end) and ``conflicts``. Each conflict has ``key``,
+            ``version`` (for ``if_version``), a ``winner`` and a list of ``losers`` (its siblings).
+            Winner and losers have ``value``, ``time`` (seconds since 1970) and ``local`` (whether
+            this site wrote the value).
         :raise NotFound: if there is no such database.
         """
-        # Unlike a name, a key may contain a semicolon.
+        # ``after`` bypasses ``_command``, because a key may contain a semicolon.
         command = _command("conflicts", database) + (f" {after}" if after else "")
         return json.decode(await self._run("$admin", command), type=dict[str, Any])
 
@@ -229,7 +231,8 @@ class Admin:
 def _command(*words: str) -> str:
     """Join the words of a classic command.
 
-    :raise Invalid: if one would be taken as several, here or by a classic client.
+    :raise Invalid: if a word is empty, or contains whitespace or a semicolon, which separate words
+        and commands.
     """
     if any(word.split() != [word] or ";" in word for word in words):
         raise Invalid("a name or a token is one word, without spaces and semicolons")

@@ -7,8 +7,8 @@
         async for cards in db.watch("cards/*"):
             print(dict(cards))
 
-A ``Database`` belongs to the event loop in which it was connected. A call that is cancelled is not
-sent any more; a write that had been sent may still be done.
+A ``Database`` belongs to the event loop in which it was connected. A cancelled call is not sent or
+retried; a write that was already sent may still be applied.
 """
 
 from __future__ import annotations
@@ -46,7 +46,8 @@ def connect(
 
 
 class Connecting:
-    """Gives a ``Database`` when it is awaited. As a context it also closes that at the end."""
+    """An awaitable that returns a ``Database``. As a context manager it also closes the
+    database."""
 
     def __init__(self, settings: Settings, wait: bool) -> None:
         self._settings, self._wait = settings, wait
@@ -74,7 +75,7 @@ class Admin(admin.Admin):
 class Driver:
     """Runs the core in an event loop, by default the running one.
 
-    :raise Invalid: if the file of certificates cannot be used.
+    :raise Invalid: if ``ca_file`` cannot be read or parsed.
     """
 
     def __init__(self, settings: Settings, loop: asyncio.AbstractEventLoop | None = None) -> None:
@@ -96,7 +97,7 @@ class Driver:
             cancel()
             raise
         if isinstance(outcome, Exception):
-            # Several calls may fail with one error, whose traceback must not grow with each.
+            # Several calls may raise the same exception object, so reset its traceback.
             raise outcome.with_traceback(None)
         return outcome
 
@@ -111,7 +112,7 @@ class Driver:
             await asyncio.wait(waiting, timeout=CLOSE_SECONDS)
         if self._closing is not None:
             self._closing.abort()
-            # The loop closes the socket in its next turn.
+            # The event loop closes the socket in its next iteration.
             await asyncio.sleep(0)
 
     # -- the host of the core ------------------------------------------------------------------
@@ -171,10 +172,10 @@ def _tls_context(settings: Settings) -> ssl.SSLContext | None:
 
 
 class _WebSocket(asyncio.Protocol):
-    """One WebSocket, on the sans-I/O layer of websockets. The layer above that would need two tasks
-    for each message, and could not send the requests of one turn together.
+    """One WebSocket, on the sans-I/O layer of the websockets library. Its asyncio layer would need
+    two tasks for each message, and could not batch the requests of one loop iteration.
 
-    :ivar closed: is done when the TCP connection has ended.
+    :ivar closed: completes when the TCP connection is closed.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, core: Connection, url: str) -> None:

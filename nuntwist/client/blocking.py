@@ -1,8 +1,8 @@
 """The blocking client. Threads may share a ``Database``.
 
-Each connection runs the asyncio adapter in a thread of its own, so it answers pings and follows its
-watches while the program is busy. The calls are the coroutines of ``database`` and ``admin``: their
-driver blocks instead of yielding, so they run to their end in the thread of the caller.
+Each connection runs the asyncio adapter in its own thread, so it answers pings and updates its
+watches while the program is busy. The calls are the coroutines of ``database`` and ``admin``. The
+driver here blocks instead of yielding, so they run to completion in the caller's thread.
 """
 
 from __future__ import annotations
@@ -33,12 +33,12 @@ _Params = ParamSpec("_Params")
 def connect(
     url: str | Sequence[str], database: str, *, wait: bool = True, **login: Unpack[Login]
 ) -> Database:
-    """Connect to a database. From then on the client connects again by itself.
+    """Connect to a database. After that the client reconnects automatically.
 
-    :param url: of the HTTP port of a node; or a list of the nodes of a set, to try in turn.
+    :param url: the URL of a node's HTTP port; or a list of the members of a set, to try in turn.
     :param wait: whether to wait until the client is online. With False it keeps trying, so that a
         program can start before its database.
-    :param login: ``token`` and the other members of :class:`~nuntwist.client.database.Login`.
+    :param login: ``token`` and the other fields of :class:`~nuntwist.client.database.Login`.
     :raise Unauthorized: if the token is wrong.
     :raise NotFound: if there is no such database.
     :raise Unavailable: if no URL can be reached, or no node is ready in time.
@@ -82,7 +82,7 @@ def _streaming(
 
 
 class Stream(Wrapper[watches.Stream[Item]], Generic[Item]):
-    """An iterator over pictures or messages; see :class:`nuntwist.client.watches.Stream`."""
+    """An iterator over watch results or messages; see :class:`nuntwist.client.watches.Stream`."""
 
     @property
     def dropped(self) -> int:
@@ -93,13 +93,13 @@ class Stream(Wrapper[watches.Stream[Item]], Generic[Item]):
         """Wait for the next item.
 
         :param timeout: in seconds; None for no limit.
-        :raise Timeout: if none has come; the stream can still be read.
+        :raise Timeout: if no item arrives in time; the stream can still be read.
         :raise Closed: if the stream has ended.
         """
         return _run(self.inner.next(timeout))
 
     def close(self) -> None:
-        """End the subscription, and the loop of its reader. Any thread may call this."""
+        """Unsubscribe, which also ends a loop over this stream. Any thread may call this."""
         self.inner.close()
 
     def __iter__(self) -> Self:
@@ -142,8 +142,8 @@ class Database(database.DatabaseWrapper):
     watch = _streaming(database.Database.watch)
 
     def listen(self, pattern: str, *, type: builtins.type[T] | None = None) -> Stream[Message[T]]:
-        """Get what other sessions publish to a key or a pattern while this one is online. It
-        returns when the node listens."""
+        """Subscribe to the messages that other sessions publish to a key or a pattern. Messages
+        published while offline are lost. Returns when the node has confirmed the subscription."""
         return Stream(self.inner.listen(pattern, type=type)).__enter__()
 
     def __enter__(self) -> Self:
@@ -154,9 +154,9 @@ class Database(database.DatabaseWrapper):
 
 
 class Admin(Wrapper[admin.Admin]):
-    """The calls of an admin. Each has a connection of its own, so there is nothing to close.
+    """The admin API. Each call opens its own connection, so there is nothing to close.
 
-    :param url: of a node, or of several nodes of a set.
+    :param url: the URL of a node, or the URLs of several members of a replica set.
     :param user: the node's ``NUN_USER``, and ``password`` its ``NUN_PWD``.
     """
 
@@ -184,8 +184,8 @@ class Admin(Wrapper[admin.Admin]):
 
 
 class _DaemonThreads(ThreadPoolExecutor):
-    """Looks up host names and calls ``get_token``. The usual pool refuses work once the main thread
-    has ended, so the other threads of a program could not connect any more."""
+    """An executor for DNS look-ups and ``get_token``. The standard pool refuses work once the main
+    thread has exited, so the other threads of a program could no longer connect."""
 
     def submit(
         self, function: Callable[_Params, _Result], /, *args: _Params.args, **kwargs: _Params.kwargs
@@ -218,7 +218,7 @@ class _LoopThread(threading.Thread):
         self._stopped = asyncio.Event()
         self._process = os.getpid()
         self._is_stopping = False
-        # The finalizer may run in a thread that holds this lock.
+        # Reentrant, because garbage collection may call ``stop`` in a thread that holds this lock.
         self._lock = threading.RLock()
         self.start()
 
@@ -235,7 +235,8 @@ class _LoopThread(threading.Thread):
         return os.getpid() != self._process
 
     def submit(self, action: Callable[[], object]) -> bool:
-        """Call a function in this thread; return False if that will not happen."""
+        """Schedule a function in this thread. Return False if the thread is stopping, or after a
+        fork."""
         if self.is_inherited:
             return False
         with self._lock:
@@ -244,7 +245,7 @@ class _LoopThread(threading.Thread):
             return not self._is_stopping
 
     def stop(self) -> None:
-        """Close the connection after all that was submitted, and wait for the end of the thread."""
+        """Close the connection after all submitted functions have run, and join the thread."""
         if self.is_inherited:
             return
         with self._lock:
@@ -255,12 +256,12 @@ class _LoopThread(threading.Thread):
 
 
 class _Driver:
-    """Blocks the caller while the thread of the connection waits."""
+    """A driver that blocks the calling thread until the connection's thread has the result."""
 
     def __init__(self, settings: Settings) -> None:
         self._thread = _LoopThread(settings)
         self.connection = self._thread.driver.connection
-        # This also runs when the program ends, so that its ephemeral keys end at once.
+        # The finalizer also runs at exit, so the node removes the ephemeral keys at once.
         weakref.finalize(self, self._thread.stop)
 
     async def wait(self, start: Start, timeout: float | None) -> Any:

@@ -1,4 +1,4 @@
-"""Keeps a session connected: it tries the URLs in turn, logs in, and notices silence.
+"""Keeps a session connected: tries the URLs in turn, logs in, and detects dead connections.
 
     connecting ──login, watches──▶ online ──lost, silent, no primary──▶ offline
                                      ▲                                     │
@@ -41,31 +41,33 @@ from nuntwist.client.values import Body, Envelope, parse
 
 TICK_SECONDS: Final = 5.0
 PROBE_TICKS: Final = 7
-"""After so many ticks without a message, the node is asked for one."""
+"""After this many ticks without a message from the node, the client sends a probe request."""
 LOST_TICKS: Final = 9
-"""After so many, the connection is given up."""
+"""After this many ticks without a message, the connection is considered lost."""
 FIRST_DELAY: Final = 0.25
 LONGEST_DELAY: Final = 15.0
-"""The bounds, in seconds, of the longest wait before the next attempt. It doubles each time."""
+"""The initial and the maximum back-off between connection attempts, in seconds. It doubles each
+time."""
 CLOSE_SECONDS: Final = 1.0
 """How long an adapter waits for the node to close its side."""
 _SCHEMES: Final = {"http": "ws", "https": "wss", "ws": "ws", "wss": "wss"}
 _DIGITS: Final = "0123456789abcdefghijklmnopqrstuvwxyz"
-_log = logging.getLogger("nuntwist.client")
+_logger = logging.getLogger("nuntwist.client")
 
 Status: TypeAlias = Literal["connecting", "online", "offline", "refused", "closed"]
 GiveUp: TypeAlias = Callable[[], NuntwistError]
-"""Ends a wait early, and returns the error that says what is known of its outcome."""
+"""Aborts a wait, and returns the timeout error, which says whether a write may have been
+applied."""
 Start: TypeAlias = Callable[[Reply], GiveUp]
-"""Begins a wait in the thread of the core. The reply may be called at once."""
+"""Starts a wait in the thread of the core. It may call the ``Reply`` synchronously."""
 
 
 @dataclass(frozen=True)
 class Settings:
     """Where and how to connect; see ``connect``.
 
-    :ivar needs_current: whether to leave a node that has not caught up or has no primary.
-    :ivar on_event: is called with the name and the text of each event that the core does not use.
+    :ivar needs_current: whether to try the next URL if a node has not caught up or has no primary.
+    :ivar on_event: called with the name and the text of each event that the core does not handle.
     :ivar logs: whether lost and regained connections are logged.
     :raise Invalid: if a URL is wrong.
     """
@@ -106,12 +108,12 @@ def websocket_url(url: str) -> str:
     try:
         parts = urlsplit(url)
         (parts.hostname or "").encode("idna")
-        is_sound = parts.scheme in _SCHEMES and parts.hostname and parts.port != 0
+        is_valid = parts.scheme in _SCHEMES and parts.hostname and parts.port != 0
     except ValueError:
-        is_sound = False
-    if "@" in url and (not is_sound or parts.username is not None):
+        is_valid = False
+    if "@" in url and (not is_valid or parts.username is not None):
         raise Invalid("the URL of a node holds no user and no password")
-    if not is_sound or not url.isascii() or not url.isprintable() or " " in url:
+    if not is_valid or not url.isascii() or not url.isprintable() or " " in url:
         raise Invalid(f"{url!r} is not the URL of a node, as in http://127.0.0.1:3013")
     path = parts.path.rstrip("/").removesuffix("/v1/ws")
     return f"{_SCHEMES[parts.scheme]}://{parts.netloc}{path}/v1/ws"
@@ -121,11 +123,11 @@ class Timer(Protocol):
     """A call that is due later."""
 
     def cancel(self) -> object:
-        """Drop the call. The core never cancels one that has run."""
+        """Cancel the call. The core never cancels a timer that has fired."""
 
 
 class Host(Protocol):
-    """What the core needs from the world."""
+    """The I/O and the timers that an adapter provides to the core."""
 
     def seconds(self) -> float:
         """Return the wall time."""
@@ -140,26 +142,27 @@ class Host(Protocol):
         """Send a text message."""
 
     def close(self, is_final: bool) -> None:
-        """Close the WebSocket, if there is one, and report nothing more of it.
+        """Close the WebSocket, if there is one, and report no further events from it.
 
-        :param is_final: whether to close it with code 1000, which ends the ephemeral keys at once.
+        :param is_final: whether to close with code 1000, which makes the node remove the session's
+            ephemeral keys at once.
         """
 
     def fetch_token(self, get_token: Callable[[], Any], reply: Reply) -> None:
-        """Call a function of the user, and later reply with its result or its exception."""
+        """Call the application's ``get_token``; later pass its result or exception to ``reply``."""
 
 
 class Connection:
-    """The core of a client: one session, over as many WebSockets as it takes.
+    """The core of a client: one session, which continues across reconnects.
 
-    :param chance: for the name of the session and the back-off; by default that of the system.
+    :param chance: the random source for the session id and the back-off; by default the system's.
     :ivar seconds: gives the wall time of the host; any thread may call it.
-    :ivar id: the public name of the session.
-    :ivar user: the user that the first login has named; None with the token of the database.
-    :ivar roles: those of a visitor.
+    :ivar id: the public id of the session, a hash of its secret id.
+    :ivar user: the user of the first login; None with the token of the database.
+    :ivar roles: the user's roles, if it is a visitor.
     :ivar anonymous_token: the latest token that a node has given to an anonymous user.
-    :ivar error: why there will be no further connection; None until then.
-    :ivar problem: why the last connection or attempt has ended.
+    :ivar error: the error that closed the session for good; otherwise None.
+    :ivar problem: why the last connection was lost, or the last attempt failed.
     """
 
     def __init__(self, settings: Settings, host: Host, chance: random.Random | None = None) -> None:
@@ -178,7 +181,7 @@ class Connection:
         self.state = State(self.requests, self.lost, self._set_online)
         self._url = ""
         self._attempts = self._failures = self._unreachable = self._quiet_ticks = 0
-        self._generation = 0  # It changes whenever a WebSocket is given up.
+        self._generation = 0  # Incremented whenever a WebSocket is dropped.
         self._is_open = self._is_ready = self._is_logging_in = self._has_logged_in = False
         self._timer: Timer | None = None
         self._first_reply: Reply | None = None
@@ -202,11 +205,11 @@ class Connection:
         self._end("closed", Closed("the database was closed"))
 
     def wait(self, start: Start, timeout: float | None, finish: Reply) -> Callable[[], None]:
-        """Begin a wait that ends in time.
+        """Run ``start``, and wait for its reply with a timeout.
 
         :param timeout: in seconds; None for no limit.
         :param finish: is called once with the outcome, unless the wait is cancelled.
-        :return: a function that cancels it.
+        :return: a function that cancels the wait.
         """
         given: object = timeout  # A caller may pass the text of an environment variable.
         if not isinstance(given, int | float | None):
@@ -237,7 +240,7 @@ class Connection:
         return cancel
 
     def submit(self, request: Request) -> GiveUp:
-        """Send a request behind all earlier ones, as soon as there is a connection."""
+        """Queue a request; it is sent in order, as soon as there is a connection."""
         if self.error is not None:
             request.reply(self.error)
         else:
@@ -254,7 +257,8 @@ class Connection:
             self.state.add(subscription)
 
     def new_key(self, prefix: str) -> str:
-        """Make a key that sorts by the time on the clock of the node, as those of pages do."""
+        """Generate a key that sorts by the node's time, in the same format as the JavaScript
+        client."""
         now = int(self._host.seconds() * 1000 + self._ahead_ms)
         self._last_key_ms = time = max(now, self._last_key_ms + 1)
         digits = "".join(_DIGITS[time // 36**place % 36] for place in reversed(range(9)))
@@ -262,7 +266,7 @@ class Connection:
 
     def _withdraw(self, request: Request) -> NuntwistError:
         self.requests.withdraw(request)
-        # The node may be gone without a sign, so the next tick asks for one.
+        # The connection may be half-open, so send a probe at the next tick.
         self._quiet_ticks = max(self._quiet_ticks, (PROBE_TICKS - 1) * self._is_ready)
         self._send_waiting()
         error = self._timeout()
@@ -273,7 +277,7 @@ class Connection:
         return Timeout(f"no answer from {self._url} in time{why}")
 
     def _send_waiting(self) -> None:
-        # Requests wait for the answer to a login, which may name another user.
+        # Hold requests back during a login, because the new token may belong to another user.
         if self._is_ready and not self._is_logging_in:
             self.presence.renew()
             self.requests.send_waiting()
@@ -281,12 +285,12 @@ class Connection:
     # -- what the host reports -----------------------------------------------------------------
 
     def opened(self) -> None:
-        """The WebSocket is open."""
+        """Called when the WebSocket is open."""
         self._is_open, self._unreachable, self._quiet_ticks = True, 0, 0
         self._fetch_token()
 
     def received(self, text: bytes) -> None:
-        """A message has come."""
+        """Called with each message from the node."""
         self._quiet_ticks = 0
         try:
             message = parse(text)
@@ -309,9 +313,10 @@ class Connection:
             self.settings.on_event(body.event, body.text or "")
 
     def lost(self, reason: str, least: float = 0.0) -> None:
-        """The WebSocket is lost or of no use, or could not be opened; try the next URL soon.
+        """Drop the WebSocket, which has failed or is unusable, and try the next URL after a
+        back-off.
 
-        :param least: the seconds that the node has asked to wait.
+        :param least: the minimum delay that the node has requested, in seconds.
         """
         if self.error is not None:
             return
@@ -323,7 +328,7 @@ class Connection:
         self._failures += 1
         self._timer = self._host.call_later(least + self._chance.random() * longest, self._open)
         if self.status != "offline" and self._first_reply is None and self.settings.logs:
-            _log.warning("no connection to %s; trying again", self.problem)
+            _logger.warning("no connection to %s; trying again", self.problem)
         self.requests.lost(self.problem)
         self._set_status("offline")
         if self._unreachable >= len(self.settings.urls):
@@ -344,7 +349,7 @@ class Connection:
         if request.kind is Kind.WRITE and isinstance(outcome, Body):
             self.presence.record(request, outcome)
         elif request.is_repeated and isinstance(outcome, Unavailable):
-            # A node that cannot write refuses without a look at what was done before.
+            # A node that cannot write refuses a retry without checking for an earlier attempt.
             outcome = OutcomeUnknown(f"the write may have been done: {outcome}")
         request.reply(Body() if outcome is None else outcome)
         self._send_waiting()
@@ -356,17 +361,19 @@ class Connection:
         self._url = urls[self._attempts % len(urls)]
         self._attempts += 1
         self._timer = self._host.call_later(TICK_SECONDS, self._tick)
-        # The node ignores the query. A proxy chooses the set by it.
+        # The node ignores the query string; a proxy can use it to route to a replica set.
         database = quote(self.settings.database, safe="", errors="replace")
         self._host.open(f"{websocket_url(self._url)}?database={database}")
 
     def _tick(self) -> None:
         self._timer = self._host.call_later(TICK_SECONDS, self._tick)
         self._quiet_ticks += 1
-        # A node that does not answer is left soon, but each round over the URLs waits longer.
-        patience = LOST_TICKS if self._is_open else 1 + self._failures // len(self.settings.urls)
-        # Before the login there is no probe whose answer would be worth the further wait.
-        if self._quiet_ticks >= min(patience, LOST_TICKS if self._is_ready else PROBE_TICKS):
+        # The connect timeout starts at one tick, and grows with each pass over all URLs.
+        timeout_ticks = (
+            LOST_TICKS if self._is_open else 1 + self._failures // len(self.settings.urls)
+        )
+        # No probe is sent before the login, so the extra ticks for its reply are not needed.
+        if self._quiet_ticks >= min(timeout_ticks, LOST_TICKS if self._is_ready else PROBE_TICKS):
             self.lost("it does not answer")
         elif self._is_ready:
             if self._quiet_ticks == PROBE_TICKS:
@@ -385,12 +392,12 @@ class Connection:
         if generation != self._generation:
             return
         if not isinstance(token, str | None):
-            # Bytes or a whole answer of a server may hold the secret.
+            # Report only the type, because bytes or an HTTP response may contain the token.
             what = repr(token) if isinstance(token, Exception) else type(token).__name__
             self._login_failed(Unauthorized(f"a token must be a str, but there was {what}"))
             return
         params = {"database": self.settings.database, "session": self._session}
-        # The node replaces an anonymous token when the token of the database has changed.
+        # Prefer the latest anonymous token: the node reissues it when the database token changes.
         if self.anonymous_token and (not token or self.settings.get_token is None):
             token = self.anonymous_token
         if token:
@@ -416,7 +423,7 @@ class Connection:
         if self._is_ready:
             return
         self._is_ready = True
-        # In this order, what was written offline is in the first state that a watch shows.
+        # Send queued writes before resuming watches, so that their first results include them.
         self.presence.reconnected()
         self._send_waiting()
         self.state.resume()
@@ -429,9 +436,9 @@ class Connection:
 
     def _login_failed(self, error: NuntwistError) -> None:
         if self._is_ready:
-            # The old token holds until it expires; then the next connection asks for another one.
+            # A token refresh failed. The old token stays valid; its expiry causes a reconnect.
             return
-        # The next token of get_token may be right, but no token helps without the database.
+        # ``get_token`` may return a valid token next time, which cannot fix a missing database.
         may_improve = self.settings.get_token is not None and not isinstance(error, NotFound)
         if isinstance(error, TEMPORARY) or (may_improve and self._first_reply is None):
             self.lost(str(error), error.data.get("retry_after_ms", 0) / 1000)
@@ -441,7 +448,7 @@ class Connection:
     def _set_online(self) -> None:
         self._failures = 0
         if self.status == "offline" and self.settings.logs:
-            _log.info("connected to %s", self._url)
+            _logger.info("connected to %s", self._url)
         self._set_status("online")
         self._reply_first(None)
 
@@ -458,7 +465,7 @@ class Connection:
             try:
                 self.settings.on_status(status)
             except Exception:
-                _log.exception("on_status has failed")
+                _logger.exception("on_status has failed")
 
     def _disconnect(self, is_final: bool) -> None:
         if self._timer is not None:

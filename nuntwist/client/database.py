@@ -1,4 +1,4 @@
-"""The calls on a database, each written once as a coroutine; the adapters wrap them."""
+"""The calls on a database, each defined once as a coroutine; the adapters wrap them."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from nuntwist.client.values import MISSING, Body, decode, encode
 from nuntwist.client.watches import Driver, Message, Picture, Stream, T, Wrapper, message_decoder
 
 PIPELINED: Final = 1_000
-"""Writes of ``set_many`` that are queued together."""
+"""How many writes ``set_many`` queues before it waits for their responses."""
 Bound = str | int | float | bool | None
 
 
@@ -42,7 +42,7 @@ class Transport(TypedDict, total=False):
     :ivar timeout: seconds that each call waits, also for a connection; 10 unless given, and None
         for no limit.
     :ivar ca_file: a PEM file of the certificates to trust, in place of those of the system.
-    :ivar max_message_bytes: the size of the longest message that is taken from a node.
+    :ivar max_message_bytes: the size of the largest message that the client accepts.
     """
 
     timeout: float | None
@@ -51,12 +51,12 @@ class Transport(TypedDict, total=False):
 
 
 class Login(Transport, total=False):
-    """Who connects.
+    """The credentials and callbacks of a connection.
 
     :ivar token: the token of the database, that of ``user``, a signed token, or the password of
         the admin whose name is ``user``. Without one, the client is an anonymous visitor.
-    :ivar get_token: gives a token for each connection, and again before a signed one expires. It
-        may block, or return an awaitable of its adapter.
+    :ivar get_token: returns a token. It is called for each connection, and before a signed token
+        expires. It may block, or return an awaitable of the adapter in use.
     :ivar on_status: is called with each new status, in the thread of the connection.
     """
 
@@ -67,7 +67,7 @@ class Login(Transport, total=False):
 
 
 class Timed(TypedDict, total=False):
-    """:ivar timeout: seconds that this call waits, in place of those of the connection."""
+    """:ivar timeout: the timeout of this call in seconds, in place of the connection's."""
 
     timeout: float | None
 
@@ -86,8 +86,8 @@ class Lifetime(Timed, total=False):
 class WriteOptions(Lifetime, total=False):
     """The options of a write.
 
-    :ivar if_version: the write is done only if the key has this version.
-    :ivar if_exists: the write is done only if the key exists, or only if it does not.
+    :ivar if_version: the write is applied only if the key has this version.
+    :ivar if_exists: the write is applied only if the key exists (True) or does not exist (False).
     :ivar keep_ttl: a ``set`` leaves the lifetime of the key as it is.
     """
 
@@ -111,7 +111,8 @@ class Operation(TypedDict, total=False):
 
 
 class Range(TypedDict, total=False):
-    """Which keys of a pattern are meant (docs/guide/queries.md). ``from_`` is its ``from``."""
+    """Selects a range of a pattern's keys (docs/guide/queries.md). ``from_`` stands for
+    ``from``."""
 
     order_by: str | None
     from_: Bound
@@ -120,7 +121,7 @@ class Range(TypedDict, total=False):
 
 
 class Query(Range, total=False):
-    """A range, with its direction and its length."""
+    """A range, with its sort direction, limit and cursor."""
 
     reverse: bool
     limit: int | None
@@ -148,7 +149,7 @@ class Versioned(Generic[T]):
 class Written:
     """The result of a transaction.
 
-    :ivar version: that of its last change; None if it has changed nothing.
+    :ivar version: the version of the last change; None if nothing has changed.
     :ivar values: the sums of its increments; None for a key that the user may not read.
     """
 
@@ -157,10 +158,10 @@ class Written:
 
 
 class Entries(dict[str, T]):
-    """The answer of a query, in its order.
+    """The result of a query: values by key, in the query's order.
 
-    :ivar next: the ``after`` for the keys that follow; None if there are none.
-    :ivar prefixes: the levels of a shallow query, each with its number of keys.
+    :ivar next: the cursor to pass as ``after`` for the following keys; None at the end.
+    :ivar prefixes: the sub-prefixes that a shallow query has found, each with its number of keys.
     """
 
     def __init__(self) -> None:
@@ -180,9 +181,9 @@ def _params(options: Mapping[str, object]) -> dict[str, Any]:
     return params
 
 
-class _Turns:
-    """Lets the updates of a key run one after the other. Of several at the same time, all but one
-    would be refused and start again."""
+class _KeyLocks:
+    """A FIFO lock for each key, which serialises ``update`` calls. Of several concurrent
+    compare-and-set attempts, all but one would fail and retry."""
 
     def __init__(self) -> None:
         self._queues: dict[str, deque[tuple[object, Reply]]] = {}
@@ -209,17 +210,17 @@ class _Turns:
 class Database:
     """A connection to a database.
 
-    Each call waits for a connection, and goes on over the next one if that is lost. Writes run
-    once, and in the order of their calls. A call that is refused raises the ``NuntwistError`` of
-    that kind. When its time is over it raises ``Timeout``, or ``WriteTimeout`` if it was a write
-    that a node may have got.
+    Each call waits for a connection, and is retried after a reconnect. Writes run exactly once, and
+    in the order of their calls. A refused call raises the ``NuntwistError`` of its kind. A call
+    that times out raises ``Timeout``, or ``WriteTimeout`` if it is a write that a node may have
+    received.
 
     ``type`` takes a dataclass, a struct or any other type that msgspec decodes.
     """
 
     def __init__(self, driver: Driver) -> None:
         self._driver, self._connection = driver, driver.connection
-        self._turns = _Turns()
+        self._key_locks = _KeyLocks()
 
     @classmethod
     async def start(cls, driver: Driver, wait: bool) -> Self:
@@ -239,12 +240,13 @@ class Database:
 
     @property
     def id(self) -> str:
-        """The public name of this session, and the ``sender`` of what it publishes."""
+        """The public id of this session, which is the ``sender`` of its published messages."""
         return self._connection.id
 
     @property
     def status(self) -> Status:
-        """``connecting``, ``online`` or ``offline``; or for good ``refused`` or ``closed``."""
+        """``connecting``, ``online``, ``offline``, or one of the final ``refused`` and
+        ``closed``."""
         return self._connection.status
 
     @property
@@ -259,11 +261,11 @@ class Database:
 
     @property
     def anonymous_token(self) -> str | None:
-        """The ``token`` with which a later connection is the same anonymous user; else None."""
+        """The ``token`` that logs in as the same anonymous user again; None for other users."""
         return self._connection.anonymous_token
 
     async def close(self) -> None:
-        """Close the connection. Its ephemeral keys end, and so do its streams."""
+        """Close the connection, which removes its ephemeral keys and closes its streams."""
         await self._driver.stop()
 
     async def __aenter__(self) -> Self:
@@ -306,7 +308,7 @@ class Database:
     ) -> Entries[T]:
         """Return the keys of a pattern with their values: all, or up to ``limit``.
 
-        A long answer takes several requests, between which keys may change.
+        A long result takes several requests, between which keys may change.
         """
         params, limit = {"pattern": pattern, **_params(query)}, query.get("limit")
         entries: Entries[T] = Entries()
@@ -337,10 +339,10 @@ class Database:
         values: Mapping[str, object] | Iterable[tuple[str, object]],
         **options: Unpack[Lifetime],
     ) -> None:
-        """Set many keys in order, without waiting for each answer. This is no transaction.
+        """Set many keys in order, with pipelining. This is not a transaction.
 
-        The timeout holds for each 1,000 keys. If a key is refused, its error is raised with the
-        ``key`` in its ``data``; the keys before it are set, and up to 999 after it may be.
+        The timeout applies to each batch of 1,000 keys. If a key is refused, its error is raised
+        with the ``key`` in its ``data``; the keys before it are set, and up to 999 after it may be.
         """
         pairs, shared = (
             iter(values.items() if isinstance(values, Mapping) else values),
@@ -367,8 +369,8 @@ class Database:
             Request("set", one, Kind.WRITE, partial(answered, one["key"])) for one in writes
         ]
         give_ups = [self._connection.submit(one) for one in requests]
-        # The last ones go first, or each would make room for the next. The first one tells whether
-        # anything was sent.
+        # Withdraw in reverse order, or each withdrawal would let the next write be sent. Return the
+        # first write's error, which says whether anything was sent.
         return lambda: [give_up() for give_up in reversed(give_ups)][-1]
 
     async def add(self, prefix: str, value: object, **options: Unpack[Lifetime]) -> str:
@@ -386,7 +388,7 @@ class Database:
     async def merge(
         self, key: str, members: Mapping[str, object], **options: Unpack[WriteOptions]
     ) -> str:
-        """Set members of an object and leave the others; None removes one. Return the version."""
+        """Merge fields into an object; a field set to None is removed. Return the version."""
         params = {"key": key, "value": encode(members), **_params(options)}
         return (await self._call("merge", params, options)).version or ""
 
@@ -400,8 +402,8 @@ class Database:
         await self._call("remove", {"key": key, **_params(options)}, options)
 
     async def remove_matching(self, pattern: str, **options: Unpack[Timed]) -> int:
-        """Remove all keys of a pattern, each 1,000 in a transaction. Return their number, which is
-        0 for a user who may not list them."""
+        """Remove all keys of a pattern, in transactions of 1,000 keys. Return their number, which
+        is 0 for a user who may not list them."""
         removed, more = 0, True
         while more:
             answer = await self._call("remove", {"pattern": pattern}, options)
@@ -411,7 +413,7 @@ class Database:
     async def transaction(
         self, operations: Iterable[Operation], **options: Unpack[Timed]
     ) -> Written:
-        """Do up to 1,000 operations, or none of them."""
+        """Apply up to 1,000 operations atomically."""
         params = {"operations": [_params(one) for one in operations]}
         answer = await self._call("transaction", params, options)
         return Written(answer.version, [json.decode(one) for one in answer.values])
@@ -425,9 +427,9 @@ class Database:
         default: object = None,
         **options: Unpack[Lifetime],
     ) -> T | None:
-        """Change a value by a function, which is called again if another writer was faster.
+        """Change a value with compare-and-set: ``change`` is called again after a concurrent write.
 
-        The key keeps its lifetime unless one is given. The timeout holds for all attempts together.
+        The key keeps its lifetime unless one is given. The timeout covers all attempts together.
 
         :param change: takes the value, and returns the new one; or ``REMOVE`` to remove the key, or
             None to change nothing.
@@ -452,10 +454,10 @@ class Database:
             return change(decode(key, text or encode(default), type))
 
         try:
-            await self._driver.wait(partial(self._turns.enter, key, ticket), timeout)
+            await self._driver.wait(partial(self._key_locks.enter, key, ticket), timeout)
             return await self._update(key, changed, _params(options), rest)
         finally:
-            self._driver.soon(partial(self._turns.leave, key, ticket))
+            self._driver.soon(partial(self._key_locks.leave, key, ticket))
 
     async def _update(
         self,
@@ -520,12 +522,13 @@ class Database:
         count: bool = False,
         **query: Unpack[Query],
     ) -> Stream[Picture[T]]:
-        """Watch a key, a pattern or a live query: one picture now, and one after each change.
+        """Watch a key, a pattern or a live query. The stream yields the current result, and a new
+        one after each change.
 
-        Changes that come while the program is busy make one picture.
+        Changes that arrive while the program is busy are combined into one result.
 
-        :param since: the ``position`` of an earlier picture of this pattern. The pictures then have
-            only the keys that were set after it, until one has ``reset``.
+        :param since: the ``position`` of an earlier result of this pattern. The results then have
+            only the keys that were set after that position, until a result has ``reset``.
         :param count: whether only the ``count`` of the keys is wanted.
         """
         _check_pattern(pattern)
@@ -536,7 +539,8 @@ class Database:
         return Stream(self._driver, watch, Picture(pattern, type).apply)
 
     def listen(self, pattern: str, *, type: builtins.type[T] | None = None) -> Stream[Message[T]]:
-        """Get what other sessions publish to a key or a pattern while this one is online."""
+        """Subscribe to the messages that other sessions publish to a key or a pattern. Messages
+        published while offline are lost."""
         _check_pattern(pattern)
         return Stream(self._driver, Listener(pattern), message_decoder(type))
 
@@ -546,12 +550,13 @@ class DatabaseWrapper(Wrapper[Database]):
 
     @property
     def id(self) -> str:
-        """The public name of this session, and the ``sender`` of what it publishes."""
+        """The public id of this session, which is the ``sender`` of its published messages."""
         return self.inner.id
 
     @property
     def status(self) -> Status:
-        """``connecting``, ``online`` or ``offline``; or for good ``refused`` or ``closed``."""
+        """``connecting``, ``online``, ``offline``, or one of the final ``refused`` and
+        ``closed``."""
         return self.inner.status
 
     @property
@@ -566,17 +571,17 @@ class DatabaseWrapper(Wrapper[Database]):
 
     @property
     def anonymous_token(self) -> str | None:
-        """The ``token`` with which a later connection is the same anonymous user; else None."""
+        """The ``token`` that logs in as the same anonymous user again; None for other users."""
         return self.inner.anonymous_token
 
 
 def _check_pattern(pattern: object) -> None:
-    """The core would fail on it in its own thread, where the caller does not see the error."""
+    """Check the type in the caller's thread; an error in the core's thread would go unnoticed."""
     if not isinstance(pattern, str):
         raise Invalid(f"{pattern!r} is not a key or a pattern")
 
 
 def _is_default(name: str, value: object) -> bool:
-    """Whether an option of a query says nothing. A node tells live queries apart by what they say,
-    and so must the client, or it would end one that is still needed."""
+    """Whether a query option has its default value, and can be left out. The node treats equivalent
+    live queries as one, so the client must too, or it would unwatch a query still in use."""
     return name in ("reverse", "shallow", "after") and not value

@@ -9,8 +9,8 @@ class NuntwistError(Exception):
     """The base class of all errors of the client. ``str()`` of it says why, for people.
 
     :ivar kind: the stable name of the error, as in the JSON dialect.
-    :ivar data: what the node has said beside the message, such as the ``index`` of the operation
-        for which a transaction was refused.
+    :ivar data: the details that the node has sent with the message, such as the ``index`` of the
+        operation for which a transaction was refused.
     """
 
     kind: ClassVar[str] = "internal"
@@ -21,7 +21,7 @@ class NuntwistError(Exception):
 
 
 class Invalid(NuntwistError):
-    """The request makes no sense, or a value does not have the type that was asked for."""
+    """The request is malformed, or a value does not have the requested type."""
 
     kind = "invalid"
 
@@ -45,7 +45,8 @@ class NotFound(NuntwistError):
 
 
 class Conflict(NuntwistError):
-    """A condition does not hold. ``data`` may have the current ``version`` and ``value``."""
+    """A precondition of a write has failed. ``data`` may have the current ``version`` and
+    ``value``."""
 
     kind = "conflict"
 
@@ -57,37 +58,37 @@ class TooLarge(NuntwistError):
 
 
 class RateLimited(NuntwistError):
-    """There were too many such requests; try again later."""
+    """A rate limit is exceeded; try again later."""
 
     kind = "rate_limited"
 
 
 class Internal(NuntwistError):
-    """The node has a bug; its log says more."""
+    """The node has a bug; see its server log."""
 
 
 class Unavailable(NuntwistError):
-    """The request was not done, and may succeed later."""
+    """The request was not executed, and may succeed later."""
 
     kind = "unavailable"
 
 
 class OutcomeUnknown(NuntwistError):
-    """The write may have been done."""
+    """The write may or may not have been applied."""
 
     kind = "outcome_unknown"
 
 
 class Timeout(Unavailable, TimeoutError):
-    """The time is over, and nothing has changed."""
+    """The call has timed out, and nothing has changed."""
 
 
 class WriteTimeout(OutcomeUnknown, TimeoutError):
-    """The time is over for a write that was sent, so it may be done."""
+    """A write has timed out after it was sent, so it may have been applied."""
 
 
 class Closed(NuntwistError):
-    """The database or the watch was closed. A write that had been sent may still be done."""
+    """The database or the watch was closed. A write that was already sent may still be applied."""
 
     kind = "closed"
 

@@ -17,10 +17,10 @@ _SETS: Final = ("set", "merge", "increment")
 
 
 @dataclass(slots=True)
-class _Own:
+class _EphemeralKey:
     """An ephemeral key.
 
-    :ivar value: as this session last wrote it; ``MISSING`` if it does not know all of it.
+    :ivar value: the value that this session last wrote; ``MISSING`` if it is not fully known.
     :ivar until: the wall time at which it expires; None if it has no TTL.
     """
 
@@ -36,12 +36,12 @@ class Presence:
 
     def __init__(self, requests: Requests, seconds: Callable[[], float]) -> None:
         self._requests, self._seconds = requests, seconds
-        self._own: dict[str, _Own] = {}
+        self._own: dict[str, _EphemeralKey] = {}
         self._unrenewed: dict[str, None] = {}
         self._refused: dict[str, None] = {}
 
     def record(self, request: Request, result: Body) -> None:
-        """Note what an answered write has done to the ephemeral keys."""
+        """Update the remembered ephemeral keys after a successful write."""
         params = request.params
         if not (self._own or "ephemeral" in params or "operations" in params):
             return
@@ -56,26 +56,26 @@ class Presence:
             is_increment = operation["op"] == "increment"
             self._record(operation, next(sums) if is_increment else operation.get("value", MISSING))
             if request.is_repeated and operation.get("ephemeral"):
-                # It may have run on the earlier connection, whose end would remove the key.
+                # The write may have run on the previous connection, whose loss removes the key.
                 self._unrenewed[operation["key"]] = None
 
     def _record(self, operation: dict[str, Any], value: Raw) -> None:
-        entry, key = operation["op"], operation["key"]
-        if entry == "remove" or (entry == "set" and not operation.get("keep_ttl")):
+        method, key = operation["op"], operation["key"]
+        if method == "remove" or (method == "set" and not operation.get("keep_ttl")):
             self._own.pop(key, None)
         before = self._own.get(key)
-        if entry not in _SETS or not (before or operation.get("ephemeral")):
+        if method not in _SETS or not (before or operation.get("ephemeral")):
             return
-        if entry == "merge" and before and before.value:
+        if method == "merge" and before and before.value:
             value = Raw(json.encode(merged(json.decode(before.value), json.decode(value))))
-        elif entry == "merge" or (entry == "increment" and bytes(value) == b"null"):
-            # The other members are not known, or the user may not read the sum.
+        elif method == "merge" or (method == "increment" and bytes(value) == b"null"):
+            # The other fields of the object are unknown, or the user may not read the sum.
             value = MISSING
         until = before.until if before else None
         if operation.get("ttl_ms"):
             until = self._seconds() + operation["ttl_ms"] / 1000
-        own = self._own[key] = _Own(value, until)
-        if entry == "merge" and not value:
+        own = self._own[key] = _EphemeralKey(value, until)
+        if method == "merge" and not value:
             self._requests.add(Request("get", {"key": key}, Kind.READ, partial(_learn, own)))
 
     def reconnected(self) -> None:
@@ -83,12 +83,13 @@ class Presence:
         self._unrenewed, self._refused = dict.fromkeys(self._own), {}
 
     def retry_refused(self) -> None:
-        """Let the next :meth:`renew` try the keys again that the node could not renew."""
+        """Make the next :meth:`renew` retry the keys whose renewal failed with a temporary
+        error."""
         self._unrenewed |= self._refused
         self._refused = {}
 
     def renew(self) -> None:
-        """Restore the keys that are due, each as soon as the writes to it are answered."""
+        """Renew the keys that need it, except those that still have an unanswered write."""
         if not self._unrenewed:
             return
         writes = (one for one in self._requests if one.kind is Kind.WRITE)
@@ -105,14 +106,14 @@ class Presence:
                 params["ttl_ms"] = round((own.until - self._seconds()) * 1000)
             self._requests.ask("set", params, partial(self._renewed, key, own))
 
-    def _renewed(self, key: str, own: _Own, outcome: Body | NuntwistError) -> None:
+    def _renewed(self, key: str, own: _EphemeralKey, outcome: Body | NuntwistError) -> None:
         if isinstance(outcome, TEMPORARY):
             self._refused[key] = None
         elif isinstance(outcome, NuntwistError) and self._own.get(key) is own:
-            # Its time is over, or another session has written it.
+            # The key has expired, or another session has overwritten it.
             del self._own[key]
 
 
-def _learn(own: _Own, outcome: Body | NuntwistError) -> None:
+def _learn(own: _EphemeralKey, outcome: Body | NuntwistError) -> None:
     if isinstance(outcome, Body):
         own.value = outcome.value

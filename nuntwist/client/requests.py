@@ -1,8 +1,8 @@
 """Keeps requests until they are answered, so that each write runs once and in order.
 
-A request waits until the connection takes it. A write gets its number when it is first sent. If the
-connection is lost, all unanswered requests go back to the front of the queue, and the next node
-recognises a repeated write by its number (docs/reference/json.md, "Repeating a write").
+A request is queued until there is a connection. A write gets a sequence number when it is first
+sent. If the connection is lost, all unanswered requests go back to the front of the queue, and the
+next node recognises a retried write by its number (docs/reference/json.md, "Repeating a write").
 """
 
 from __future__ import annotations
@@ -18,27 +18,27 @@ from msgspec import json
 from nuntwist.client.errors import Closed, Invalid, NuntwistError, OutcomeUnknown, TooLarge
 
 UNANSWERED: Final = 64
-"""Writes whose answers a node keeps; so many may be on their way."""
+"""The most writes in flight. A node keeps this many results per session for retries."""
 REPEAT_SECONDS: Final = 1_800.0
-"""How long a node is sure to know which writes were done."""
+"""How long a node is guaranteed to recognise a retried write, in seconds."""
 MOST_WAITING: Final = 100_000
-"""Requests that may wait for their answer."""
+"""The most requests that may be queued or in flight."""
 
 Reply: TypeAlias = Callable[[Any], object]
-"""Is called once, with a result or with an exception."""
+"""A callback that is called once, with a result or with an exception."""
 
 
 class Kind(Enum):
     """What happens to a request whose answer is lost."""
 
     READ = auto()
-    """It changes nothing, so it is sent again."""
+    """The request changes nothing, so it is retried."""
     WRITE = auto()
-    """It is sent again with its number."""
+    """The request is retried with its sequence number, so that it runs only once."""
     UNNUMBERED = auto()
-    """It cannot be repeated safely, so it fails."""
+    """The request cannot be retried safely, so it fails with ``OutcomeUnknown``."""
     OF_CONNECTION = auto()
-    """It means nothing on another connection, so it is dropped without a reply."""
+    """The request applies only to its connection (a login, a watch), so it is silently dropped."""
 
 
 @dataclass(slots=True, eq=False)
@@ -47,10 +47,10 @@ class Request:
 
     :ivar reply: gets the result as a ``Body``, or a ``NuntwistError``.
     :ivar make_key: gives the parameter ``key`` when the request is first sent.
-    :ivar once: the number of a write; 0 until it is first sent.
+    :ivar once: the sequence number of a write; 0 until it is first sent.
     :ivar sent_at: when it was first sent; None if no node can have run it.
-    :ivar id: its id on the present connection; 0 while it waits.
-    :ivar is_repeated: whether it is a write that may have been done on an earlier connection.
+    :ivar id: the JSON-RPC id on the current connection; 0 while the request is queued.
+    :ivar is_repeated: whether it is a write that may have been applied on an earlier connection.
     """
 
     method: str
@@ -70,7 +70,8 @@ class Request:
 
     @property
     def operations(self) -> list[dict[str, Any]]:
-        """Its operations, each with an ``op``; a request that is no transaction has one."""
+        """The operations of a transaction, or else the request as one operation; each has an
+        ``op``."""
         if self.method == "transaction":
             return [{"op": "set", **one} for one in self.params["operations"]]
         return [{**self.params, "op": self.method}]
@@ -81,7 +82,7 @@ class Requests:
 
     :param send: sends a message on the present connection.
     :param seconds: gives the wall time.
-    :ivar message_limit: bytes that a message may have; None until a node has told it.
+    :ivar message_limit: the node's maximum message size in bytes; None before the first login.
     """
 
     def __init__(self, send: Callable[[bytes], None], seconds: Callable[[], float]) -> None:
@@ -89,7 +90,7 @@ class Requests:
         self.message_limit: int | None = None
         self._waiting: OrderedDict[Request, None] = OrderedDict()
         self._sent: dict[int, Request] = {}
-        self._numbers: dict[int, None] = {}  # Those of the writes in _sent, ascending.
+        self._numbers: dict[int, None] = {}  # Sequence numbers in flight, ascending.
         self._last_id = self._last_number = 0
 
     def __iter__(self) -> Iterator[Request]:
@@ -97,7 +98,7 @@ class Requests:
         yield from self._waiting
 
     def add(self, request: Request) -> None:
-        """Queue a request behind all others."""
+        """Append a request to the queue, or fail it if the queue is full."""
         if len(self._waiting) + len(self._sent) < MOST_WAITING:
             self._waiting[request] = None
         else:
@@ -108,11 +109,11 @@ class Requests:
         self._transmit(Request(method, params, Kind.OF_CONNECTION, reply), params)
 
     def send_waiting(self) -> None:
-        """Send the waiting requests, in order, as far as a node takes them.
+        """Send queued requests in order, until ``UNANSWERED`` writes are in flight.
 
-        A node runs a write only if each earlier number is done or covered by ``answered``. A write
-        that was sent and then given up leaves a gap, so the writes behind it wait until those
-        before it are answered.
+        A node runs a write only if each earlier sequence number has run or is covered by
+        ``answered``. A write that was sent and then withdrawn leaves a gap in the numbers, so the
+        writes after the gap wait until those before it are answered.
         """
         while self._waiting:
             request, numbers = next(iter(self._waiting)), self._numbers
@@ -149,7 +150,7 @@ class Requests:
         except (TypeError, ValueError) as error:
             request.reply(Invalid(f"the request is not JSON: {error}"))
             return False
-        # The node would close the connection, and so would each node that got it again.
+        # An oversized message would make the node close the connection, at every retry.
         if self.message_limit is not None and len(text) > self.message_limit:
             request.reply(TooLarge(f"a request may have {self.message_limit} bytes"))
             return False
@@ -161,26 +162,27 @@ class Requests:
         return True
 
     def take(self, number: int | None) -> Request | None:
-        """Remove and return the request with an id; None if it was given up."""
+        """Remove and return the request with an id; None if it was withdrawn."""
         request = self._sent.pop(number or 0, None)
         if request is not None:
             self._numbers.pop(request.once, None)
         return request
 
     def withdraw(self, request: Request) -> None:
-        """Give a request up. It gets no reply, and is not sent again."""
+        """Abandon a request. It gets no reply, and is not sent again."""
         self._waiting.pop(request, None)
         self.take(request.id)
 
     def not_done(self, number: int | None) -> None:
-        """Note that a node has refused a request as unavailable, so it is sent again as a new
-        one. A repeated write may still have been done on an earlier connection."""
+        """Record that a node has refused a request as unavailable, so that it is retried as a new
+        request. This does not apply to a retried write, which may have run on an earlier
+        connection."""
         request = self._sent.get(number or 0)
         if request is not None and not request.is_repeated:
             request.sent_at = None
 
     def lost(self, reason: str) -> None:
-        """Queue the requests of a lost connection again, as far as they can be repeated."""
+        """Requeue the requests of a lost connection, and fail those that cannot be retried."""
         sent, self._sent, self._numbers = self._sent, {}, {}
         unknown = []
         for request in reversed(sent.values()):
@@ -197,7 +199,7 @@ class Requests:
         """Fail all requests, because there will be no further connection."""
         failed = [one for one in self if one.kind is not Kind.OF_CONNECTION]
         self._waiting, self._sent, self._numbers = OrderedDict(), {}, {}
-        # A refusal would tell the caller that its write was not done.
+        # For a write that was already sent, ``error`` would wrongly imply that it was not applied.
         unknown = OutcomeUnknown(f"the write may have been done before the refusal: {error}")
         for request in failed:
             is_unknown = request.may_be_done and not isinstance(error, Closed)

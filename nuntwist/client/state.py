@@ -1,8 +1,8 @@
 """Keeps the subscriptions of a session, and collects what has changed for each.
 
-The changes that a node sends count only when a position follows them. Until then they are held
-back, and a lost connection drops them. So a subscription is always the state at its position, from
-which it goes on at any node.
+Changes from a node are buffered until a position follows them, and are dropped if the connection is
+lost before that. So a subscription always holds the state at its position, from which it can resume
+at any node.
 
 A subscription collects changes until its reader takes them. It keeps only the latest value of each
 key, so a slow reader skips values and costs no more memory than the keys that it watches.
@@ -23,20 +23,20 @@ from nuntwist.client.requests import Requests
 from nuntwist.client.values import MISSING, Body, Entry, Move, matches
 
 MOST_PATTERNS: Final = 1_000
-"""Patterns that a node takes in one request."""
+"""The most patterns that a node accepts in one request."""
 MOST_REMOVED: Final = 100_000
-"""Removed keys that wait for the reader of a watch which began at a stored position."""
+"""The most unread removals of a watch that began with ``since``."""
 MOST_MESSAGES: Final = 10_000
 MOST_MESSAGE_BYTES: Final = 64 << 20
-"""Published messages, and their bytes, that wait for a reader; beyond that the oldest go."""
-_log = logging.getLogger("nuntwist.client")
+"""The limits on a listener's unread messages; beyond them the oldest are dropped."""
+_logger = logging.getLogger("nuntwist.client")
 
 
 class Delta(NamedTuple):
-    """What has changed since the reader of a watch last looked.
+    """The changes of a watch since its reader's previous read.
 
-    :ivar changes: the new value of each key; ``MISSING`` if it is gone.
-    :ivar order: the keys and levels of a live query, in its order; None for a pattern.
+    :ivar changes: the new value of each key; ``MISSING`` if it was removed.
+    :ivar order: the keys and prefixes of a live query, in its order; None for a pattern.
     :ivar total: the answer of a live query with ``count``.
     :ivar reset: whether the node has sent the whole state.
     """
@@ -50,14 +50,16 @@ class Delta(NamedTuple):
 
 
 class Subscription:
-    """What watches and listeners have in common.
+    """The base class of watches and listeners.
 
     :ivar query: the parameters of a live query; None for a key or a pattern.
-    :ivar position: from where it goes on. While it is live, the position of the state counts.
-    :ivar is_live: whether the node of the present connection sends its changes.
+    :ivar position: the position to resume from. While it is live, ``State.position`` applies
+        instead.
+    :ivar is_live: whether the current connection delivers its changes.
     :ivar has_begun: whether it has ever been live.
-    :ivar error: why it has ended; None while it goes on.
-    :ivar wake: is called when it has news, has begun or has ended.
+    :ivar error: why it has ended; None while it is active.
+    :ivar wake: a callback for the reader: there is an update, or the subscription has begun or
+        ended.
     """
 
     def __init__(self, pattern: str, query: dict[str, Any] | None = None, since: str = "") -> None:
@@ -67,9 +69,9 @@ class Subscription:
         self.wake: Callable[[], object] = lambda: None
 
     def take(self, position: str) -> Any:
-        """Return the next news for the reader, and forget them; None if there are none.
+        """Remove and return the next update for the reader; None if there is none.
 
-        :param position: that of the state.
+        :param position: the current ``State.position``.
         """
         raise NotImplementedError
 
@@ -86,18 +88,18 @@ class Watch(Subscription):
         self._knows_all = not since or query is not None
         self._versions: dict[str, str | None] = {}
         self._changes: dict[str, Raw] = {}
-        self._added: set[str] = set()  # Those in _changes that the reader has not seen.
+        self._added: set[str] = set()  # Keys in _changes that are new to the reader.
         self._order: list[str] = []
-        self._members: set[str] = set()
+        self._window_keys: set[str] = set()
         self._prefixes: dict[str, int] = {}
         self._count: int | None = None
         self._has_news = self._is_reset = False
 
     def begin(self, reset: bool, sent: dict[str, Entry]) -> None:
-        """Take the answer to the request for this watch.
+        """Handle the response to the ``watch`` request.
 
-        :param reset: whether the node sends all keys, so that the others are gone.
-        :param sent: the keys that it has sent.
+        :param reset: whether the node has sent all matching keys, so that any others were removed.
+        :param sent: the keys that the node has sent.
         """
         self._has_news |= not self.has_begun or (reset and not self._knows_all)
         if reset and self.query is None:
@@ -107,11 +109,11 @@ class Watch(Subscription):
         self._knows_all |= reset
 
     def put(self, entry: Entry) -> None:
-        """Take the latest value of a key that matches the pattern."""
+        """Record the latest value of a key that matches the pattern."""
         key, versions = entry.key, self._versions
         if not entry.value:
             self._drop(key)
-        elif self.query is None or key in self._members:
+        elif self.query is None or key in self._window_keys:
             if key not in versions:
                 if key not in self._changes and self._knows_all:
                     self._added.add(key)
@@ -132,27 +134,27 @@ class Watch(Subscription):
             self._changes[key] = MISSING
 
     def move(self, move: Move) -> None:
-        """Take a whole window, or what has left it and was placed in it."""
+        """Apply a whole window, or the keys that have left the window or were placed in it."""
         order = move.keys
         if order is None:
             moved = {*move.left, *(key for _, key in move.placed)}
             order = [key for key in self._order if key not in moved]
             for place, key in move.placed:
                 order.insert(place, key)
-        members = set(order)
-        for key in self._members - members:
+        window_keys = set(order)
+        for key in self._window_keys - window_keys:
             self._drop(key)
-        prefixes = {name: count for name, count in self._prefixes.items() if name in members}
+        prefixes = {name: count for name, count in self._prefixes.items() if name in window_keys}
         prefixes |= {level.prefix: level.count for level in move.prefixes}
         now = order, prefixes, move.count
         self._has_news |= now != (self._order, self._prefixes, self._count)
         self._order, self._prefixes, self._count = now
-        self._members = members
+        self._window_keys = window_keys
 
     @property
     def is_too_far_behind(self) -> bool:
-        """Whether too many removals wait. Only a watch that does not know all keys keeps the
-        removal of a key which its reader never saw."""
+        """Whether too many removals are unread. They are unbounded only in a watch that began with
+        ``since``: it does not know which keys its reader has, so it must keep every removal."""
         return not self._knows_all and len(self._changes) > len(self._versions) + MOST_REMOVED
 
     def take(self, position: str) -> Delta | None:
@@ -183,7 +185,7 @@ class Listener(Subscription):
         self._size += len(message.value)
         while len(self._messages) > MOST_MESSAGES or self._size > MOST_MESSAGE_BYTES:
             if not self.dropped:
-                _log.warning("messages to %s are dropped: read them faster", self.pattern)
+                _logger.warning("messages to %s are dropped: read them faster", self.pattern)
             self.dropped += 1
             self.take("")
 
@@ -197,9 +199,9 @@ class Listener(Subscription):
 class State:
     """The subscriptions of a session.
 
-    :param leave: gives up the present connection, for a reason.
-    :param settled: is called whenever no request for a subscription is unanswered any more.
-    :ivar position: up to which all live subscriptions are complete.
+    :param leave: drops the current connection, given a reason.
+    :param settled: called whenever the last pending ``watch`` request is answered.
+    :ivar position: the position up to which all live subscriptions have all changes.
     """
 
     def __init__(
@@ -257,7 +259,7 @@ class State:
     # -- asking the node -----------------------------------------------------------------------
 
     def resume(self) -> None:
-        """Ask a new connection for what each subscription has missed."""
+        """Resubscribe on a new connection, each subscription from its position."""
         self._is_connected = True
         by_position: dict[str, list[Subscription]] = {}
         others = []
@@ -273,19 +275,20 @@ class State:
             self._request(one)
 
     def lost(self) -> None:
-        """Drop what a lost connection has sent since its last position."""
+        """Discard the changes that no position has followed, and suspend all subscriptions."""
         self._is_connected, self._asking = False, 0
         self._changes, self._moves = {}, []
         for subscription in self:
             self._suspend(subscription)
 
     def probe(self) -> None:
-        """Ask for the position. A node that is not current refuses that, and is left."""
+        """Send an empty ``watch`` as a health check. A stale node refuses it, and the client then
+        tries the next URL."""
         self._ask([], "")
 
     @property
     def is_asking(self) -> bool:
-        """Whether a request for a subscription is unanswered."""
+        """Whether a ``watch`` request is unanswered."""
         return self._asking > 0
 
     def _request(self, subscription: Subscription) -> None:
@@ -294,13 +297,13 @@ class State:
         elif not subscription.pattern.endswith("*"):
             self._ask([subscription], "")
         else:
-            # A listener does not need the keys of its pattern, so it begins at the present.
+            # A listener needs no keys, so fetch the current position first and watch from there.
             self._ask([], "", then=subscription)
 
     def _ask(self, some: list[Subscription], since: str, then: Subscription | None = None) -> None:
-        """Ask for several patterns, or for one live query.
+        """Send a ``watch`` request for several patterns, or for one live query.
 
-        :param then: one to ask for next, from the position of the answer.
+        :param then: a subscription to request next, from the position in the response.
         """
         params: dict[str, Any] = {"patterns": [one.pattern for one in some]}
         if some and some[0].query is not None:
@@ -322,12 +325,12 @@ class State:
             if then is not None and then.error is None and self._is_connected:
                 self._ask([then], outcome.position)
         elif not some or (isinstance(outcome, TEMPORARY) and not isinstance(outcome, RateLimited)):
-            # Another node may be able to answer. A limit of orders is no reason to look for one.
+            # Try another node. A rate limit (on building sort orders) is no reason to switch.
             self._leave(str(outcome))
         elif len(some) == 1:
             self.end(some[0], outcome)
         else:
-            # The error does not say which pattern is refused.
+            # The error does not say which pattern was refused, so request each separately.
             for one in wanted:
                 self._request(one)
         if self._is_connected and not self._asking:
@@ -344,14 +347,14 @@ class State:
     # -- messages of the node ------------------------------------------------------------------
 
     def changed(self, message: Body) -> None:
-        """Take a notification ``changes``."""
+        """Handle a ``changes`` notification."""
         self._changes.update([(entry.key, entry) for entry in message.changes])
         self._moves += message.windows
         if message.position:
             self._complete(message.position, {})
 
     def _complete(self, position: str, touched: dict[Subscription, None]) -> None:
-        """Apply all that was held back, and wake the readers.
+        """Apply the buffered changes, which are complete up to ``position``, and wake the readers.
 
         :param touched: subscriptions whose readers are woken in any case.
         """
@@ -374,14 +377,15 @@ class State:
                 one.wake()
 
     def heard(self, message: Body) -> None:
-        """Take a notification ``message``."""
+        """Handle a ``message`` notification."""
         for one in self._matching(message.key):
             if isinstance(one, Listener):
                 one.hear(message)
                 one.wake()
 
     def _matching(self, key: str) -> list[Subscription]:
-        """Find the subscriptions whose pattern matches a key, without a look at the others."""
+        """Find the subscriptions whose pattern matches a key, with one look-up per prefix
+        length."""
         found = [] if key.endswith("*") else [*self._by_pattern.get(key, ())]
         for length in self._prefix_lengths:
             pattern = key[:length] + "*"

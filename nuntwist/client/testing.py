@@ -26,7 +26,7 @@ VISIT_SECONDS: Final = 86_400
 """How long the token of a visitor is valid."""
 _USER: Final = "admin"
 _READY: Final = re.compile(r"listening for HTTP on (\S+)\n.* is ready\n", re.DOTALL)
-# The system closes the pipe to this program when its parent ends, even by SIGKILL.
+# The child exits when its stdin closes, which happens even if the parent gets SIGKILL.
 _PROGRAM: Final = """
 import os, runpy, threading
 def end_with_parent():
@@ -38,11 +38,11 @@ runpy.run_module("nuntwist.cli", run_name="__main__")
 
 
 class TemporaryDatabase(Database):
-    """A connection, made with the token, to a database that exists for one test.
+    """A connection to a database that exists for one test, logged in with the database's token.
 
-    :ivar url: of the HTTP port of the node.
-    :ivar name: of the database.
-    :ivar token: of the database.
+    :ivar url: the URL of the node's HTTP port.
+    :ivar name: the name of the database.
+    :ivar token: the token of the database.
     :ivar admin: the admin of the node, who can create users.
     """
 
@@ -65,7 +65,7 @@ class TemporaryDatabase(Database):
         """Connect as a visitor, until the end of the test.
 
         :param name: the visitor is the user ``signed:NAME``; without a name it is a new anonymous
-            one. The first name replaces the signing keys of the database.
+            user. The first call with a name replaces the signing keys of the database.
         :raise Unauthorized: if the database has no rules.
         :raise Invalid: if an anonymous visitor is given roles.
         """
@@ -75,7 +75,7 @@ class TemporaryDatabase(Database):
         return self._visitors.enter_context(connect(self.url, self.name, token=token))
 
     def _sign(self, name: str, roles: Sequence[str]) -> str:
-        # Most tests have no visitors, and the library takes long to load.
+        # Imported here because PyJWT is slow to load, and most tests have no visitors.
         import jwt
 
         if self._secret is None:
@@ -92,13 +92,14 @@ class TemporaryDatabase(Database):
 
 
 class TemporaryNode:
-    """Starts a node on free ports of 127.0.0.1. It ends with this process at the latest.
+    """Starts a node on free ports of 127.0.0.1. The node exits at the latest when this process
+    does.
 
     It has the default settings, whatever ``NUN_`` variables this process has.
 
-    :param directory: an empty one, for the data and for ``node.log``.
-    :ivar url: of its HTTP port.
-    :raise Unavailable: if it does not start; the message has its log.
+    :param directory: an empty directory for the data and for ``node.log``.
+    :ivar url: the URL of the node's HTTP port.
+    :raise Unavailable: if the node does not start; the message includes its server log.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -140,7 +141,7 @@ class TemporaryNode:
     def database(self) -> Iterator[TemporaryDatabase]:
         """Create a database and connect to it; drop it at the end.
 
-        Each has another name, so a client that an earlier test has left running cannot reach it.
+        Each database has a new name, so a client left over from an earlier test cannot reach it.
         """
         name, token = f"test-{secrets.token_hex(6)}", secrets.token_hex(16)
         self._admin.create_database(name, token)
@@ -152,6 +153,6 @@ class TemporaryNode:
                 self._admin.drop_database(name)
 
     def stop(self) -> None:
-        """Kill the node, whose data nobody needs, and wait for its end."""
+        """Kill the node, since its data is disposable, and wait for it to exit."""
         self._child.kill()
         self._child.communicate()

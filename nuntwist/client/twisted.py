@@ -1,4 +1,4 @@
-"""The client for Twisted. Each call returns a Deferred, and has begun when it returns.
+"""The client for Twisted. Each call starts at once, and returns a Deferred.
 
 ::
 
@@ -7,7 +7,8 @@
     async for cards in db.watch("cards/*"):
         print(dict(cards))
 
-A call whose Deferred is cancelled is not sent any more; a write that was sent may still be done.
+A call whose Deferred is cancelled is not sent or retried; a write that was already sent may still
+be applied.
 """
 
 from __future__ import annotations
@@ -56,7 +57,7 @@ def connect(
     """Connect to a database, as :func:`nuntwist.client.connect` does.
 
     :param reactor: by default the global one.
-    :return: fires with the database, or fails with the errors that the other function raises.
+    :return: fires with the database, or fails with the errors that the blocking ``connect`` raises.
     """
     return Deferred.fromCoroutine(
         _connect(partial(Settings, url, database, **login), wait, reactor)
@@ -68,7 +69,8 @@ async def _connect(settings: Callable[[], Settings], wait: bool, reactor: Any) -
 
 
 def new_connection(settings: Settings, reactor: Any) -> Connection:
-    """Make the core of a client on a reactor, without starting it. A node dials other sites so."""
+    """Create the core of a client on a reactor, without starting it. Links between sites use
+    this."""
     return _Driver(settings, reactor).connection
 
 
@@ -97,7 +99,7 @@ def _streaming(
 
 
 class Stream(Wrapper[watches.Stream[Item]], Generic[Item]):
-    """Pictures or messages, for ``async for``; see :class:`nuntwist.client.watches.Stream`."""
+    """Watch results or messages, for ``async for``; see :class:`nuntwist.client.watches.Stream`."""
 
     @property
     def dropped(self) -> int:
@@ -108,12 +110,12 @@ class Stream(Wrapper[watches.Stream[Item]], Generic[Item]):
         """Wait for the next item.
 
         :param timeout: in seconds; None for no limit.
-        :return: fails with ``Timeout`` if none has come, and with ``Closed`` at the end.
+        :return: fails with ``Timeout`` if no item arrives in time, and with ``Closed`` at the end.
         """
         return Deferred.fromCoroutine(self.inner.next(timeout))
 
     def close(self) -> None:
-        """End the subscription, and the loop of its reader."""
+        """Unsubscribe, which also ends a loop over this stream."""
         self.inner.close()
 
     def __aiter__(self) -> watches.Stream[Item]:
@@ -210,7 +212,7 @@ class _Driver:
             if not done.called:
                 done.callback([outcome])
 
-        # Callbacks run in a turn of their own, because they may call the core again.
+        # Fire in a later reactor turn, because the callbacks may re-enter the core.
         cancel = self.connection.wait(start, timeout, partial(self._reactor.callLater, 0, fire))
         (outcome,) = await done
         if isinstance(outcome, Exception):
@@ -239,7 +241,7 @@ class _Driver:
         socket = self._socket = _WebSocket(self.connection)
         factory: Any = WebSocketClientFactory(url, reactor=self._reactor)
         factory.noisy, factory.protocol = False, lambda: socket
-        # The core has the timers. Those of Autobahn would run in the global reactor.
+        # Disable Autobahn's timeouts, which would use the global reactor. The core has its own.
         factory.setProtocolOptions(
             maxMessagePayloadSize=self.connection.settings.max_message_bytes,
             openHandshakeTimeout=0,
@@ -297,7 +299,7 @@ def _trust_root(settings: Settings) -> Any:
 class _WebSocket(WebSocketClientProtocol):
     """One WebSocket.
 
-    :ivar core: None once it has given this WebSocket up.
+    :ivar core: the connection to report to; None once it has dropped this WebSocket.
     :ivar closed: fires when the TCP connection has ended.
     """
 
@@ -317,7 +319,7 @@ class _WebSocket(WebSocketClientProtocol):
             self.core.received(payload)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        # Autobahn has its own text if it has dropped the connection.
+        # If Autobahn itself dropped the connection, ``wasNotCleanReason`` says why.
         why = self.remoteCloseReason or (self.droppedByMe and self.wasNotCleanReason)
         super().connectionLost(reason)
         self.closed.callback(None)
@@ -325,7 +327,8 @@ class _WebSocket(WebSocketClientProtocol):
 
     def send(self, message: bytes) -> None:
         if self.state == self.STATE_OPEN:
-            # Autobahn applies its limit to both directions; the core knows that of the node.
+            # Autobahn would apply the receive limit to sending too. The core checks the node's
+            # limit.
             limit, self.maxMessagePayloadSize = self.maxMessagePayloadSize, 0
             self.sendMessage(message)
             self.maxMessagePayloadSize = limit

@@ -11,7 +11,7 @@ from msgspec import MsgspecError, Raw, Struct, field, json, to_builtins
 from nuntwist.client.errors import Invalid
 
 MISSING: Final = Raw()
-"""Stands for a value that is not there; unlike JSON's null it is false."""
+"""Stands for an absent value. It is falsy, unlike the ``Raw`` of JSON's null."""
 
 
 class Entry(Struct, gc=False):
@@ -30,7 +30,7 @@ class Level(Struct):
 
 
 class Move(Struct):
-    """The window of a live query, or how it has changed; see docs/reference/json.md."""
+    """The window (ordered keys) of a live query, or a change to it; see docs/reference/json.md."""
 
     id: str
     keys: list[str] | None = None
@@ -41,7 +41,7 @@ class Move(Struct):
 
 
 class Body(Struct, gc=False):
-    """The members of all results and notifications; each has only a few of them."""
+    """The union of the fields of all results and notifications; each message has only a few."""
 
     key: str = ""
     value: Raw = MISSING
@@ -75,14 +75,14 @@ class Body(Struct, gc=False):
 
 
 class Refusal(Struct):
-    """An error as JSON-RPC has it."""
+    """A JSON-RPC error object."""
 
     message: str
     data: dict[str, Any] = {}
 
 
 class Envelope(Struct, gc=False):
-    """An answer, which has an ``id``, or a notification, which has a ``method``."""
+    """A response, which has an ``id``, or a notification, which has a ``method``."""
 
     id: int | None = None
     result: Body | None = None
@@ -95,9 +95,9 @@ parse: Final = json.Decoder(Envelope).decode
 
 
 def encode(value: object) -> Raw:
-    """Encode a value; dataclasses, structs and all else that msgspec knows are taken too.
+    """Encode a value as JSON. Dataclasses, structs and msgspec's other types are supported.
 
-    :raise Invalid: if JSON cannot hold it.
+    :raise Invalid: if the value cannot be represented in JSON.
     """
     try:
         text = json.encode(value)
@@ -138,13 +138,13 @@ def merged(value: Any, patch: Any) -> Any:
     """Merge a patch into a decoded value, as a node does (RFC 7396)."""
     if not isinstance(patch, dict):
         return patch
-    members = dict(value) if isinstance(value, dict) else {}
-    for name, member in patch.items():
-        if member is None:
-            members.pop(name, None)
+    fields = dict(value) if isinstance(value, dict) else {}
+    for name, item in patch.items():
+        if item is None:
+            fields.pop(name, None)
         else:
-            members[name] = merged(members.get(name), member)
-    return members
+            fields[name] = merged(fields.get(name), item)
+    return fields
 
 
 def matches(pattern: str, key: str) -> bool:

@@ -18,14 +18,14 @@ from nuntwist.client.state import Delta, Listener, Subscription
 from nuntwist.client.values import Body, decode
 
 if TYPE_CHECKING:
-    # Type checkers know this module even if it is not installed. Python 3.11 has no defaults.
+    # Python 3.11's TypeVar has no ``default``. Type checkers always have typing_extensions.
     import typing_extensions
 
     T = typing_extensions.TypeVar("T", default=Any)
 else:
     T = TypeVar("T")
 Item = TypeVar("Item")
-_log = logging.getLogger("nuntwist.client")
+_logger = logging.getLogger("nuntwist.client")
 
 
 class Driver(Protocol):
@@ -40,11 +40,11 @@ class Driver(Protocol):
         """Call a function in the thread of the core. Any thread may call this."""
 
     async def stop(self) -> None:
-        """Close the connection, and wait for a short time until the node knows it."""
+        """Close the connection, and wait briefly for the closing handshake."""
 
 
 class Wrapper(Generic[Item]):
-    """An object of an adapter that calls the coroutines of another one."""
+    """The base of an adapter's public classes, which wrap the coroutines of ``inner``."""
 
     def __init__(self, inner: Item) -> None:
         self.inner = inner
@@ -65,24 +65,25 @@ class _Decoder:
         except Invalid as error:
             if not self._has_warned:
                 self._has_warned = True
-                _log.warning("%s; it is left out, and so are further such values", error)
+                _logger.warning("%s; it is left out, and so are further such values", error)
             return error
 
 
 class Picture(Mapping[str, T]):
-    """The watched keys with their values at one position, by key or in the order of the query.
+    """The result of a watch: the keys with their values at one position, sorted by key or in the
+    order of the query.
 
-    A watch brings its one picture up to date each time it is read, so the cost follows the change
-    and not the number of keys. ``dict(picture)`` keeps a state.
+    A watch yields the same object each time and updates it in place, so the cost depends on the
+    change and not on the number of keys. ``dict(result)`` makes a copy that stays unchanged.
 
-    :ivar changed: the keys that were set or have gone since the last picture.
-    :ivar position: an opaque text from which ``watch(since=...)`` can go on.
-    :ivar reset: whether the node has sent all keys anew. A program that keeps its own copy from
-        before a stored position must then drop the keys that are not in this picture.
-    :ivar prefixes: the levels of a shallow query, each with its number of keys.
-    :ivar count: the number of keys of a query with ``count``; otherwise that of the picture.
-    :ivar invalid: the keys that are left out because their values do not have the type, each with
-        the reason.
+    :ivar changed: the keys that were set or removed since the previous result.
+    :ivar position: an opaque token from which ``watch(since=...)`` can resume.
+    :ivar reset: whether the node has sent all keys again. A program that resumed with ``since``
+        must then drop from its own copy the keys that are not in this result.
+    :ivar prefixes: the sub-prefixes that a shallow query has found, each with its number of keys.
+    :ivar count: the result of a query with ``count``; otherwise the number of keys in this result.
+    :ivar invalid: the keys that are left out because their values do not have the requested type,
+        each with the reason.
     """
 
     def __init__(self, pattern: str, kind: type[T] | None) -> None:
@@ -110,7 +111,7 @@ class Picture(Mapping[str, T]):
     def __iter__(self) -> Iterator[str]:
         if self._order is None:
             self._order = sorted(self._values)
-            # Keep them sorted, so that the next sort has little to do.
+            # Keep the dict sorted too, so that the next sort is nearly linear.
             self._values = {key: self._values[key] for key in self._order}
         return iter(self._order)
 
@@ -118,7 +119,7 @@ class Picture(Mapping[str, T]):
         return f"Picture({dict(self)!r})"
 
     def apply(self, delta: Delta) -> Self:
-        """Bring the picture up to date; its stream calls this."""
+        """Apply changes in place. Only the stream of the watch calls this."""
         values, has_other_keys = self._values, False
         for key, text in delta.changes.items():
             was_there = key in values
@@ -143,7 +144,7 @@ class Picture(Mapping[str, T]):
 
 @dataclass(frozen=True, slots=True)
 class Message(Generic[T]):
-    """What another session has published.
+    """A message that another session has published.
 
     :ivar sender: the ``id`` of that session; empty if it has none, as over HTTP.
     """
@@ -165,13 +166,14 @@ def message_decoder(kind: type[T] | None) -> Callable[[Body], Message[T] | None]
 
 
 class Stream(Generic[Item]):
-    """The pictures of a watch, or the messages of a listener, for one reader.
+    """The results of a watch, or the messages of a listener, for one reader.
 
     Iteration ends when the stream or its database is closed. If the node refuses the subscription,
-    at once or later, reading raises that error. A lost connection is no error. Entering it as a
-    context waits until the node has begun it. It is closed when nothing refers to it any more.
+    at once or later, reading raises that error. A lost connection is not an error. Entering the
+    stream as a context manager waits until the node has confirmed the subscription. The stream is
+    closed when it is garbage-collected.
 
-    :param show: makes an item from what the subscription has collected; None skips it.
+    :param show: converts an update of the subscription into an item, or returns None to skip it.
     """
 
     def __init__(
@@ -179,7 +181,7 @@ class Stream(Generic[Item]):
     ) -> None:
         self._driver, self._subscription, self._show = driver, subscription, show
         self._is_read = False
-        self._news: object = None
+        self._update: object = None
         connection = driver.connection
         driver.soon(partial(connection.subscribe, subscription))
         end = partial(connection.state.end, subscription, Closed("the stream was closed"))
@@ -198,28 +200,29 @@ class Stream(Generic[Item]):
         """Wait for the next item.
 
         :param timeout: in seconds; None for no limit.
-        :raise Timeout: if none has come; the stream can still be read.
+        :raise Timeout: if no item arrives in time; the stream can still be read.
         :raise Closed: if the stream has ended.
         """
         while True:
             item = self._show(await self._until(self._take, timeout))
-            self._news = None
+            self._update = None
             if item is not None:
                 return item
 
     def _take(self) -> object:
-        # The news stay here until they are shown, in case the reader is cancelled just now.
-        if self._news is None:
-            self._news = self._subscription.take(self._driver.connection.state.position)
-        return self._news
+        # Keep the update until ``next`` has returned it, in case the reader is cancelled meanwhile.
+        if self._update is None:
+            self._update = self._subscription.take(self._driver.connection.state.position)
+        return self._update
 
     async def begun(self) -> None:
-        """Wait until the node has begun the subscription."""
+        """Wait until the node has confirmed the subscription."""
         timeout = self._driver.connection.settings.timeout
         await self._until(lambda: self._subscription.has_begun or None, timeout)
 
     async def _until(self, look: Callable[[], object], timeout: float | None) -> Any:
-        """Wait until a function, which runs in the thread of the core, gives more than None."""
+        """Wait until ``look``, which runs in the thread of the core, returns something other than
+        None."""
         subscription = self._subscription
 
         def give_up() -> NuntwistError:

@@ -18,15 +18,15 @@ from nuntwist.database.json_values import stored_text, to_json
 from nuntwist.errors import CommandError, ErrorKind, shorten
 
 LONGEST_REASON = 500
-"""Bytes of the reason of a refusal that the client is sent."""
+"""The reason of a refusal is truncated to this many bytes."""
 
 
 class Refused(CommandError):
     """Raise this in a validator or a command to refuse the request. Nothing is changed.
 
-    A listener raises it for a failure that it expects, which is logged without a traceback.
+    A listener raises it for an expected failure, which is then logged without a traceback.
 
-    :param reason: one sentence, which the client is sent.
+    :param reason: one sentence, which is sent to the client.
     :param kind: the kind of error that the client sees, which decides the HTTP status.
     """
 
@@ -35,21 +35,21 @@ class Refused(CommandError):
         reason: str,
         kind: Literal["invalid", "forbidden", "not_found", "conflict", "rate_limited"] = "invalid",
     ) -> None:
-        # A line break in the text would end the answer of the classic language early.
+        # A line break would end the response early in the line-based classic dialect.
         text = " ".join(reason.split()).encode("utf-8", "replace")
         super().__init__(shorten(text, LONGEST_REASON), ErrorKind(kind))
 
 
 class ProposedWrite:
-    """A write that a validator is asked about.
+    """A write that a validator checks.
 
     :ivar principal: who writes; see its ``name`` and ``admin``.
     :ivar database: the name of the database.
     :ivar key: the key.
     :ivar is_new: whether the key has no value yet.
     :ivar is_removal: whether the key is removed.
-    :ivar ttl_ms: after how many milliseconds the write lets the key end; None if it sets no time.
-    :ivar ephemeral: whether the write lets the key end with its session.
+    :ivar ttl_ms: the TTL that the write sets, in milliseconds; None if it sets none.
+    :ivar ephemeral: whether the key will be removed when the writer's session ends.
     """
 
     def __init__(
@@ -96,8 +96,8 @@ class ProposedWrite:
 class CommandContext(Protocol):
     """The keys of one database, for one run of a command.
 
-    Reads see the earlier writes of the same run. The writes are done together when the command
-    returns, or not at all; they pass validators and quotas like those of any client.
+    Reads see the earlier writes of the same run. The writes are applied atomically when the command
+    returns; they pass validators and quotas like those of any client.
 
     :ivar principal: who has sent the command; see its ``name`` and ``admin``.
     :ivar database: the name of the database.
@@ -113,7 +113,7 @@ class CommandContext(Protocol):
         """Set a key.
 
         :param ttl_ms: after how many milliseconds the key is removed.
-        :param keep_ttl: whether the key ends as it would have; otherwise it becomes permanent.
+        :param keep_ttl: whether the key keeps its current lifetime; otherwise it becomes permanent.
         """
 
     def remove(self, key: str) -> None:
@@ -128,7 +128,8 @@ class Command:
     :ivar run: is called with a :class:`CommandContext`, the key, and the value or None. It returns
         a value for the client, or None. It runs on the primary, and must not wait for anything.
     :ivar right: the letter of the right that the client needs on the key, as in a permission list.
-        A command with ``r`` cannot write, and runs on the node of its client unless it is numbered.
+        A command with ``r`` cannot write, and runs on the node that the client is connected to,
+        unless the request has a sequence number (``once``).
     :ivar help: one sentence, for ``help`` and the OpenAPI description.
     :ivar trusted: whether the context may use all keys. Otherwise each of its reads and writes
         needs the rights of the client too.
@@ -143,14 +144,15 @@ class Command:
 
 @dataclass(frozen=True)
 class Changes:
-    """What a listener is told: how its keys differ from what it was told before.
+    """The changes to a listener's keys since its previous call.
 
-    A key that has changed several times meanwhile is there once. A transaction is never split.
+    A key that has changed several times appears once. A transaction is never split.
 
     :ivar values: the current value of each key that was set.
     :ivar removed: the keys that were removed, or have expired.
-    :ivar position: an opaque text; with these changes the listener knows everything up to it.
-    :ivar reset: whether ``values`` has all keys of the patterns, and replaces what was known.
+    :ivar position: an opaque token for resuming: the listener now has all changes up to it.
+    :ivar reset: whether ``values`` has all matching keys, and replaces the listener's earlier
+        state.
     """
 
     values: dict[str, Any]

@@ -89,13 +89,12 @@ class MemoryTransport(StringTransport):
         self.lose: Callable[[], object] = lambda: None
 
     def setTcpNoDelay(self, enabled: bool) -> None:
-        """Do nothing."""
+        pass
 
     def setTcpKeepAlive(self, enabled: bool) -> None:
-        """Do nothing."""
+        pass
 
     def unregisterProducer(self) -> None:
-        """Remove the producer, if there is one."""
         self.producer = None
 
     def pauseProducing(self) -> None:
@@ -108,12 +107,10 @@ class MemoryTransport(StringTransport):
             self.producerState = "producing"
 
     def loseConnection(self) -> None:
-        """Close the connection."""
         super().loseConnection()
         self.lose()
 
     def abortConnection(self) -> None:
-        """Close the connection at once."""
         self.aborted = True
         super().abortConnection()
         self.lose()
@@ -136,7 +133,8 @@ class Connection:
         self.protocol.makeConnection(self.transport)
 
     def deliver(self, data: bytes) -> None:
-        """Send bytes to the server, as far as it reads."""
+        """Send bytes to the server. While the server has paused reading, they wait for a later
+        call."""
         self._waiting += data
         self.node.settle()
         while self._waiting and self.transport.producerState == "producing" and not self.closed:
@@ -174,7 +172,7 @@ class LineConnection(Connection):
         return self.taken().decode()
 
     def ask(self, text: str) -> str:
-        """Send a command, and give the answer."""
+        """Send a command, and return the response."""
         self.received()
         self.send(text)
         return self.received()
@@ -183,7 +181,7 @@ class LineConnection(Connection):
 class FrameConnection(Connection):
     """A WebSocket client.
 
-    :param path: of the request for the upgrade.
+    :param path: the path of the HTTP upgrade request.
     """
 
     def __init__(self, node: MemoryNode, path: bytes = b"/") -> None:
@@ -208,7 +206,7 @@ class FrameConnection(Connection):
         return frames
 
     def ask(self, text: str) -> list[str]:
-        """Send a command, and give the answer."""
+        """Send a command, and return the response."""
         self.received()
         self.send(text)
         return self.received()
@@ -217,7 +215,7 @@ class FrameConnection(Connection):
 class PageConnection(FrameConnection):
     """A client of the JSON dialect.
 
-    :ivar told: the messages that answered no request, since the last look.
+    :ivar told: the notifications received since the last call of :meth:`changes`.
     """
 
     def __init__(self, node: MemoryNode) -> None:
@@ -226,7 +224,7 @@ class PageConnection(FrameConnection):
         self.told: list[Any] = []
 
     def call(self, method: str, /, **params: Any) -> Any:
-        """Send a request, and give the result, or the error with its kind."""
+        """Send a request. Return its result or its error object; None if it is not answered yet."""
         self._number += 1
         request = {"jsonrpc": "2.0", "id": self._number, "method": method, "params": params}
         self.send(json.dumps(request))
@@ -237,13 +235,13 @@ class PageConnection(FrameConnection):
         return answer["result"] if "result" in answer else answer["error"]
 
     def messages(self) -> list[Any]:
-        """All messages since the last call; those that answer no request are in ``told``, too."""
+        """Return all messages since the last call, and add the notifications to ``told``."""
         messages = [json.loads(text) for text in self.received()]
         self.told += [one for one in messages if "id" not in one]
         return messages
 
     def changes(self) -> list[Any]:
-        """The changes that it was told of since the last call."""
+        """Return the changed keys of all ``changes`` notifications since the last call."""
         self.messages()
         told, self.told = self.told, []
         changes = [one["params"]["changes"] for one in told if one["method"] == "changes"]
@@ -272,8 +270,8 @@ def client_frame(payload: bytes, opcode: int = 1, mask: bytes = b"\x01\x02\x03\x
 class MemoryOplog(FileOplog):
     """The log of a real node, open, with its files in memory.
 
-    :param segment_bytes: the size of a full segment. By default each record fills one, so even a
-        short log can drop its beginning.
+    :param segment_bytes: the size of a full segment. By default each record fills a segment, so
+        even a short log can be compacted.
     """
 
     def __init__(self, segment_bytes: int = HEAD_SIZE) -> None:
@@ -293,17 +291,18 @@ class MemoryNode:
     :param oplog: the log; by default one in memory.
     :param storage: the storage of snapshots; by default one in memory.
     :param limits: by default those of a real node.
-    :param clock: to share it with other nodes; by default the node has its own.
-    :param in_set: whether it waits for the test to put it into a set; otherwise it is alone.
+    :param clock: a clock shared with other nodes; by default the node has its own.
+    :param in_set: whether the node waits for the test to add it to a replica set; otherwise it runs
+        alone.
     :param files: the data directory for full syncs; by default an empty one.
     :param policy: limits and timeouts for clients, other than the defaults.
     :param plugins: objects that provide the interfaces of plugins.
-    :param seed: of its random numbers.
+    :param seed: the seed of the node's random numbers.
     :param public: the directory whose files the HTTP port serves; by default there is none.
     :param fetch: gets the documents of OpenID providers; by default none can be reached.
     :param dial: makes the connections of links; by default no other site can be reached.
-    :param skew: gives the seconds by which its wall clock is ahead.
-    :ivar policy: shared by the transports.
+    :param skew: returns the seconds by which the node's wall clock is ahead.
+    :ivar policy: the connection limits that TCP, WebSocket and HTTP share.
     :ivar monitoring: answers ``/metrics`` and the health checks.
     """
 
@@ -375,7 +374,7 @@ class MemoryNode:
         self.clock.advance(0)
 
     def timers(self) -> list[Timer]:
-        """The pending calls, without those of timeouts, which end by themselves."""
+        """Return the pending delayed calls, except those of connection timeouts."""
         calls = self.clock.getDelayedCalls()
         return [
             one for one in calls if not isinstance(getattr(one.function, "__self__", None), Timeout)
@@ -404,7 +403,7 @@ class MemoryNode:
         return page
 
     def post(self, body: str | bytes) -> str:
-        """Send commands with a POST request; give the body of the answer."""
+        """Send commands in a POST request, and return the body of the response."""
         return self.request(b"POST", body)[1].decode()
 
     def request(
@@ -412,8 +411,8 @@ class MemoryNode:
     ) -> tuple[bytes, bytes]:
         """Send an HTTP request.
 
-        :param headers: further ones.
-        :return: the head of the answer and its body.
+        :param headers: additional header lines.
+        :return: the status line with the headers, and the body of the response.
         """
         if isinstance(body, str):
             body = body.encode()

@@ -1,8 +1,8 @@
-"""Simulated time: a clock that moves when told, and processes that can be paused and killed.
+"""Simulated time: a clock that the test advances, and processes that can be paused and killed.
 
 All events of a process go through :meth:`Process.run`: bytes that arrive, and timers that are due.
-While the process is paused (as after SIGSTOP) they wait, in order, and time goes on. After its end
-they are dropped.
+While the process is paused (as after SIGSTOP), its events are queued and time continues. After it
+was killed, its events are dropped.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class Timer:
         self.kwargs = kwargs
         self._process = process
         self._called = False
-        # A timer that was moved or cancelled leaves its entry in the heap, with a lower number.
+        # Rescheduling or cancelling increments this counter, which invalidates the old heap entry.
         self._moves = 0
         process.timers[self] = None
         process.clock.call_at(time, self._due, 0)
@@ -48,7 +48,7 @@ class Timer:
             self._process.run(self._call, moves)
 
     def _call(self, moves: int) -> None:
-        # It may have been cancelled or moved while the process was paused.
+        # The timer may have been cancelled or rescheduled while the process was paused.
         if moves == self._moves:
             self._called = True
             del self._process.timers[self]
@@ -120,14 +120,13 @@ class Process:
         try:
             function(*args)
         except LogFailed:
-            # The log could not be written, which has ended the process.
+            # A failed log write is expected to kill the simulated process; otherwise it is a bug.
             if not self.ended:
                 raise
         if self._after is not None:
             self._after()
 
     def pause(self) -> None:
-        """Pause the process."""
         self.paused = True
 
     def resume(self) -> None:
@@ -162,9 +161,9 @@ class SkewedClock:
 
 
 class HeapClock(Process):
-    """A clock that moves when told, like ``task.Clock``, but fast with thousands of timers.
+    """A manually advanced clock, like ``task.Clock``, but fast with thousands of timers.
 
-    It is the process of the test itself; other processes can share its time.
+    It is also the ``Process`` of the test itself; other processes can share its time.
     """
 
     def __init__(self) -> None:

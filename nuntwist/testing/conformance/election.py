@@ -20,17 +20,17 @@ from nuntwist.testing import HeapClock
 
 
 def at(index: int) -> Position:
-    """The end of a log."""
+    """Return the position of a log that ends at an index."""
     return Position(Epoch(1, 9), index)
 
 
 def address_of(node: int) -> str:
-    """Where a node is."""
     return f"node-{node}:3014"
 
 
 class Node:
-    """As much of a ``Voter`` and its peers as elections use."""
+    """A fake ``Voter``, which is also its own ``peers``, with only the attributes that elections
+    use."""
 
     def __init__(self, room: Room, me: int) -> None:
         self.room, self.me = room, me
@@ -60,7 +60,7 @@ class Node:
         return self.room.nodes.keys() - {self.me}
 
     def record(self, line: str, level: object = None) -> None:
-        """As the member does, with the log."""
+        """Discard the message, which a real voter would write to the server log."""
 
     def save_epoch(self, epoch: Epoch) -> bool:
         self.room.kept[self.me] = max(self.room.kept[self.me], epoch)
@@ -74,19 +74,19 @@ class Node:
         number, primary = self.election.number, self.election.primary
         if primary is None:
             return
-        assert number >= self.seen, "an earlier epoch is served or followed"
+        assert number >= self.seen, "the epoch number has decreased"
         self.seen = number
         assert self.room.won.setdefault(number, primary) == primary, "an epoch has one primary"
-        assert primary != self.me or self.epoch.number >= number, "it is kept before it is used"
+        assert primary != self.me or self.epoch.number >= number, "an epoch is stored before use"
 
 
 class Room:
-    """Some nodes, each with an election, on one clock.
+    """A simulated replica set: nodes that each run an election, on one clock.
 
     :param kind: makes the elections.
-    :param named: the node that an operator has named.
-    :ivar kept: the highest epoch that each has on its disk.
-    :ivar cut: pairs of nodes between which nothing arrives in that direction.
+    :param named: the node that is configured as the primary of the ``fixed`` election.
+    :ivar kept: the highest epoch that each node has stored on its disk.
+    :ivar cut: the (sender, receiver) pairs whose messages are dropped.
     :ivar won: which node won each epoch.
     """
 
@@ -104,56 +104,55 @@ class Room:
             self.start(me)
 
     def start(self, me: int) -> None:
-        """Begin a node, with what its disk has."""
+        """Start a node with the epoch that it has stored."""
         self.nodes[me] = Node(self, me)
         self.nodes[me].election.start()
         self.update()
 
     def kill(self, me: int) -> None:
-        """End a node."""
         node = self.nodes.pop(me)
         node.election.stop()
         self.update()
 
     def restart(self, me: int) -> None:
-        """End a node and begin it again."""
         self.kill(me)
         self.start(me)
 
     def update(self) -> None:
-        """All see what has changed."""
+        """Notify all elections that the members or the connections may have changed."""
         for node in tuple(self.nodes.values()):
             node.election.update()
 
     def arrive(self, sender: int, to: int, message: Any) -> None:
-        """A message comes, unless the way is cut."""
+        """Deliver a message, unless its direction is cut."""
         node = self.nodes.get(to)
         if node is not None and (sender, to) not in self.cut:
             node.handlers[type(message)](sender, message)
             node.election.update()
 
     def run(self, seconds: float) -> None:
-        """Let time go by."""
+        """Advance the clock."""
         self.clock.advance(seconds)
 
     def isolate(self, me: int) -> None:
-        """Nothing comes to a node, nor from it."""
+        """Drop all messages to and from a node."""
         for other in self.ids:
             self.cut |= {(me, other), (other, me)}
 
     def elected(self) -> list[int]:
-        """Those that take themselves for the primary."""
+        """Return the nodes that consider themselves primary."""
         return [me for me, node in self.nodes.items() if node.election.primary == me]
 
     @property
     def primary(self) -> int:
-        """The node that all follow."""
+        """The primary; asserts that all nodes agree on it."""
         (found,) = {node.election.primary for node in self.nodes.values()}
         assert self.elected() == [found]
         return int(found)
 
     def confirm(self, me: int) -> list[object]:
-        """Ask a node whether it is still primary; gives what it is answered, in time."""
+        """Call ``confirm`` on a node. Return a list that receives True or False when that
+        completes."""
         told: list[object] = []
         done: Deferred[None] = self.nodes[me].election.confirm()
         done.addCallbacks(lambda _: told.append(True), lambda _: told.append(False))
@@ -161,12 +160,12 @@ class Room:
 
 
 class One:
-    """Of a node that is the only member."""
+    """Tests of an election in a set with one member."""
 
     named: ClassVar[int] = 1
 
     def make_kind(self) -> Any:
-        """An IElectionKind."""
+        """Return the ``IElectionKind`` to test."""
         raise NotImplementedError
 
     @pytest.fixture
@@ -201,7 +200,7 @@ class One:
 
 
 class ElectionConformance(One):
-    """Of three nodes. Any of ``leaders`` can be the primary."""
+    """Tests of an election with one and with three members. ``leaders`` are the eligible nodes."""
 
     leaders: ClassVar[frozenset[int]] = frozenset((1, 2, 3))
     seeds: ClassVar[Sequence[Any]] = range(4)
@@ -261,7 +260,7 @@ class ElectionConformance(One):
     def test_a_secondary_that_was_cut_off_deposes_nobody(
         self, three: Room, reaches_the_other: bool
     ) -> None:
-        """The other one hears from the primary, and so does not vote for it."""
+        """The other secondary still hears from the primary, so it refuses its vote."""
         before = primary, _ = three.primary, max(three.won)
         one = next(me for me in three.ids if me != primary)
         three.isolate(one)
@@ -273,7 +272,7 @@ class ElectionConformance(One):
         assert (three.primary, max(three.won)) == before
 
     def test_a_log_that_comes_is_as_good_as_a_heartbeat(self, three: Room) -> None:
-        """Behind megabytes of it heartbeats come late."""
+        """Heartbeats can be queued behind megabytes of log records."""
         primary, number = three.primary, max(three.won)
         three.cut = {(a, b) for a in three.ids for b in three.ids if primary in (a, b)}
         for _ in range(30):

@@ -1,4 +1,4 @@
-"""What every engine of a shared log does. An engine's tests are a class with this one as its base.
+"""The test suite of engines for a shared log.
 
 The tests run on the real reactor, so they need pytest-twisted.
 """
@@ -24,7 +24,7 @@ from nuntwist.errors import EngineUnavailable
 from nuntwist.interfaces import LARGEST_ENTRY, Engine, ISharedLog
 
 PATIENCE = 60
-"""After how many seconds a test fails."""
+"""The timeout of a test, in seconds."""
 
 Connect = Callable[..., Engine]
 """Opens another connection to the set of a test; given a suffix, to another set."""
@@ -33,7 +33,7 @@ _Test = TypeVar("_Test", bound=Callable[..., Awaitable[None]])
 
 
 def on_reactor(test: _Test) -> _Test:
-    """Run an ``async`` method of the suite, and fail it if it does not end."""
+    """Decorate an ``async`` test so that it runs on the reactor, with a timeout."""
 
     @wraps(test)
     async def limited(self: SharedLogConformance, **fixtures: Any) -> None:
@@ -45,13 +45,13 @@ def on_reactor(test: _Test) -> _Test:
 
 
 async def fill(log: ISharedLog, *entries: bytes, after: int = 0) -> None:
-    """Append entries to a log that ends at a number."""
+    """Append entries to a log whose last entry has the number ``after``."""
     for end, data in enumerate(entries, after):
         assert await log.append(end, data) is True
 
 
 async def read_all(log: ISharedLog, after: int = 0) -> list[tuple[int, bytes]]:
-    """Read pages until one is empty."""
+    """Read all entries after a number, in batches."""
     found: list[tuple[int, bytes]] = []
     while (page := await log.read(found[-1][0] if found else after, 100)).entries:
         assert page.last >= page.entries[-1][0]
@@ -73,7 +73,8 @@ class SharedLogConformance:
 
     @pytest.fixture
     def connect(self) -> Iterator[Connect]:
-        """Open connections, and close them after the test; some for a second time."""
+        """Provide a function that opens connections. All are closed after the test, even if the
+        test has closed them, so ``close`` must be idempotent."""
         name, opened = f"test-{secrets.token_hex(6)}", list[Engine]()
 
         def connect(suffix: str = "") -> Engine:
@@ -109,7 +110,7 @@ class SharedLogConformance:
         await fill(log, b"a", b"b")
         for after in (0, 1, 3, 1 << 40):
             assert await log.append(after, b"wrong") is False
-        # A repeated append is refused too, although its bytes are there.
+        # A repeated append is refused too, although the log has an identical entry.
         assert await log.append(1, b"b") is False
         await fill(log, b"c", after=2)
         assert await read_all(log) == [(1, b"a"), (2, b"b"), (3, b"c")]
@@ -132,7 +133,7 @@ class SharedLogConformance:
             racing = [log.append(end, b"%d" % who) for who, log in enumerate(logs)]
             accepted = await gatherResults(racing, consumeErrors=True)
             assert sorted(accepted) == [False, False, True]
-            # Each loser can find out who won.
+            # Each connection whose append was refused can read the accepted entry.
             for log in logs:
                 while not (found := await read_all(log, end)):
                     await deferLater(self.reactor, 0.01)
@@ -182,7 +183,7 @@ class SharedLogConformance:
         follower.entries.follow(lambda *entry: told.append((*entry, threading.get_ident())))
         for log in (follower.checkpoints, other.entries):
             log.follow(lambda number, _: strays.append(number))
-        # Calls may be lost, above all the first ones.
+        # Notifications may be lost, especially the first ones, so append until three arrive.
         end = 0
         while len({number for number, _, _ in told if number}) < 3:
             await fill(writer.entries, b"%d" % (end + 1), after=end)
@@ -216,7 +217,7 @@ class SharedLogConformance:
                 call.cancel()
                 with suppress(CancelledError, EngineUnavailable):
                     await call
-            # The node sends the same bytes again. Either of the two may be the accepted one.
+            # A node retries with the same bytes. Either of the two appends may be the accepted one.
             await log.append(end, b"%d" % end)
             while not await read_all(log, end):
                 await deferLater(self.reactor, 0.01)

@@ -1,4 +1,4 @@
-"""What every IStorage does. An implementation's tests are a class with this one as its base."""
+"""The test suite of snapshot storages, and helpers that write and load snapshots."""
 
 from __future__ import annotations
 
@@ -28,17 +28,17 @@ def split(count: int, number: int = 7, index: int = 5) -> SnapshotHeader:
 def entry(
     number: int, key: bytes, value: bytes = b"v", version: int = 0, index: int = 1
 ) -> LogEntry:
-    """An entry of a database."""
+    """Return a SET entry of the database with the id ``number``."""
     return (value, version, index, 1_000 + index, SET, number, key)
 
 
 def entries(number: int, count: int, value: bytes = b"v") -> list[LogEntry]:
-    """Some entries of a database."""
+    """Return ``count`` SET entries of the database with the id ``number``."""
     return [entry(number, b"key-%d" % i, value, i - 2, i + 1) for i in range(count)]
 
 
 def done(deferred: Deferred[None]) -> None:
-    """A Deferred that fired; its failure is raised."""
+    """Assert that a Deferred has already fired with None; raise its exception if it has failed."""
     outcome: list[object] = []
     deferred.addCallback(outcome.append)
     failures: list[BaseException | None] = []
@@ -50,7 +50,7 @@ def done(deferred: Deferred[None]) -> None:
 
 
 def save(storage: IStorage, head: SnapshotHeader, *pieces: Sequence[LogEntry]) -> None:
-    """Take a snapshot, the entries in the first partition."""
+    """Write and commit a snapshot with all entries in partition 0."""
     writer = storage.begin(head, None)
     for piece in pieces:
         writer.write(0, piece)
@@ -63,7 +63,7 @@ def save_parts(
     changed: Collection[int] | None,
     parts: Mapping[int, Sequence[LogEntry]],
 ) -> None:
-    """Take a snapshot, or as much of it as has changed."""
+    """Write and commit the ``changed`` partitions of a snapshot, or all of them if it is None."""
     writer = storage.begin(head, changed)
     for partition, piece in parts.items():
         writer.write(partition, piece)
@@ -71,7 +71,7 @@ def save_parts(
 
 
 def load(storage: IStorage) -> Found:
-    """All snapshots, in the order they are given."""
+    """Load all snapshots; return them by database id, in the order of loading."""
     found: Found = {}
     current: list[int] = []
 
@@ -88,13 +88,14 @@ def load(storage: IStorage) -> Found:
 
 
 class StorageConformance:
-    """Tests of any storage; ``make`` gives a fresh one, not open yet."""
+    """Tests of any storage. A subclass implements ``make``, which returns an empty storage that is
+    not open yet, and ``again``."""
 
     def make(self) -> IStorage:
         raise NotImplementedError
 
     def again(self, storage: IStorage) -> IStorage:
-        """What a restart finds of a closed storage, open."""
+        """Simulate a restart: return a new, open storage on the data of ``storage``."""
         raise NotImplementedError
 
     def opened(self) -> IStorage:
@@ -167,7 +168,7 @@ class StorageConformance:
         new = {1: entries(7, 1, b"B"), 2: entries(7, 2, b"C")}
         save_parts(storage, split(4, index=8), {1, 2}, new)
         assert load(storage) == {7: (split(4, index=8), [*old[0], *new[1], *new[2], *old[3]])}
-        # One that is announced and not written is empty from then on.
+        # A partition that is listed as changed, but not written, becomes empty.
         save_parts(storage, split(4, index=9), [0], {})
         assert load(storage)[7][1] == [*new[1], *new[2], *old[3]]
         save_parts(storage, split(4, index=11), [], {})
