@@ -33,7 +33,6 @@ from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import EPOCH_2026, PASSWORD, USER
 from nuntwist.testing.clock import Process, SkewedClock
-from tests.support.memory_sets.memory_engine import MemoryEngine
 from tests.simulation.network import Network, SimulatedEndpoint
 from tests.support.memory_sets.memory_engine import MemoryEngine
 
