@@ -1,10 +1,12 @@
-"""The two languages of clients. A dialect parses and encodes, and does nothing else.
+"""The wire protocols of clients, called *dialects*. A dialect only parses and encodes.
 
 It turns a line or a message into a :class:`nuntwist.protocol.calls.call.Call`, and the result or
-the error of that call into bytes. It reads no key and checks no right.
+the error of that call into bytes. It reads no key and checks no permission. In reading order:
 
-- ``classic``  the language of NunDB: ``set KEY VALUE``
-- ``jsonrpc``  JSON-RPC 2.0, for pages and services
+- ``calls``    the typed requests and results that both dialects produce and encode
+- ``framing``  message boundaries for both dialects: lines over TCP, and WebSocket frames
+- ``classic``  the text protocol of NunDB: ``set KEY VALUE``
+- ``jsonrpc``  JSON-RPC 2.0, for web pages and services
 
-REST needs no dialect of its own: :mod:`nuntwist.net.http.rest` makes calls from requests.
+REST needs no dialect of its own: :mod:`nuntwist.net.http.rest` builds calls from HTTP requests.
 """

@@ -1,12 +1,13 @@
-"""Cuts received bytes into the texts of commands.
+"""Message boundaries: splits received bytes into commands, and frames outgoing messages.
 
-``LineFramer`` serves TCP: one command a line. All complete lines of a chunk are split at once, and
-the chunk is checked as a whole for anything that the fast path does not take (see
-:mod:`nuntwist.pipeline.fast_path`), which is far cheaper than a check of each line.
-``split_commands`` serves WebSocket messages and HTTP bodies, where ``;`` separates commands.
+``LineFramer`` serves TCP, where each line is a classic command or a JSON message. It splits all
+complete lines of a read at once, and checks the whole read for input that the fast path
+(:mod:`nuntwist.pipeline.fast_path`) cannot handle, which is far cheaper than checking each line.
+``split_commands`` serves classic WebSocket messages and HTTP bodies, where ``;`` separates
+commands. ``frame`` and ``line`` wrap an outgoing message for WebSocket (RFC 6455) and TCP.
 
-A line over the limit is not kept: its bytes are dropped until it ends, and ``TOO_LONG`` takes its
-place, so that the error comes in the order of the commands.
+A line that exceeds the length limit is discarded as it arrives, and ``TOO_LONG`` takes its place,
+so that its error is answered in request order.
 """
 
 from __future__ import annotations
@@ -15,20 +16,20 @@ from collections.abc import Iterator
 from typing import TypeAlias
 
 TOO_LONG = b"\n"
-"""Takes the place of a line over the limit; no real line contains a line end."""
+"""The placeholder for a line that is too long. No real line can equal it, as it is a line feed."""
 
 
 _DOLLAR, _RETURN, _SEMICOLON = b"$\r;"
 
 Chunk: TypeAlias = tuple[list[bytes], bool]
-"""The commands of one piece of input, in order, and whether they are plain: no text is other
-than valid UTF-8, none ends with ``;`` or a carriage return, and no argument begins with ``$``.
-The fast path relies on that. It is a bare tuple, because one is made for every request."""
+"""The commands of one read, in order, and whether all of them are *plain*: valid UTF-8, not ending
+with ``;`` or a carriage return, and without an argument that begins with ``$``. The classic fast
+path takes only plain commands. This is a bare tuple for speed: one is made for each request."""
 
 
 def is_plain(data: bytes) -> bool:
-    """Whether the texts cut from ``data`` at line ends are plain, see :data:`Chunk`."""
-    # To search for a number is ten times as fast as for bytes of length one.
+    """Whether all lines in ``data`` need no cleaning and name no ``$`` key; see :data:`Chunk`."""
+    # Searching for an int is ten times as fast as searching for a one-byte string.
     if (_DOLLAR in data and b" $" in data) or _RETURN in data:
         return False
     if _SEMICOLON in data and (b";\n" in data or data.endswith(b";")):
@@ -46,15 +47,15 @@ def is_text(data: bytes) -> bool:
 
 
 MOST_PARTS = 1_000
-"""Pieces in which an unfinished line is kept."""
+"""The fragments of an incomplete line are joined when there are more than this many."""
 
 
 class LineFramer:
-    """Collects lines.
+    """Splits a byte stream into lines.
 
-    :param limit: bytes of a line, without its end.
-    :ivar pending: bytes of an unfinished line that are kept.
-    :ivar begun: whether a line has begun and not ended, kept or dropped.
+    :param limit: the maximum length of a line in bytes, without its line feed.
+    :ivar pending: the number of buffered bytes of an incomplete line.
+    :ivar begun: whether a line is incomplete, even if it is too long and being discarded.
     """
 
     __slots__ = ("_limit", "_overlong", "_parts", "begun", "pending")
@@ -89,7 +90,7 @@ class LineFramer:
         return lines, not overlong and is_plain(complete)
 
     def clear(self) -> None:
-        """Forget the unfinished line."""
+        """Discard the incomplete line."""
         self._parts, self._overlong, self.pending = [], False, 0
         self.begun = False
 
@@ -99,7 +100,7 @@ class LineFramer:
             return
         self._parts.append(data)
         if len(self._parts) > MOST_PARTS:
-            # Parts of one byte would take forty times their size.
+            # Otherwise one-byte fragments would use forty times their size in object overhead.
             self._parts = [b"".join(self._parts)]
         self.pending += len(data)
         if self.pending > self._limit:
@@ -107,11 +108,11 @@ class LineFramer:
 
 
 AT_ONCE = 8 << 10
-"""Bytes of a long text that are cut at once; each byte may be a command."""
+"""How many bytes of a long message are split in one step, to bound the work of that step."""
 
 
 def parts_of(text: bytes) -> Iterator[bytes]:
-    """Cut a long text between commands, into parts of about ``AT_ONCE`` bytes."""
+    """Split a long message at ``;`` into parts of about ``AT_ONCE`` bytes."""
     at, size = 0, len(text)
     while at < size:
         end = text.find(b";", at + AT_ONCE)
@@ -121,9 +122,9 @@ def parts_of(text: bytes) -> Iterator[bytes]:
 
 
 def split_commands(text: bytes) -> list[bytes]:
-    """Cut a WebSocket message or an HTTP body into its commands, without empty ones.
+    """Split a WebSocket message or an HTTP body into its commands, without empty ones.
 
-    Line ends are removed, because a value is one line.
+    Line breaks are removed, because a classic value cannot contain one.
     """
     if b"\n" in text:
         text = text.replace(b"\r\n", b"").replace(b"\n", b"")
@@ -136,7 +137,7 @@ _SMALL_HEADS = [bytes((0x81, n)) for n in range(126)]
 
 
 def frame_head(length: int) -> bytes:
-    """The head of a final, unmasked text frame with ``length`` bytes of payload."""
+    """Return the header of a final, unmasked WebSocket text frame with ``length`` payload bytes."""
     if length < 126:
         return _SMALL_HEADS[length]
     if length < 65536:
@@ -145,7 +146,7 @@ def frame_head(length: int) -> bytes:
 
 
 def frame(message: bytes) -> bytes:
-    """A final, unmasked text frame."""
+    """Wrap a message in a final, unmasked WebSocket text frame."""
     return frame_head(len(message)) + message
 
 

@@ -17,15 +17,15 @@ _Handler = TypeVar("_Handler", bound=Callable[..., Any])
 
 
 class Needs(IntFlag):
-    """What a session must have done before an operation."""
+    """How a session must have logged in before it may call an operation."""
 
     NOTHING = 0
     ADMIN = 1
-    """It has given the credentials of the node."""
+    """The session has logged in with the admin's credentials."""
     DATABASE = 2
-    """It has selected a database."""
+    """The session has selected a database."""
     ADMIN_OR_DATABASE = 4
-    """It has done one of the two."""
+    """The session is an admin's, or has selected a database."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,18 +34,19 @@ class Operation:
 
     :ivar run: takes the session and the arguments of a call. It returns the result or an Error, or
         a Deferred of one if the operation ``waits``. It may raise CommandError instead.
-    :ivar right: the right that is checked on the first argument, a key or a pattern. Operations
-        that write keys declare none, because the writer checks each key.
+    :ivar right: the permission that is checked on the first argument, a key or a pattern.
+        Operations that write keys declare none, because ``Writer`` checks each written key.
     :ivar reads: whether its answer depends on the replicated state, so that the read concern of a
         session applies unless the operation ``writes``. It is true by default, because a forgotten
         declaration must not give stale answers. Only operations about the connection or about this
         node set it to False.
-    :ivar writes: whether it can change data. A secondary forwards it then, unless it ``is_local``.
-    :ivar waits: whether it may wait (for a hash, a disk) or changes the session. It is in no batch
-        with other operations then.
+    :ivar writes: whether it can change data. A secondary forwards such an operation to the primary,
+        unless it ``is_local``.
+    :ivar waits: whether it may block (on password hashing or disk I/O) or changes the session
+        itself. Such an operation runs alone, outside a batch.
     :ivar is_local: whether it uses something that only this node has, such as a running restore.
-    :ivar only_reports: whether it has ``writes`` only in order to be forwarded to the primary. A
-        full log does not refuse it.
+    :ivar only_reports: whether it changes nothing, and declares ``writes`` only to be forwarded to
+        the primary. It still runs when the log is full.
     """
 
     run: Callable[..., Any]
@@ -61,7 +62,8 @@ class Operation:
 def operation(
     needs: Needs, right: Action | None = None, **properties: bool
 ) -> Callable[[_Handler], _Handler]:
-    """Declare a method as the operation of its name; the arguments are those of Operation."""
+    """Return a decorator that declares a method as the operation of the same name. The arguments
+    are fields of :class:`Operation`."""
 
     def declare(handler: _Handler) -> _Handler:
         vars(handler)["operation"] = Operation(handler, needs, right, **properties)
@@ -71,7 +73,7 @@ def operation(
 
 
 INVALID: Final = "invalid"
-"""The operation of input that could not be parsed; it only gives the error of its call."""
+"""The operation name for input that could not be parsed. Running it returns ``Call.error``."""
 
 
 class Call(Struct, gc=False):
@@ -79,13 +81,13 @@ class Call(Struct, gc=False):
 
     :ivar operation: the name of the operation.
     :ivar arguments: its arguments, without the session.
-    :ivar name: of the command or method, for the counters and the audit log.
-    :ivar encode: lays out the result for the dialect, given the result and the arguments; None if
-        the result has no content.
-    :ivar words: the arguments as a classic command has them, for the audit log.
-    :ivar id: of a JSON-RPC request, as text; None if it gets no answer.
-    :ivar numbering: makes a write run once and in order; None for a write without a number.
-    :ivar error: why the call is refused, if its input was wrong.
+    :ivar name: the name of the command or method, for metrics and the audit log.
+    :ivar encode: encodes the result in the caller's dialect, given the result and the arguments;
+        None if the result has no content.
+    :ivar words: the arguments in the form of a classic command, for the audit log.
+    :ivar id: the id of a JSON-RPC request, as JSON text; None if no answer is expected.
+    :ivar numbering: the sequence number that makes a write idempotent and ordered, if it has one.
+    :ivar error: the error to answer with, if the input was invalid.
     :ivar as_admin: whether only an admin may make this call, whatever the operation needs.
     """
 

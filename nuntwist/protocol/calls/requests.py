@@ -1,4 +1,4 @@
-"""The arguments of operations that take more than keys, texts and numbers."""
+"""Structured arguments of operations."""
 
 from __future__ import annotations
 
@@ -9,31 +9,31 @@ from msgspec import Raw, Struct
 from nuntwist.database.versions import ANY_VERSION
 
 MOST_WRITES: Final = 1_000
-"""Writes of one transaction."""
+"""The maximum number of writes in a transaction."""
 TIMEOUT_MS: Final = 5000
 """The default timeout of a write concern."""
 
 Source: TypeAlias = Literal["classic", "json", "arbiter", "node"]
-"""Where a write comes from; :mod:`nuntwist.operations.writes.conventions` says what follows from
-it."""
+"""Where a write comes from. :mod:`nuntwist.operations.writes.conventions` lists how writes from
+each source behave differently, for example in their version numbers."""
 
 
 class Write(Struct, array_like=True, tag=True, gc=False):
     """One change of one key.
 
-    :ivar kind: the name of a row of :mod:`nuntwist.operations.writes.write_kinds`, such as ``set``.
-    :ivar value: as its source writes values: JSON text from ``json``, else the text to store.
+    :ivar kind: such as ``set``; see :mod:`nuntwist.operations.writes.write_kinds`.
+    :ivar value: JSON text if the source is ``json``; otherwise the text to store.
     :ivar by: what ``increment`` adds.
     :ivar if_version: the version that the key must have, as the JSON dialect shows it.
     :ivar if_exists: whether the key must have a value, or must not.
     :ivar ttl_ms: after how many milliseconds the key is removed.
     :ivar ephemeral: whether the key is removed when the session ends.
-    :ivar keep_ttl: whether ``set`` leaves these two as they are.
+    :ivar keep_ttl: whether ``set`` keeps the key's current TTL and ephemeral owner.
     :ivar renew: whether ``set`` only restores an ephemeral key of its session after a reconnect.
-    :ivar version: from ``classic``, the version that the command carries. From an arbiter or the
-        node, the version to store.
-    :ivar lifetime: the wall time in milliseconds at which the key ends, and its owner, for a write
-        that is replayed with the lifetime that it had.
+    :ivar version: for the source ``classic``, the version argument of the command. For the sources
+        ``arbiter`` and ``node``, the version to store.
+    :ivar lifetime: for a replayed write, the original expiry time of the key (milliseconds since
+        1970) and the session that owned it.
     """
 
     source: Source
@@ -52,13 +52,13 @@ class Write(Struct, array_like=True, tag=True, gc=False):
 
 
 class Transaction(Struct, array_like=True, tag=True):
-    """Writes that are done together or not at all."""
+    """Writes that are applied atomically."""
 
     writes: list[Write]
 
 
 class Published(Struct, array_like=True, omit_defaults=True):
-    """A message as the log has it.
+    """A message of ``publish``, as it is stored in the log.
 
     :ivar session: the public name of its sender.
     :ivar user: the id of its sender, if that is a visitor.
@@ -70,11 +70,11 @@ class Published(Struct, array_like=True, omit_defaults=True):
 
 
 class Numbering(Struct, array_like=True, gc=False):
-    """The place of a write among those of its session.
+    """The sequence number of a write within its session, which makes retries idempotent.
 
     :ivar once: the number of this write, from 1.
     :ivar answered: the client has the answers to all writes up to this number.
-    :ivar again: whether the write was sent before, so it may have been done.
+    :ivar again: whether this is a retry, so that the write may have been applied already.
     """
 
     once: int
@@ -85,9 +85,10 @@ class Numbering(Struct, array_like=True, gc=False):
 class Credentials(NamedTuple):
     """The arguments of a login to a database.
 
-    :ivar user: empty for the token of the database, or for a signed token.
-    :ivar session: a secret name, by which a client goes on after a reconnect; empty for none.
-    :ivar may_be_new: whether an empty token makes a new anonymous user. Over REST it does not.
+    :ivar user: empty when logging in with the database token or with a signed token.
+    :ivar session: a secret name with which the client resumes its session after a reconnect; empty
+        for none.
+    :ivar may_be_new: whether an empty token creates a new anonymous user; False over REST.
     """
 
     database: bytes
@@ -98,9 +99,9 @@ class Credentials(NamedTuple):
 
 
 class Question(NamedTuple):
-    """What a visitor would like to do.
+    """The arguments of ``check_access``: an action of a visitor to test against the rules.
 
-    :ivar user: its id; None for a caller without a user.
+    :ivar user: the visitor's user id; None for a visitor without one.
     :ivar action: one of the actions of the rules.
     :ivar key: a key, or a pattern to list.
     :ivar value: as JSON text; None to leave the value unchecked.
@@ -118,7 +119,7 @@ class SessionFilter(NamedTuple):
 
     :ivar after: only those with a higher id.
     :ivar match: only those with this text in their user, their address or their database.
-    :ivar backlog: only those for which output waits.
+    :ivar backlog: only those with unsent output.
     """
 
     limit: int
@@ -132,7 +133,7 @@ class Concern(NamedTuple):
 
     :ivar majority: whether a majority of the members must have a write before it is answered;
         otherwise the primary is enough.
-    :ivar milliseconds: the timeout; None for that of the node.
+    :ivar milliseconds: the timeout; None for the node's default.
     """
 
     majority: bool

@@ -1,4 +1,4 @@
-"""The results of operations, and the notices that answer no request.
+"""The results of operations, and *notices*: messages that a node sends without a request.
 
 An operation without a result returns None, and one that reads a key returns its entry.
 """
@@ -18,12 +18,12 @@ from nuntwist.errors import Error
 
 
 class Written(Struct, array_like=True, tag=True, omit_defaults=True, gc=False):
-    """Writes were done.
+    """The result of a successful write or transaction.
 
-    :ivar version: of the last change, as the JSON dialect shows it; None if nothing has changed,
-        and for a classic write, whose answer is only ``ok``.
-    :ivar values: as JSON text, the new values of the kinds of writes that show theirs, or the
-        result of a plugin's command. A value that the session may not read is ``null``.
+    :ivar version: the version of the last change, in the format of the JSON dialect. None if
+        nothing has changed, and for a classic write, whose answer is only ``ok``.
+    :ivar values: JSON texts: the new values, for writes such as ``increment`` that return one, or
+        the result of a plugin's command. A value that the session may not read is ``null``.
     """
 
     version: str | None
@@ -38,9 +38,10 @@ class Entries(NamedTuple):
     """The answer to a query.
 
     :ivar entries: in the order of the query.
-    :ivar levels: of a shallow query, each with the number of its keys.
-    :ivar last: the item after which further keys follow; None if there are none.
-    :ivar position: in the log, of the state that was read.
+    :ivar levels: for a shallow query, the prefixes one level down, each with its number of keys.
+    :ivar last: the sort key of the last result, from which the cursor is made; None if no more
+        results follow.
+    :ivar position: the log position of the state that was read.
     """
 
     entries: Sequence[LogEntry]
@@ -50,17 +51,17 @@ class Entries(NamedTuple):
 
 
 class Counted(NamedTuple):
-    """The answer to a query that counts; ``position`` is as of :class:`Entries`."""
+    """The answer to a ``count`` query, with the log position of the state that was read."""
 
     total: int
     position: bytes
 
 
 class KeyLifetime(Struct):
-    """When a key ends by itself.
+    """When a key is removed automatically.
 
     :ivar expires: in seconds since 1970; None if it has no TTL.
-    :ivar ephemeral: whether it ends with the session that wrote it.
+    :ivar ephemeral: whether it is removed when the session that wrote it ends.
     """
 
     expires: float | None
@@ -68,9 +69,9 @@ class KeyLifetime(Struct):
 
 
 class Watching(NamedTuple):
-    """A watch has begun, and the client knows everything up to a position.
+    """The result of ``watch``: the client has been sent all changes up to ``position``.
 
-    :ivar reset: whether it was sent the whole state, not only what had changed.
+    :ivar reset: whether the client was sent the whole state instead of the changes it had missed.
     :ivar window: the id of its live query; empty if it has none.
     """
 
@@ -83,9 +84,10 @@ class Watching(NamedTuple):
 
 
 class Authenticated(NamedTuple):
-    """The result of giving the credentials of the node.
+    """The result of an admin login (``auth``).
 
-    :ivar is_admin: stays true after wrong credentials, if the session was an admin's before.
+    :ivar is_admin: stays true after wrong credentials, if the session had logged in as admin
+        before.
     """
 
     was_right: bool
@@ -93,14 +95,14 @@ class Authenticated(NamedTuple):
 
 
 class LoggedIn(Struct, omit_defaults=True):
-    """A session of the JSON dialect has selected a database.
+    """The result of a login in the JSON dialect.
 
-    :ivar resumed: whether writes of the session are known.
-    :ivar time: of the node, in milliseconds since 1970.
-    :ivar message_limit: bytes that a message may have.
-    :ivar rights: its permission list; ``rules`` for a visitor.
-    :ivar roles: those of a visitor; None for others.
-    :ivar token: what an anonymous visitor logs in with from now on; None for others.
+    :ivar resumed: whether the node has saved answers to earlier writes of this named session.
+    :ivar time: the node's wall clock, in milliseconds since 1970.
+    :ivar message_limit: the maximum size of a message, in bytes.
+    :ivar rights: the session's permission list; the word ``rules`` for a visitor.
+    :ivar roles: the roles of a visitor; None for others.
+    :ivar token: the token for an anonymous visitor's future logins; None for others.
     """
 
     resumed: bool
@@ -122,9 +124,9 @@ class RulesText(Struct):
 
 
 class Verdict(Struct):
-    """Whether the rules allow something.
+    """The result of ``check_access``: whether the rules allow an action.
 
-    :ivar template: the one that has decided; None if none matches.
+    :ivar template: the key template whose rule has decided; None if none matches the key.
     :ivar reason: the condition that allows it, or the message of the refusal.
     """
 
@@ -144,10 +146,10 @@ class InvalidValues(Struct):
 
 
 class LinkReport(Struct):
-    """How one link is doing.
+    """The status of one link to another site.
 
-    :ivar name: the URLs of the other site, or its id if it is the one that dials.
-    :ivar direction: ``out`` if this site dials, else ``in``.
+    :ivar name: the URLs of the other site for an outgoing link; its id for an incoming one.
+    :ivar direction: ``out`` if this site opens the connection, else ``in``.
     :ivar last_contact: in seconds since 1970; None if it is not known.
     :ivar lag: the seconds since the oldest change that the other site has not confirmed.
     :ivar problem: why the link does not work; None while it does.
@@ -166,8 +168,8 @@ class LinkReport(Struct):
 
 
 class LinksReport(Struct):
-    """The links of a database, and the number of its conflicts. A database that is not linked has
-    no family and no site."""
+    """The links of a database, and the number of its conflicts. ``family`` is its lineage id and
+    ``site`` the id of this site; both are None for a database that is not linked."""
 
     database: str
     family: str | None
@@ -189,7 +191,8 @@ class Candidate(Struct):
 
 
 class Conflict(Struct):
-    """A key with concurrent values, and the version that ``if_version`` takes."""
+    """A key with concurrent values: the ``winner`` that reads return, and its siblings
+    (``losers``). A write resolves the conflict by passing ``version`` as ``if_version``."""
 
     key: str
     version: str
@@ -198,7 +201,7 @@ class Conflict(Struct):
 
 
 class ConflictList(Struct):
-    """Some conflicts of a database; ``next`` is the key after which more follow, or None."""
+    """A part of a database's conflicts; ``next`` is the cursor for the rest, or None at the end."""
 
     total: int
     conflicts: list[Conflict]
@@ -217,14 +220,14 @@ class ReplicaView:
     :ivar is_self: whether it is this node.
     :ivar connected: whether there is a connection to it, or it is this node.
     :ivar member: whether it counts in elections and acknowledgements.
-    :ivar index: the last operation that it is known to have; None if unknown.
-    :ivar durable: the last operation that it is known to have on its disk; None if unknown.
-    :ivar lag: how many operations it is behind this node; None if unknown.
+    :ivar index: the index of the last log entry that it is known to have; None if unknown.
+    :ivar durable: the index of the last log entry known to be on its disk; None if unknown.
+    :ivar lag: how many log entries it is behind this node; None if unknown.
     :ivar heard: seconds since the last message from it; None for never, or this node.
-    :ivar epoch: the number of the epoch of the operation ``index``; None if unknown.
-    :ivar agreed: the index up to which its state was found equal to that of this primary; None if
-        nothing was compared.
-    :ivar differs: whether its state was found to differ, and it has had no full sync since.
+    :ivar epoch: the epoch of the log entry at ``index``; None if unknown.
+    :ivar agreed: the last index at which a consistency check found its state equal to the
+        primary's; None if there was no check.
+    :ivar differs: whether a consistency check has failed, and it has had no full sync since.
     :ivar plugins: the names of its plugins; None if unknown.
     """
 
@@ -245,16 +248,16 @@ class ReplicaView:
 
 @dataclass(frozen=True, slots=True)
 class SetView:
-    """The status of the set.
+    """The status of the replica set.
 
-    :ivar set_id: 16 hexadecimal digits; all 0 while there is none.
+    :ivar set_id: 16 hexadecimal digits; all 0 until the set has an id.
     :ivar formed: whether it has ever had more than one member.
     :ivar epoch: the number of the epoch that this node serves or follows; 0 for none.
-    :ivar primary: its address; None if there is none.
-    :ivar state: of the election on this node.
+    :ivar primary: the address of the primary; None if there is none.
+    :ivar state: this node's state in the election protocol.
     :ivar committed: the commit index, as far as it is known here.
     :ivar last: the last index of this node's log.
-    :ivar stopped: why this node does not follow, or takes no part; None while it does.
+    :ivar stopped: why this node has stopped replicating or taking part in the set; normally None.
     """
 
     set_id: str
@@ -272,8 +275,8 @@ class WorkerView(NamedTuple):
     """The status of one worker, as its main process knows it.
 
     :ivar address: its name in the set.
-    :ivar down: why it takes no clients; None if it does.
-    :ivar obstacle: why the writes of its clients fail; None if they do not.
+    :ivar down: why it accepts no clients; None if it accepts them.
+    :ivar obstacle: why the writes of its clients fail; None if they succeed.
     """
 
     address: str
@@ -282,16 +285,16 @@ class WorkerView(NamedTuple):
 
 
 class SetState(NamedTuple):
-    """The status of the set, and the figures of this node.
+    """The status of the replica set, and the statistics of this node.
 
-    :ivar counters: of events, by name.
-    :ivar connections: of clients, that of the request included.
+    :ivar counters: event counters, by name.
+    :ivar connections: the number of client connections, including the caller's.
     :ivar log_bytes: the size of the log on the disk.
     :ivar log_failing: whether the disk is full or broken, so that writes fail.
-    :ivar behind: committed operations that a secondary lacks; None on other nodes.
+    :ivar behind: how many committed log entries a secondary lacks; None on other nodes.
     :ivar not_serving: why the data here is not kept up to date; None if it is.
     :ivar obstacle: why this node cannot take writes; None if it can.
-    :ivar workers: those of this node.
+    :ivar workers: the worker processes of this node.
     """
 
     view: SetView
@@ -306,11 +309,11 @@ class SetState(NamedTuple):
 
 
 class Metrics(NamedTuple):
-    """The figures that the exporter of NunDB reads.
+    """The statistics that NunDB's metrics exporter reads.
 
-    :ivar pending: operations that some replica does not have.
+    :ivar pending: the number of log entries that some replica does not have yet.
     :ivar log_size: in bytes.
-    :ivar log_count: operations of clients in the log.
+    :ivar log_count: the number of log entries that clients have written.
     :ivar replication_ms: moving average of the time until a replica acknowledges an operation.
     :ivar command_ms: moving average of the time of a command.
     """
@@ -325,10 +328,10 @@ class Metrics(NamedTuple):
 class LogState(NamedTuple):
     """What the log of a node holds.
 
-    :ivar pending: operations that some replica does not have.
+    :ivar pending: the number of log entries that some replica does not have yet.
     :ivar size: in bytes.
-    :ivar operations: how many it holds, from the index ``first`` to ``last``.
-    :ivar covered: the index up to which snapshots contain it.
+    :ivar operations: the number of log entries, from the index ``first`` to ``last``.
+    :ivar covered: the index up to which snapshots cover the log.
     """
 
     pending: int
@@ -346,7 +349,7 @@ class LogState(NamedTuple):
 class DatabaseState:
     """The size and the use of a database. Times are in seconds since 1970; 0 if they are unknown.
 
-    :ivar bytes: of its keys and values.
+    :ivar bytes: the total size of its keys and values.
     :ivar changed_since: whether it has changed since its last snapshot.
     """
 
@@ -378,7 +381,7 @@ class DatabaseReport(Struct):
 
 
 class DatabaseList(Struct):
-    """All databases but ``$admin``, by name."""
+    """All databases except ``$admin``, sorted by name."""
 
     databases: list[DatabaseReport]
 
@@ -386,7 +389,7 @@ class DatabaseList(Struct):
 # -- the clients of a process ----------------------------------------------------------------------
 
 Standing: TypeAlias = Literal["admin", "token", "user", "visitor", "nobody"]
-"""How a session has logged in. ``token`` is that of the database; ``nobody`` has not logged in."""
+"""How a session has logged in: ``token`` means with the database token, ``nobody`` not at all."""
 
 
 class SessionReport(Struct):
@@ -394,7 +397,7 @@ class SessionReport(Struct):
 
     :ivar since: when it connected, in seconds since 1970.
     :ivar watches: how many keys, patterns and live queries it watches; ``watching`` names a few.
-    :ivar backlog: bytes of output that wait for it.
+    :ivar backlog: the bytes of its unsent output.
     :ivar is_self: whether it is the session that asks.
     """
 
@@ -412,10 +415,10 @@ class SessionReport(Struct):
 
 
 class SessionList(Struct):
-    """A page of sessions.
+    """A part of the list of sessions.
 
-    :ivar total: how many sessions there are, whatever was asked for.
-    :ivar next: the id after which more follow; None if none do.
+    :ivar total: the number of all sessions, regardless of the filter.
+    :ivar next: the cursor (a session id) for the rest of the list; None at the end.
     """
 
     total: int
@@ -428,8 +431,8 @@ class Refusal(Struct, frozen=True):
 
     :ivar request: such as ``login``, ``watch`` or ``set``.
     :ivar key: its key or pattern; None if it has none.
-    :ivar kind: that of the error; ``reason`` is its message.
-    :ivar template: the one whose rules have refused it, if any.
+    :ivar kind: the kind of the error; ``reason`` is its message.
+    :ivar template: the key template whose rule has refused the request, if any.
     :ivar action: the action that the rules have refused; None if the rules had no part in it.
     :ivar count: how often it was refused.
     :ivar time: when it was refused last, in seconds since 1970.
@@ -457,14 +460,14 @@ class RefusalList(Struct):
 
 
 class Sample(Struct):
-    """The load of a process during a few seconds.
+    """The load of a process during one sampling interval of a few seconds.
 
-    :ivar time: when they ended, in seconds since 1970.
-    :ivar writes: requests a second that write keys.
-    :ivar deliveries: messages a second to watchers.
+    :ivar time: the end of the interval, in seconds since 1970.
+    :ivar writes: write requests per second.
+    :ivar deliveries: messages to watchers per second.
     :ivar latency_ms: the mean time from a request to its answer; None if none was timed.
-    :ivar latency_p99_ms: the bound of the histogram below which 99 % of these times were.
-    :ivar sessions: how many there were at the end.
+    :ivar latency_p99_ms: the 99th percentile of that time, rounded up to a histogram bucket.
+    :ivar sessions: the number of sessions at the end of the interval.
     """
 
     time: float
@@ -476,7 +479,7 @@ class Sample(Struct):
 
 
 class Figures(Struct):
-    """Samples, oldest first, and the seconds between two of them."""
+    """Load samples, oldest first, and the sampling interval in seconds."""
 
     interval: float
     samples: list[Sample]
@@ -514,7 +517,7 @@ class ConflictOpened(NamedTuple):
 
 
 class LinkFrame(NamedTuple):
-    """A frame for a site that has dialled in; see :mod:`nuntwist.links.messages`."""
+    """A link message for a site that has connected to this one (:mod:`nuntwist.links.messages`)."""
 
     text: str
 

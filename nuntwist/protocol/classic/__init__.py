@@ -1,10 +1,11 @@
-"""The classic dialect: the language and the wire of NunDB, byte for byte.
+"""The classic dialect: the text protocol of NunDB, compatible byte for byte.
 
-    bytes ──framing──▶ lines ──parser──▶ Call        result ──messages──▶ texts ──encoding──▶ bytes
+    line ──parser──▶ Call          result ──messages──▶ texts ──encoding──▶ bytes
 
-- ``commands``  the table of commands: their words, their arguments, and the operation of each
-- ``framing``   cuts input into commands
-- ``parser``    turns one command into a call, by the table
-- ``messages``  the text of each result
-- ``encoding``  lays out messages, errors and events for TCP, WebSocket and HTTP
+A command is answered with zero or more *messages*, then a *closing line*: ``ok`` or ``error ...``.
+
+- ``commands``  the table of commands: their names, their arguments, and the operation of each
+- ``parser``    turns one command into a call, using that table
+- ``messages``  formats each result as text
+- ``encoding``  encodes messages, errors and events for TCP, WebSocket and HTTP
 """

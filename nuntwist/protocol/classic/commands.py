@@ -1,8 +1,8 @@
-"""The table of classic commands: each command of the language, as data.
+"""The table of classic commands.
 
-The parser, ``list-commands``, ``help`` and the reference (``make docs``) follow from this table. A
-command calls the operation of its name (``create_db`` for ``create-db``), unless its row says
-otherwise. What that needs and does is in :mod:`nuntwist.operations`.
+The parser, ``list-commands``, ``help`` and the reference (``make docs``) are driven by this table.
+By default a command calls the operation of the same name (``create_db`` for ``create-db``). The
+operations, with the permissions that they require, are in :mod:`nuntwist.operations`.
 
 The style follows Valkey's ``src/commands/*.json``.
 """
@@ -20,16 +20,16 @@ from nuntwist.protocol.classic import messages
 from nuntwist.protocol.classic.messages import Show, fixed, formatted, names
 
 Build: TypeAlias = Callable[..., tuple[str, tuple[Any, ...]]]
-"""Takes the arguments of a command, and returns an operation with its arguments."""
+"""Maps the arguments of a command to the name and the arguments of the operation to call."""
 
 
 class Kind(StrEnum):
-    """How an argument is cut from the text."""
+    """How an argument is parsed."""
 
     WORD = "word"
     """Up to the next space, not empty."""
     REST = "rest"
-    """Everything that is left, spaces and all."""
+    """The rest of the line, including spaces."""
     VERSION = "version"
     """A word that is a version: a whole number."""
     NUMBER = "number"
@@ -42,7 +42,7 @@ class Argument:
 
     :param name: as shown by ``help``.
     :param default: the value if it is missing; None if it is required.
-    :param secret: whether it is never logged: a token, a value, or a command that may contain one.
+    :param secret: whether it must not be logged, as it is or may contain a token or a value.
     """
 
     name: str
@@ -55,17 +55,17 @@ class Argument:
 class Command:
     """One command of the language.
 
-    :param word: its first word.
-    :param arguments: in order; optional ones come last, and a REST is the last of all.
-    :param operation: the name of the operation that it calls, with its arguments as they are.
-    :param build: chooses another operation, or other arguments; None if that is not needed.
-    :param show: makes the messages of the result; None if the closing line says all.
-    :param missing: the error if a required argument is missing.
-    :param help: one line.
+    :param word: the name of the command, which is the first word of its line.
+    :param arguments: in order; optional ones come last, and one of the kind REST is the very last.
+    :param operation: the name of the operation to call with the parsed arguments.
+    :param build: chooses the operation and its arguments instead, if given.
+    :param show: formats the result as messages; None if the answer is only ``ok``.
+    :param missing: the error message for a missing argument.
+    :param help: a one-line description.
     :param aliases: other words for the same command.
     :param cluster: whether it is meant for other nodes.
-    :param answer: the forms of its message to a client, with ``|`` between them.
-    :param kind: the kind of write that it does, if any.
+    :param answer: the forms of its answer, separated by ``|``, for the reference.
+    :param kind: the kind of write that it performs, such as ``set``; empty for other commands.
     """
 
     word: str
@@ -96,8 +96,8 @@ def command(usage: str, help: str, missing: str = "", **more: Any) -> Command:
 
     :param usage: its word with aliases (``use-db|use``), then the names of its arguments.
         ``[NAME]`` is optional and ``[NAME=1]`` has a default; ``NAME...`` takes the rest.
-    :param missing: the error if a required argument is missing, where it is another than usual.
-    :param more: further fields of the command.
+    :param missing: the error message for a missing argument, if the default one does not fit.
+    :param more: further fields of :class:`Command`.
     """
     first, *given = usage.split()
     word, *aliases = first.split("|")
@@ -111,10 +111,10 @@ def command(usage: str, help: str, missing: str = "", **more: Any) -> Command:
 
 
 def write(usage: str, kind: str, help: str, missing: str = "", **more: Any) -> Command:
-    """Make a command that does a kind of write.
+    """Make a command that performs a write of the given ``kind``, such as ``set``.
 
-    :param usage: as for :func:`command`. Its arguments are among ``DB`` (another database than the
-        selected one), ``KEY``, ``VERSION``, ``VALUE`` and ``N``.
+    :param usage: as for :func:`command`. Its arguments are among ``DB`` (a database to use instead
+        of the selected one), ``KEY``, ``VERSION``, ``VALUE`` and ``N``.
     """
     given = [_argument(name).name for name in usage.split()[1:]]
 
@@ -342,7 +342,7 @@ TABLE: tuple[Command, ...] = (
 
 
 BY_WORD = {word.encode(): one for one in TABLE for word in (one.word, *one.aliases)}
-"""Every word of the language, aliases too, with its command."""
+"""All commands, by name and by alias."""
 
 
 def help_line(one: Command) -> str:

@@ -1,9 +1,9 @@
 """Encodes answers and events in the classic dialect, for each transport.
 
-A command is answered with messages, then one closing line. An :class:`Encoding` lays them out for a
-transport: as lines (TCP), as one text frame each (WebSocket), or with marks between them (HTTP),
-because a request gets only the first message of each command. Encodings have no state; an event is
-encoded once for all watchers with the same encoding.
+A command is answered with zero or more messages, then a closing line (``ok`` or ``error``). An
+:class:`Encoding` encodes them for a transport: as lines (TCP), as one text frame each (WebSocket),
+or with marker bytes between them (HTTP, whose response has only the first message of each command).
+Encodings are stateless, so an event is encoded once for all watchers with the same encoding.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ _ERRORS: Final[dict[str, tuple[Sequence[bytes], bytes]]] = {
     "secure_key": ((), b"To read security keys you must auth as an admin!"),
     "unknown_database": ((), b"Not a valid database name"),
 }
-"""The errors for which NunDB has words of its own: their messages, and their closing line."""
+"""The errors whose text NunDB prescribes, by error code: the messages, and the closing line."""
 
 
 class Encoding:
     """How messages, closing lines and events are encoded for one kind of transport.
 
-    This class is that of TCP, which sends each message as it is.
+    This base class is the encoding for TCP, which sends each message unchanged.
     """
 
     __slots__ = ()
@@ -49,7 +49,8 @@ class Encoding:
         return self._lay_out(call.encode(result, *call.arguments), None)
 
     def again(self, errors: Sequence[Error]) -> bytes:
-        """Answer the last calls with an error each, because their own answers were never sent."""
+        """Encode one error for each of the latest calls, to replace answers that were never
+        sent."""
         return b"".join(map(self._error, errors))
 
     def _error(self, error: Error) -> bytes:
@@ -69,7 +70,7 @@ class Encoding:
         return b""
 
     def message_head(self, length: int) -> bytes:
-        """The bytes before a message of a given length."""
+        """Return the header that precedes a message of ``length`` bytes."""
         return b""
 
     def changed(self, key: bytes, value: bytes, version: int) -> bytes:
@@ -103,14 +104,14 @@ class FrameEncoding(Encoding):
 
 
 _MARK, _END = b"\xfe", b"\xff"
-"""What stands before each text, and after each command. No text in UTF-8 has these bytes."""
+"""Markers that precede each message and end each command's output. UTF-8 has neither byte."""
 _EVENT, _MESSAGE, _ERROR = _MARK + b"v", _MARK + b"m", _MARK + b"e"
 
 
 class MarkedEncoding(Encoding):
-    """HTTP: all texts with marks, for :func:`first_messages` to choose from.
+    """HTTP: output with marker bytes, from which :func:`first_messages` builds the response.
 
-    A request gets no events but those of its own writes.
+    Notices are dropped: an HTTP response shows only events that its own writes have caused.
     """
 
     ok = _END
@@ -133,14 +134,14 @@ class MarkedEncoding(Encoding):
 
 
 def first_messages(output: bytes, commands: Iterable[bytes]) -> bytes:
-    """The answer to a request over HTTP: of each command the first message, or the error, or
-    ``empty``, separated by ``;``.
+    """Build the body of an HTTP response. For each command it has the first message, or else the
+    error, or else ``empty``; these are separated by ``;``.
 
-    An event may arrive while a command waits. It takes the place of ``empty`` if the command is a
-    write to the same key.
+    If the request watches a key and then writes it, the event is shown instead of ``empty``. Events
+    about other keys, which can arrive while a command waits, are ignored.
 
-    :param output: what the session was sent.
-    :param commands: in order.
+    :param output: the output of the session, in the encoding ``MARKED``.
+    :param commands: the commands of the request, in order.
     """
     answers = []
     for command, part in zip(commands, output.split(_END)[:-1], strict=False):

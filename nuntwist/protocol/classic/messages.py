@@ -1,7 +1,7 @@
-"""The classic text of each result.
+"""Formats the results of operations as messages of the classic dialect.
 
-Each function takes a result and the arguments of its call, and returns the messages that come
-before the closing line. The table of commands says which command uses which.
+Each function takes a result and the arguments of its call, and returns the messages that precede
+the closing ``ok``. The table in ``commands`` assigns these functions to the commands.
 """
 
 from __future__ import annotations
@@ -34,17 +34,17 @@ Show: TypeAlias = Callable[..., Messages]
 
 
 def fixed(text: bytes) -> Show:
-    """Show the same message for every result."""
+    """Return a formatter that gives the same message for every result."""
     return lambda *_: (text + b"\n",)
 
 
 def formatted(template: bytes) -> Show:
-    """Show a number, or a tuple of numbers, by a template."""
+    """Return a formatter that inserts a number, or a tuple of numbers, into a ``%`` template."""
     return lambda result, *_: (template % result + b"\n",)
 
 
 def names(title: bytes) -> Show:
-    """Show names after a title, with a comma before each."""
+    """Return a formatter that gives a title and a list of names, with a comma before each name."""
     return lambda found, *_: (b"%b %b\n" % (title, b"".join(b"," + name for name in found)),)
 
 
@@ -146,7 +146,7 @@ def metrics(result: Metrics) -> Messages:
 
 
 def log_state(result: LogState) -> Messages:
-    # Early exporters send this command and take the first number as pending operations.
+    # Old versions of NunDB's metrics exporter read the first number as the pending log entries.
     text = (
         b"oplog-state pending_ops: %d, segments: %d, bytes: %d, count: %d, first: %d, last: %d,"
         b" epoch: %d, covered: %d, writes: %b\n"

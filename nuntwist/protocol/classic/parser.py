@@ -1,10 +1,10 @@
-"""Parses the text of one command into a call, by the table of commands.
+"""Parses the text of one command into a call, using the table of commands.
 
 Leading spaces are skipped, ``;`` and line ends are stripped from the end, and words are separated
 by single spaces. A value keeps its inner and trailing spaces. Two spaces in a row make an empty
 word, which counts as missing.
 
-``parse`` never raises, whatever the bytes are: a wrong command gives a call that has an error.
+``parse`` never raises: for an invalid command it returns a call whose ``error`` is set.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ def parse(text: bytes, commands: Mapping[bytes, Command] = BY_WORD) -> Call:
 
 
 def _carried(text: bytes, commands: Mapping[bytes, Command]) -> Call:
-    """Parse the command inside ``rp``, with which a node of NunDB sends one to another."""
+    """Parse the command wrapped in ``rp``, which NunDB nodes use to send each other commands."""
     if text.lstrip(b" ").partition(b" ")[0] == b"rp":
         call = Call(INVALID, error=CommandError(b"rp cannot carry rp").error)
     else:
@@ -53,9 +53,9 @@ def _carried(text: bytes, commands: Mapping[bytes, Command]) -> Call:
 def split(
     text: bytes, commands: Mapping[bytes, Command] = BY_WORD
 ) -> tuple[Command, tuple[Value, ...]]:
-    """Find a command, and one value for each of its arguments, defaults included.
+    """Look up a command, and parse one value for each of its arguments, filling in defaults.
 
-    :raise CommandError: with the message that the language defines.
+    :raise CommandError: if the command is invalid; the message is the one that NunDB uses.
     """
     if not is_text(text):
         raise CommandError(b"command is not valid UTF-8")
@@ -78,12 +78,12 @@ def _take(command: Command, argument: Argument, rest: bytes) -> tuple[Value, byt
     if argument.kind is Kind.REST:
         word, rest = rest.replace(b"\n", b""), b""
     elif limits is not None and argument is command.arguments[-1]:
-        # All that is left must be the number: a wrong number would be worse than an error.
+        # Parse the whole rest of the line, so that "1 000" is an error and not the number 1.
         word, rest = rest.strip(b" "), b""
     else:
         word, _, rest = rest.partition(b" ")
         if argument.secret and argument is command.arguments[-1] and rest.strip(b" "):
-            # The rest would be ignored, and the token would be another one.
+            # Ignoring the words after the space would silently truncate the token.
             raise CommandError(b"a token cannot hold spaces")
     if not word:
         if argument.default is None:

@@ -1,12 +1,14 @@
-"""The JSON dialect: JSON-RPC 2.0 for pages and services, on the same data as the classic language.
+"""The JSON dialect: JSON-RPC 2.0 for web pages and services, on the same data as the classic one.
 
     {"id":1,"method":"set",…} ──parser──▶ Call        result ──encoding──▶ {"id":1,"result":…}
 
 - ``methods``   the table of methods: their parameters, the operation of each, and its result
-- ``parser``    turns one message into a call, by the table
-- ``encoding``  lays out answers, errors and notifications
+- ``queries``   the parameters of a query, and its cursor
+- ``parser``    turns one message into a call, using the table
+- ``encoding``  encodes answers, errors and notifications
 
-REST takes its parameters and its results from the same table. *Versions* are names of log entries,
-so they are never used twice. *Values* are JSON; :mod:`nuntwist.database.json_values` says how the
-classic language sees them. :mod:`nuntwist.watches.send_changes` explains what a watcher is sent.
+REST uses the same table for its parameters and results. A *version* identifies the log entry of a
+write, so it is never reused. *Values* are JSON; :mod:`nuntwist.database.json_values` describes how
+they appear in the classic dialect. :mod:`nuntwist.watches.send_changes` explains what a watcher is
+sent.
 """

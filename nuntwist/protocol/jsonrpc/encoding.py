@@ -21,22 +21,23 @@ from nuntwist.protocol.calls.results import (
 from nuntwist.protocol.framing import frame, line
 
 _SPARE_IDS: Final = 64
-"""Ids of sent answers that are dropped together."""
+"""How many ids of sent answers may accumulate before they are dropped in one step."""
 _CODES: Final = {
     "parse_error": -32700,
     "invalid_request": -32600,
     "unknown_method": -32601,
     "invalid_params": -32602,
 }
-"""The errors that JSON-RPC numbers itself; all others have their HTTP status as their number."""
+"""The error codes that JSON-RPC defines. All other errors use their HTTP status as the code."""
 
 Notify: TypeAlias = Callable[[bytes, bytes, bytes], bytes]
-"""Lays out a notification for a transport. It takes the method, the position or nothing, and the
-other fields of the parameters as JSON text. Sessions with the same function share the bytes."""
+"""Encodes a notification for a transport, given the method, the log position (may be empty), and
+the other fields of ``params`` as JSON text. Sessions with the same function can share the
+result."""
 
 
 def error_fields(error: Error) -> bytes:
-    """Return what an error says beside its message, as fields of a JSON object."""
+    """Return the details of an error, without its message, as fields of a JSON object."""
     parts = [b'"kind":"%b"' % error.kind.value.encode()]
     if error.retry:
         parts.append(b'"retry":true')
@@ -55,13 +56,13 @@ def result_of(call: Call, result: Any) -> bytes:
 
 
 def ended(patterns: Sequence[bytes], reason: bytes) -> tuple[bytes, bytes, bytes]:
-    """Return the arguments of the notification that watches have ended."""
+    """Return the :data:`Notify` arguments for the notification that watches have ended."""
     texts = [one.decode("utf-8", "replace") for one in patterns]
     return b"ended", b"", json.encode({"patterns": texts, "reason": reason.decode()})[1:-1]
 
 
 def notification_of(notice: Notice) -> tuple[bytes, bytes, bytes]:
-    """Return the arguments of the notification for a notice."""
+    """Return the :data:`Notify` arguments for a notice."""
     match notice:
         case RightsChanged(patterns):
             return ended(patterns, b"rights")
@@ -92,8 +93,9 @@ _NOTIFIERS: Final[dict[object, Notify]] = {wrap: _notifier(wrap) for wrap in (li
 class JsonEncoding:
     """The encoding of one session.
 
-    :param wrap: ``line`` or ``frame``; it puts a message into a unit of the transport.
-    :ivar answered: the ids of the last answers, at least of those that wait for the log.
+    :param wrap: frames a message for the transport: ``line`` for TCP, ``frame`` for WebSocket.
+    :ivar answered: the request ids of the latest answers, including all that are not sent yet. They
+        are needed if those answers must be replaced by errors.
     """
 
     __slots__ = ("answered", "notify", "trim_at", "wrap")
@@ -120,7 +122,8 @@ class JsonEncoding:
         )
 
     def again(self, errors: Sequence[Error]) -> bytes:
-        """Answer the last calls with an error each, because their own answers were never sent."""
+        """Encode one error for each of the latest calls, to replace answers that were never
+        sent."""
         numbers = self.answered[len(self.answered) - len(errors) :]
         return b"".join(map(self._error, numbers, errors))
 
@@ -137,5 +140,5 @@ class JsonEncoding:
         return self.notify(*notification_of(notice))
 
     def farewell(self, reason: bytes) -> bytes:
-        """Encode the last message of a session that the node closes for a reason."""
+        """Encode the final notification, which tells the client why the node closes its session."""
         return self.notify(*ended([b"*"], reason))

@@ -1,4 +1,4 @@
-"""The table of methods: the parameters of each, the call that they make, and its result as JSON.
+"""The table of methods: for each, its parameters, the call that it makes, and its JSON result.
 
 ``make docs`` writes the table into the reference. The methods that write one key are not listed
 here: each kind of write gets one by :func:`write_method`.
@@ -30,14 +30,14 @@ from nuntwist.protocol.calls.results import Counted, Entries, Watching, Written
 from nuntwist.protocol.jsonrpc.queries import MISSING, QueryParams, cursor_of, query_of
 
 MOST_PATTERNS: Final = 1_000
-"""Patterns of one request."""
+"""The maximum number of patterns in one request."""
 MOST_SESSIONS: Final = 200
-"""Sessions of one page."""
+"""The maximum number of sessions in one answer of the method ``sessions``."""
 Count = Annotated[int, Meta(ge=0, lt=2**53)]
 
 
 class Numbered(Struct):
-    """The parameters that make a write run once; see :class:`Numbering`."""
+    """The parameters that make a write idempotent; see :class:`Numbering`."""
 
     once: Count = 0
     answered: Count | None = None
@@ -83,7 +83,7 @@ class WriteParams(Change):
 
 
 class RemoveParams(WriteParams):
-    """The removal of one key, or of keys of a pattern."""
+    """The removal of one key, or of the keys that match a pattern."""
 
     key: str = ""
     pattern: str | None = None
@@ -95,7 +95,7 @@ def numbering_of(params: Numbered | WriteParams) -> Numbering | None:
 
 
 class TransactionParams(Numbered, kw_only=True, forbid_unknown_fields=True):
-    """Changes that are done together or not at all."""
+    """Changes that are applied atomically."""
 
     operations: list[Change]
 
@@ -114,9 +114,9 @@ class GetParams(QueryParams):
 
 
 class WatchParams(Struct, forbid_unknown_fields=True):
-    """Watch patterns or one live query, or end such watches.
+    """The parameters of ``watch`` and ``unwatch``: either patterns or one live query.
 
-    :ivar since: the position up to which the client knows them.
+    :ivar since: the log position up to which the client already has their changes.
     """
 
     patterns: Annotated[list[str], Meta(max_length=MOST_PATTERNS)] | None = None
@@ -125,7 +125,7 @@ class WatchParams(Struct, forbid_unknown_fields=True):
 
 
 class PublishParams(Struct, forbid_unknown_fields=True):
-    """A message to those who watch a key now."""
+    """A message to the current watchers of a key."""
 
     key: str
     value: Raw
@@ -134,9 +134,9 @@ class PublishParams(Struct, forbid_unknown_fields=True):
 class LoginParams(Struct, forbid_unknown_fields=True):
     """Select a database.
 
-    :ivar token: is empty for a visitor who has none yet.
-    :ivar session: a secret name, by which the client goes on after a reconnect.
-    :ivar client: is ignored, because the public name of a client follows from ``session``.
+    :ivar token: empty for a visitor who has no token yet.
+    :ivar session: a secret name with which the client resumes its session after a reconnect.
+    :ivar client: ignored, because the public name of a session is derived from ``session``.
     """
 
     database: str
@@ -153,7 +153,7 @@ class RulesParams(Struct, forbid_unknown_fields=True):
 
 
 class QuestionParams(Struct, forbid_unknown_fields=True):
-    """What a visitor would like to do; see :class:`Question`."""
+    """An action of a visitor to test against the rules; see :class:`Question`."""
 
     action: Literal["read", "list", "create", "update", "delete", "publish"]
     key: str
@@ -194,7 +194,7 @@ class NoParams(Struct, forbid_unknown_fields=True):
 
 
 class LinkParams(Struct, forbid_unknown_fields=True):
-    """A frame of a link."""
+    """A message of a link between sites."""
 
     text: str
 
@@ -210,10 +210,11 @@ class Method:
     """One method of the dialect.
 
     :ivar params: the struct of its parameters.
-    :ivar call: makes the call from them, or raises CommandError; None for ``command``.
-    :ivar takes: its main parameters, optional ones in brackets.
-    :ivar gives: the members of its result.
-    :ivar over_http: whether REST takes it, as ``POST /v1/db/DB/METHOD``.
+    :ivar call: builds the call from the parameters, or raises CommandError; None for the method
+        ``command``, which the classic parser handles.
+    :ivar takes: its main parameters, optional ones in brackets, for the reference.
+    :ivar gives: the fields of its result, in the same notation.
+    :ivar over_http: whether REST offers it, as ``POST /v1/db/DB/METHOD``.
     :ivar decode: parses the parameters.
     """
 
@@ -239,12 +240,12 @@ def _entry(entry: LogEntry | None, *_: object) -> bytes:
 def _answer(found: Entries | Counted, query: Query) -> bytes:
     if isinstance(found, Counted):
         return b'{"count":%d,"position":"%b"}' % found
-    members: dict[str, object] = {"more": found.last is not None}
+    fields: dict[str, object] = {"more": found.last is not None}
     if found.last is not None:
-        members["next"] = cursor_of(query, found.last)
+        fields["next"] = cursor_of(query, found.last)
     if query.shallow:
-        members["prefixes"] = [{"prefix": cursor_of(query, p), "count": n} for p, n in found.levels]
-    entries, rest = b",".join(map(encode_entry, found.entries)), json.encode(members)[1:-1]
+        fields["prefixes"] = [{"prefix": cursor_of(query, p), "count": n} for p, n in found.levels]
+    entries, rest = b",".join(map(encode_entry, found.entries)), json.encode(fields)[1:-1]
     return b'{"entries":[%b],%b,"position":"%b"}' % (entries, rest, found.position)
 
 
@@ -319,7 +320,7 @@ def _unwatch(params: WatchParams) -> Call:
 
 
 def remove_matching(pattern: str, numbering: Numbering | None = None) -> Call:
-    """Make the call that removes keys of a pattern."""
+    """Make the call that removes the keys that match a pattern."""
     arguments = (pattern_of(pattern),)
     return Call("remove_matching", arguments, "json-write", _removed, numbering=numbering)
 
@@ -356,7 +357,7 @@ def write_call(write: Write, numbering: Numbering | None = None) -> Call:
 
 
 def write_method(kind: str, takes: str, gives: str, help: str) -> Method:
-    """Make the method of a kind of write."""
+    """Make the method for a kind of write, such as ``set`` or ``merge``."""
 
     def call(params: WriteParams) -> Call:
         return write_call(params.write(kind), numbering_of(params))
@@ -382,7 +383,7 @@ def transaction_method(kinds: Container[str]) -> Method:
     """
 
     def call(params: TransactionParams) -> Call:
-        # One operation too many is enough for the writer to refuse the transaction.
+        # Keep only one write beyond the limit: that is enough for the transaction to be refused.
         del params.operations[MOST_WRITES + 1 :]
         for one in params.operations:
             if one.op not in kinds:
@@ -391,16 +392,17 @@ def transaction_method(kinds: Container[str]) -> Method:
         numbering = numbering_of(params)
         return Call("transaction", (writes,), "json-write", _all_written, numbering=numbering)
 
-    help = "Does all operations or none."
+    help = "Applies all writes or none."
     return Method(TransactionParams, call, "operations", "version values", help, over_http=True)
 
 
 def plugin_method(name: str, plain: str, numbered: str, help: str) -> Method:
     """Make the method of a plugin's command.
 
-    :param plain: the operation for a call without a number.
-    :param numbered: the one for a call with a number. It runs on the primary even if it only reads,
-        because the next write of the session waits for that number.
+    :param plain: the name of the operation for a call without a sequence number.
+    :param numbered: the name of the operation for a call with one. It runs on the primary even if
+        it only reads, because the primary refuses the session's next write until this number is
+        used.
     """
 
     def call(params: PluginParams) -> Call:
@@ -428,7 +430,7 @@ METHODS: Final = {
     ),
     "watch": Method(
         WatchParams, watch, "[patterns] [query] [since]", "position reset [window]",
-        "Sends what the client lacks, then each change.",
+        "Sends the changes that the client has missed, then each change.",
     ),
     "unwatch": Method(WatchParams, _unwatch, "[patterns] [query]", "", "Ends watches."),
     "publish": Method(
@@ -445,7 +447,7 @@ METHODS: Final = {
     ),
     "check_access": Method(
         QuestionParams, _check_access, "action key [user] [roles] [value]",
-        "allowed template reason", "For admins: tells whether a visitor would be allowed that.",
+        "allowed template reason", "For admins: tells whether the rules allow a visitor an action.",
     ),
     "check_values": Method(
         NoParams, lambda _: Call("check_values", (), "json-rules", _struct), "",
@@ -457,11 +459,11 @@ METHODS: Final = {
     ),
     "lifetime": Method(
         KeyParams, lambda params: _report("lifetime", key_of(params.key)), "key",
-        "expires ephemeral", "For admins: tells when a key ends by itself.",
+        "expires ephemeral", "For admins: tells when a key expires.",
     ),
     "sessions": Method(
         SessionsParams, _sessions, "[limit] [after] [match] [backlog]", "total sessions next",
-        "For admins: lists the sessions of this node, a page at a time.",
+        "For admins: lists the sessions of this node, up to `limit` at a time.",
     ),
     "disconnect": Method(
         DisconnectParams, lambda params: Call("disconnect", (params.id,), "json-admin"), "id", "",

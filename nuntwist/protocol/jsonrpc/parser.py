@@ -1,6 +1,7 @@
-"""Parses a JSON-RPC message into a call, by the table of methods.
+"""Parses a JSON-RPC message into a call, using the table of methods.
 
-``parse`` never raises: a wrong message gives a call that has an error, and the id to answer with.
+``parse`` never raises: for an invalid message it returns a call whose ``error`` is set, with the
+request id if that could be found.
 """
 
 from __future__ import annotations
@@ -21,9 +22,9 @@ from nuntwist.protocol.jsonrpc.methods import Method, Numbered, numbering_of
 from nuntwist.protocol.jsonrpc.queries import MISSING
 
 LONGEST_ID: Final = 100
-"""Bytes of the id of a request."""
+"""The maximum length of a request id, in bytes."""
 MALFORMED: Final = (MsgspecError, ValueError, RecursionError)
-"""What the decoder raises for wrong input."""
+"""The exceptions that the JSON decoder raises for invalid input."""
 _REPLACED: Final = {
     **{"use-db": "login", "keys": "get", "watch": "watch"},
     **{"unwatch": "unwatch", "unwatch-all": "unwatch"},
@@ -49,7 +50,7 @@ def parse(text: bytes, methods: Mapping[str, Method], commands: Mapping[bytes, C
     """Parse a message.
 
     :param methods: all methods of the node, by name.
-    :param commands: its classic commands by word, for the method ``command``; none for a visitor.
+    :param commands: the classic commands that the method ``command`` may run; empty for a visitor.
     """
     try:
         message = _message(text)
@@ -78,7 +79,8 @@ def call_of(method: Method, params: bytes | Raw, commands: Mapping[bytes, Comman
     except MALFORMED as error:
         call = _refused("invalid_params", error)
     if "once" in method.params.__struct_fields__:
-        # The refusal of a numbered write takes its place in the order, so it goes to the primary.
+        # An invalid numbered write is still routed to the primary as a write. It must use up its
+        # sequence number, or the later writes of the session would be refused as out of order.
         with suppress(*MALFORMED):
             call.numbering = numbering_of(json.decode(params, type=Numbered))
         call.operation = "write" if call.numbering else INVALID
@@ -96,8 +98,9 @@ def _refused(code: str, why: object, number: bytes | None = None) -> Call:
 
 
 def _malformed(text: bytes, error: Exception) -> Call:
-    """Refuse a text that is no request, under its id if that can be found."""
-    # A value may be too deep to parse, and its sender waits for the answer.
+    """Return the error for a message that is not a valid request, with its id if one can be
+    found."""
+    # Even if the message is nested too deeply to parse, its sender waits for an answer with the id.
     first = _FIRST_ID.match(text)
     number = b"null" if first is None else first[1]
     if not isinstance(error, ValidationError):

@@ -16,7 +16,7 @@ from nuntwist.errors import CommandError, ErrorKind, wrong_parameters
 
 MISSING: Final = Raw()
 _LONGEST_BOUND: Final = 32 << 10
-"""Bytes of the JSON text of a bound: enough for the longest key with each character escaped."""
+"""The maximum bytes of ``from``, ``to`` or ``equal``: enough for the longest key, fully escaped."""
 _Text = Annotated[str, Meta(max_length=20_000)]
 
 
@@ -36,14 +36,14 @@ class QueryParams(Struct, forbid_unknown_fields=True):
 
 
 def query_of(params: QueryParams) -> Query:
-    """Check the parameters of a query, and translate its bounds and its cursor into items.
+    """Check the parameters of a query, and translate its bounds and its cursor into sort keys.
 
-    :raise CommandError: if one makes no sense; the message names it.
+    :raise CommandError: if a parameter is invalid; the message names it.
     """
     if params.pattern is None:
         raise wrong_parameters("a query needs `pattern`")
-    member = _member(params.order_by)
-    if params.shallow and member is not None:
+    path = _field_path(params.order_by)
+    if params.shallow and path is not None:
         raise wrong_parameters("`shallow` lists in the order of keys, so it takes no `order_by`")
     if params.count and (params.shallow or params.limit is not None):
         raise wrong_parameters("`count` counts all keys, so it takes no `limit` and no `shallow`")
@@ -51,23 +51,24 @@ def query_of(params: QueryParams) -> Query:
         raise wrong_parameters("give either `equal`, or `from` and `to`")
     first = ("equal", params.equal) if params.equal else ("from", params.from_)
     last = ("equal", params.equal) if params.equal else ("to", params.to)
-    low = _bound(*first, member) if first[1] else b""
-    high = _bound(*last, member) + (NEXT if member is None else END) if last[1] else END
-    after = params.after.encode() if member is None else _item_of(params.after)
+    low = _bound(*first, path) if first[1] else b""
+    high = _bound(*last, path) + (NEXT if path is None else END) if last[1] else END
+    after = params.after.encode() if path is None else _item_of(params.after)
     if params.count and (low, high, after) == (b"", END, b""):
-        member = None  # The order makes no difference, so it need not be built.
+        path = None  # The order makes no difference, so it need not be built.
     pattern, limit = pattern_of(params.pattern), params.limit or MOST_IN_WINDOW
-    # The name follows the parameters, not their meaning. Otherwise a client that ends one query
-    # would also end another one that it takes for different.
+    # The name is a hash of the parameters as given, not of their normalised form. Otherwise a
+    # client that unwatches one query would also end an equivalent one that it had spelled
+    # differently.
     given = repr([bytes(one) if isinstance(one, Raw) else one for one in structs.astuple(params)])
     name = b"query " + blake2b(given.encode(), digest_size=10).hexdigest().encode()
     return Query(
-        name, pattern, limit, params.reverse, member, low, high, after, params.count, params.shallow
+        name, pattern, limit, params.reverse, path, low, high, after, params.count, params.shallow
     )
 
 
 def cursor_of(query: Query, item: bytes) -> str:
-    """Return the text with which a client asks for what follows an item."""
+    """Return the cursor with which a client requests the results after the sort key ``item``."""
     if query.field is None:
         return item.decode("utf-8", "replace")
     return base64.urlsafe_b64encode(item).decode().rstrip("=")
@@ -83,22 +84,22 @@ def _item_of(cursor: str) -> bytes:
     return item
 
 
-def _member(order_by: str | None) -> tuple[str, ...] | None:
+def _field_path(order_by: str | None) -> tuple[str, ...] | None:
     if order_by is None or order_by == ".":
         return None if order_by is None else ()
     names = tuple(order_by.split("."))
     if not all(names):
-        raise wrong_parameters('`order_by` takes a member, such as "votes" or "a.b", or "."')
+        raise wrong_parameters('`order_by` takes a field, such as "votes" or "a.b", or "."')
     return names
 
 
-def _bound(name: str, given: Raw, member: tuple[str, ...] | None) -> bytes:
+def _bound(name: str, given: Raw, path: tuple[str, ...] | None) -> bytes:
     if len(given) > _LONGEST_BOUND:
         raise CommandError(b"`%b` is longer than a key may be" % name.encode(), ErrorKind.TOO_LARGE)
-    # No list or object is a bound, and a large one would take long to decode.
+    # A list or an object is not a valid bound, so do not spend time on decoding one.
     text = bytes(given)
     value = json.decode(text) if text[:1] not in b"[{" and is_json(text) else []
-    if member is None:
+    if path is None:
         if not isinstance(value, str):
             raise wrong_parameters(f"without `order_by`, `{name}` takes a key")
         return value.encode()

@@ -129,7 +129,7 @@ def test_pages_in_the_order_of_a_member_have_addresses(stored: Stored) -> None:
     expect(keys(page).first).to_have_text("c/000")
     page.get_by_label("Order by").fill("a..b")
     page.keyboard.press("Enter")
-    expect(page.locator(".empty")).to_contain_text("`order_by` takes a member")
+    expect(page.locator(".empty")).to_contain_text("`order_by` takes a field")
 
 
 def test_hostile_keys_and_values_are_only_text(stored: Stored) -> None:
