@@ -1,27 +1,28 @@
 """The sessions of clients: what each may do, what it watches, and what is sent to it.
 
-A *session* is the node's side of one connection: an object of the class ``Session`` (``session``).
-A *subscription* is a key that a session watches. The *output* of a session is what it is still to
-be sent.
+A *session* is the node's side of one client connection. A *subscription* is a key, a pattern or a
+live query that a session watches. The *output* of a session is the bytes not yet sent to it.
+A *visitor* is a client whose rights come from the rules of its database, such as a web page.
 
 The life of a session::
 
     connect ──▶ select a database ──▶ watch keys, run commands ──▶ finish ──▶ disconnect
                 (use-db, with a token)                  (all answers are sent first)
 
-- ``session``              the state of a session; it does nothing by itself
-- ``lifecycle``            connects, ends and disconnects sessions, and selects their databases
-- ``subscriptions``        watches keys, turns an operation into events, and limits their memory
-- ``topics``               records changes for watchers of the JSON dialect, to be sent later
-- ``accounts``             the processor time that addresses and visitors have used recently
-- ``eviction``             chooses the connections to close when shared memory is used up
-- ``output``               sends replies and events when their operations are visible
-- ``audit``                logs logins, and the commands of admins
+In reading order:
 
-The caller is :class:`nuntwist.pipeline.pipeline.Pipeline`. It runs the commands of a session, which
-add to ``Session.out``; when a batch is in the log it calls ``Delivery.send_batch``. If the
-operations are not visible yet, the output waits in ``Session.held``, and ``Delivery.release`` sends
-it later.
+- ``session``        the state of one session
+- ``lifecycle``      connects, closes and disconnects sessions, and selects their databases
+- ``subscriptions``  registers watches, turns a log entry into events, and limits watch memory
+- ``output``         sends answers and events once the log entries they depend on are visible
+- ``topics``         records changes for watchers of the JSON dialect, to be sent later
+- ``guards``         detects when a rule condition that allowed a visitor's watch may have changed
+- ``eviction``       chooses the connections to close when a shared memory limit is exceeded
+- ``accounts``       the CPU time that IP addresses and visitors have used recently
+- ``audit``          the audit log of logins and admin commands
 
-Read ``session`` first, then ``subscriptions`` and ``output``.
+:class:`nuntwist.pipeline.pipeline.Pipeline` runs the commands of a session, which append their
+answers to ``Session.out``. When a batch is in the log, the pipeline calls ``Delivery.send_batch``.
+If its log entries are not *visible* yet (durable and replicated as configured), the output waits in
+``Session.held`` until ``Delivery.release`` sends it.
 """

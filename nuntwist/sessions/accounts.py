@@ -4,9 +4,9 @@ Each address has a :class:`Usage`, and each user at that address has an :class:`
 without a user share one account of their address, and so do the callers that have not logged in.
 Sessions with a token, and those of the admin, have no account.
 
-Used time decays exponentially. It is stored as a *level*: the time at which the decayed sum equals
-one second. Levels keep their order while time passes, so they can be the keys of a heap (forward
-decay; Cormode, Shkapenyuk, Srivastava and Xu, 2009).
+Used time decays exponentially. It is stored as a *level*: the point in time at which the decayed
+sum will equal one second. The order of levels does not change as time passes, so they can be the
+keys of a heap (forward decay; Cormode, Shkapenyuk, Srivastava and Xu, 2009).
 """
 
 from __future__ import annotations
@@ -21,25 +21,25 @@ from nuntwist.access.tokens.secrets import Recent
 HALF_LIFE: Final = 5.0
 """Seconds after which used time counts half."""
 REMEMBERED: Final = 50_000
-"""Addresses, and accounts, that are kept. The one whose last login is oldest is dropped first."""
+"""How many addresses, and accounts, are kept. The least recently logged in is evicted first."""
 NOT_LOGGED_IN: Final = "not logged in"
-"""The user of the account that the callers of an address share until they have logged in."""
+"""The pseudo-user whose account all callers from an address share until they have logged in."""
 HANDSHAKES: Final = "handshakes"
-"""The user of the account that pays for the WebSocket handshakes of an address."""
+"""The pseudo-user whose account is charged for the WebSocket handshakes of an address."""
 
 Task: TypeAlias = Callable[[], object]
 
 
-def level_above_now(share: float) -> float:
-    """Return by how many seconds a level lies after the present if a share of the node's time has
-    been used steadily."""
-    return HALF_LIFE * math.log2(share * HALF_LIFE / math.log(2))
+def level_above_now(fraction: float) -> float:
+    """Return ``level - now`` for an account that steadily uses a fraction of the CPU time."""
+    return HALF_LIFE * math.log2(fraction * HALF_LIFE / math.log(2))
 
 
 class Usage:
     """The time that an address or a user has used recently.
 
-    :ivar level: see the module; a higher level means more time.
+    :ivar level: the monotonic time at which the decayed usage will equal one second; a higher level
+        means more usage.
     """
 
     __slots__ = ("level",)
@@ -56,10 +56,11 @@ class Usage:
 class Account(Usage):
     """One user at one address.
 
-    :ivar name: the address, for logs.
+    :ivar name: the address, for the server log.
     :ivar address: the usage of all accounts at that address together.
-    :ivar user: the database and the user, or one of the two names above.
-    :ivar tasks: its work that waits, each with the time since when; None while nothing waits.
+    :ivar user: the database and the user id, or NOT_LOGGED_IN, or HANDSHAKES.
+    :ivar tasks: its queued tasks, each with the time at which it was queued; None if there are
+        none.
     """
 
     __slots__ = ("address", "name", "tasks", "user")
@@ -71,7 +72,8 @@ class Account(Usage):
 
 
 class Accounts:
-    """The accounts of a node. They outlive connections, so reconnecting forgives nothing."""
+    """The accounts of a node. They outlive connections, so reconnecting does not reset the
+    usage."""
 
     def __init__(self) -> None:
         self._addresses = Recent[str, Usage](REMEMBERED)

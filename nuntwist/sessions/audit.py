@@ -34,9 +34,9 @@ NAMESPACE: Final = "nuntwist.audit"
 """The namespace that :mod:`nuntwist.server.logger` filters by."""
 HIDDEN: Final = "***"
 LONGEST_LIST: Final = 4_096
-"""Bytes of a permission list that are logged; other arguments are cut earlier."""
+"""The bytes of a permission list that are logged; other arguments are truncated sooner."""
 _LOGINS: Final = {"auth": "auth", "use_db": "use-db", "login": "use-db"}
-"""The operations that log in, each with the command as which it is shown."""
+"""The login operations, each with the command name under which it is logged."""
 _METHODS: Final = ("set_rules", "remove_rules", "disconnect")
 """The operations that change rights or close a session, and have no classic command."""
 _Outcome = TypeVar("_Outcome")
@@ -45,8 +45,7 @@ _Outcome = TypeVar("_Outcome")
 class Audit:
     """Writes the audit log.
 
-    :param catalogue: of the node.
-    :param operations: those of the node, by name.
+    :param operations: the node's operations, by name.
     :param source: becomes the ``log_source`` of the events, which tells the nodes of one process
         apart.
     """
@@ -120,7 +119,8 @@ def shown(command: Command, arguments: Sequence[bytes | int]) -> list[str]:
             continue
         secret = argument.secret
         if argument.name == "USER_OR_TOKEN":
-            # It is a user if exactly one word follows; more may be a password with spaces.
+            # This is a user name only if exactly one word follows. Otherwise it may be a token, or
+            # the beginning of a password with spaces.
             token = command.arguments[number + 1]
             secret = token.kind is not Kind.WORD or not arguments[number + 1]
         longest = LONGEST_LIST if argument.name == "LIST" else SHOWN
@@ -148,7 +148,7 @@ def _said(outcome: object) -> str:
 
 
 def _identity(session: Session) -> tuple[str, str]:
-    """Who a session is, and its database."""
+    """Return the texts that the audit log shows for the user and the database of a session."""
     if session.database is None:
         return "admin" if session.admin else "nobody", "-"
     by = "signed" if session.database in session.tokens else "user"

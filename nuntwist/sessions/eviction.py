@@ -1,8 +1,9 @@
 """Chooses the connections to close when the memory that all clients share is used up.
 
-Visitors, and callers that have not logged in, go before clients with a token; the admin goes last.
-Within each rank, the address that holds most loses a connection: the largest one of its largest
-user. So many small connections are no safer than a large one.
+Connections are ranked. Visitors and callers that have not logged in are closed first, then clients
+with a token, and the admin last. Within a rank, the IP address that holds the most memory loses the
+largest connection of its largest user. So an attacker gains nothing by spreading its memory over
+many small connections.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ VISITOR, TOKEN, ADMIN = range(3)
 
 
 class Holder(NamedTuple):
-    """Who holds the memory of a connection; ``rank`` is one of the three above."""
+    """The owner of a connection's memory; ``rank`` is VISITOR, TOKEN or ADMIN."""
 
     rank: int
     address: str
@@ -26,7 +27,7 @@ class Holder(NamedTuple):
 
 
 def holder_of(session: Session) -> Holder:
-    """Return who holds the memory of a session."""
+    """Return the owner to whom the memory of a session is attributed."""
     principal = session.principal
     has_token = session.database is not None and not principal.is_visitor
     rank = ADMIN if principal.admin else TOKEN if has_token else VISITOR
@@ -63,7 +64,7 @@ def victims(
 
 
 def _from_largest(groups: list[tuple[int, Iterator[T]]], sizes: Mapping[T, int]) -> Iterator[T]:
-    """Always yield the next connection of the group that still holds most."""
+    """Yield connections, each time from the group that holds the most remaining memory."""
     heap = [(-size, number, group) for number, (size, group) in enumerate(groups)]
     heapify(heap)
     while heap:

@@ -1,8 +1,9 @@
-"""Follows the keys on which the right to a visitor's watch depends.
+"""Monitors the keys on which the permission for a visitor's watch depends.
 
-A condition such as ``exists members/{board}/{me}`` is decided when the watch begins. A guard then
-follows each key that was looked for, present or absent. When one comes or goes, the guard is *in
-doubt*, and :mod:`nuntwist.watches.notifications` checks it before it sends anything more.
+A rule condition such as ``exists members/{board}/{me}`` is evaluated when the watch begins. A
+*guard* then monitors each key that the condition has looked up, whether it existed or not. When the
+key is created or removed, the guard becomes *suspect*, and :mod:`nuntwist.watches.notifications`
+checks it before any further change is sent.
 
 All watches of a session that depend on a key share its guard. Otherwise a visitor with many watches
 could hold up the node by creating and removing that key.
@@ -19,11 +20,11 @@ from nuntwist.sessions.session import Session
 
 
 class Guard:
-    """Follows one key that a condition has looked for, for one session.
+    """Monitors, for one session, one key that a rule condition has looked up.
 
-    :param wanted: the key, or a pattern for any key below.
+    :param wanted: the key, or a pattern if the condition asks for any key with a prefix.
     :param found: whether it existed when the watches were allowed.
-    :param on_change: is called when that may have changed.
+    :param on_change: is called when the key may have been created or removed.
     :ivar watches: how many subscriptions depend on it.
     """
 
@@ -40,18 +41,18 @@ class Guard:
         self._order.follow(wanted.removesuffix(b"*"), self)
 
     def holds(self) -> bool:
-        """Whether the key is present or absent as it was."""
+        """Whether the key still exists, or is still absent, as when the watches were allowed."""
         try:
             return self._policy.exists(self.wanted) == self.found
         except CommandError:
             return False
 
     def close(self) -> None:
-        """Stop following the key."""
+        """Stop monitoring the key."""
         self._order.unfollow(self.wanted.removesuffix(b"*"), self)
 
     def on_change(self, key: bytes, old: LogEntry | None, new: LogEntry | None) -> None:
-        """A key below the prefix was written. If it only begins like the key that is wanted, the
-        guard is checked without need, which does no harm."""
+        """Handle a write to a key that starts with ``wanted``. A longer key that merely has the
+        same prefix causes a needless check, which is harmless."""
         if (old is None) != (new is None):
             self._on_change(self)

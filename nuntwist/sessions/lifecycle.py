@@ -1,4 +1,4 @@
-"""Connects, ends and disconnects sessions, and selects their databases.
+"""Connects, closes and disconnects sessions, and selects their databases.
 
     connected ──▶ open ──finish──▶ ending ──all is answered──▶ closed ──▶ disconnected
                    │ ▲
@@ -38,22 +38,22 @@ from nuntwist.sessions.session import (
 from nuntwist.sessions.subscriptions import AT_ONCE, Subscriptions, all_watchers
 
 MANY_WATCHERS: Final = 100
-"""Watchers of ``$connections`` above which its events are sent every ``COUNT_SECONDS`` at most."""
+"""With more watchers than this, ``$connections`` sends at most one event per ``COUNT_SECONDS``."""
 COUNT_SECONDS: Final = 0.1
 
 
 class Connections:
     """Connects and disconnects the sessions of a node.
 
-    :param enqueue: lets the backlog of a session be run in a later turn.
-    :param assign_account: is told of a session whose principal has changed.
-    :param commit: ends the current batch.
-    :param work: runs a generator, one step a turn.
+    :param enqueue: schedules the backlog of a session to run in a later turn.
+    :param assign_account: chooses the CPU account of a session whose principal has changed.
+    :param commit: writes the current batch to the log and sends its output.
+    :param work: runs a generator cooperatively, one step per turn.
     :param notify: notifies the watchers of a key.
-    :ivar left_listeners: are called with a session and a database that it has selected no longer.
+    :ivar left_listeners: are called with a session and the database that it has deselected.
     :ivar opened_listeners: are called with the session of a client that has connected.
     :ivar closed_listeners: are called with a session that has disconnected.
-    :ivar own: the sessions of the node itself, which are counted nowhere.
+    :ivar own: the node's internal sessions, which do not count as connections.
     """
 
     def __init__(
@@ -84,7 +84,7 @@ class Connections:
         self.own: dict[Session, None] = {}
 
     def connect(self, session: Session, is_own: bool = False) -> None:
-        """A client has connected, or the node has opened a session of its own."""
+        """Register a new session: that of a client, or an internal one if ``is_own``."""
         if is_own:
             self.own[session] = None
         else:
@@ -93,7 +93,7 @@ class Connections:
                 listener(session)
 
     def set_paused(self, session: Session, paused: bool) -> None:
-        """The transport's buffer is full, or empty again."""
+        """Handle that the transport's buffer has become full (``paused``), or empty again."""
         session.paused, session.direct = paused, False
         if paused and session.revoked:
             session.connection.abort("signed out")
@@ -102,20 +102,20 @@ class Connections:
             self._enqueue(session)
 
     def finish(self, session: Session, close_reason: bytes | None = None) -> None:
-        """End a session when all its commands are answered.
+        """Close a session as soon as all its commands are answered.
 
-        :param close_reason: why, if the node ends it and does not stop.
+        :param close_reason: the reason to give the client; None at shutdown or if it has closed.
         """
         session.ending, session.close_reason = True, session.close_reason or close_reason
         self.end_if_answered(session)
 
     def database_gone(self, database: Database, replaced: bool) -> None:
-        """A database was dropped or replaced. Close each connection that watches a key of it,
-        because a subscription must not end without notice.
+        """Handle a dropped or replaced database. Close each connection that watches one of its
+        keys, because a subscription must not end silently.
 
-        If it was dropped, a session that had only selected it stays open; its next command is
-        answered that no database is selected. If it was replaced, that session is closed as well:
-        it has to select the new database, with its token.
+        A session that had only selected the database stays open after a drop, and its next command
+        fails with "no database selected". After a replacement it is closed too, because it must log
+        in to the new database.
 
         :param replaced: whether another database has the name now.
         """
@@ -136,12 +136,14 @@ class Connections:
         close_reason = REPLACED if replaced else DROPPED
         for session in everyone if replaced else watching:
             session.ending, session.close_reason = True, session.close_reason or close_reason
-            # In a later turn, because the session whose command this is has to be answered first.
+            # Close it in a later turn, so that the command that has dropped the database is
+            # answered first.
             self._enqueue(session)
 
     def end_watches(self, database: Database) -> None:
-        """The content of a database was exchanged. Close each connection that watches a pattern, as
-        what has changed for it is not known; one of the JSON dialect goes on from its position."""
+        """Handle that a full sync has replaced the contents of a database. Close each connection
+        that watches a pattern, because its changes are unknown, and each watcher of the JSON
+        dialect, whose client reconnects and resumes from its position."""
         ended: dict[Session, None] = {}
         for key, encodings in database.watchers.items():
             for encoding, sessions in encodings.items():
@@ -150,7 +152,8 @@ class Connections:
         for session in ended:
             self._subscriptions.unsubscribe_all(session, database)
             if session.speaks_json or session.paused:
-                # Nothing may follow, such as the position of an unfinished watch.
+                # Abort, so that no more output is sent, such as the position of an unfinished
+                # watch.
                 session.revoked = True
                 session.connection.abort("full sync")
                 continue
@@ -158,8 +161,7 @@ class Connections:
             self._enqueue(session)
 
     def revoke(self, session: Session) -> None:
-        """End a session that has lost the right to be connected. Its waiting commands are
-        dropped."""
+        """Close a session that may no longer be connected, and drop its queued commands."""
         session.backlog.clear()
         for database in tuple(session.watching):
             self._subscriptions.unsubscribe_all(session, database)
@@ -171,22 +173,23 @@ class Connections:
         session.connection.pause_reading()
         self.deselect(session)
         session.ending, session.close_reason = True, session.close_reason or SIGNED_OUT
-        # In a later turn, because the command that revokes the session may have more to change.
+        # Close it in a later turn, because the revoking command may not have finished yet.
         self._enqueue(session)
 
     def end_if_answered(self, session: Session) -> None:
-        """End a session if nothing of it waits; called again whenever something was answered."""
+        """Close a session if all its commands are answered; called again after each late answer."""
         if not session.closed and not session.backlog and not session.waiting:
             self._commit()
             if session.held or session.ready:
-                # In a later turn, because the end of an HTTP answer runs the next request.
+                # Continue in a later turn, because finishing an HTTP response runs the next
+                # request.
                 drained = self._delivery.drained(session)
                 drained.addCallback(lambda _: self._enqueue(session))
             else:
                 session.connection.end()
 
     def disconnect(self, session: Session) -> None:
-        """The connection has ended: remove its subscriptions and its selected database."""
+        """Clean up a disconnected session: its subscriptions, selected database and output."""
         if session.closed:
             return
         session.closed = True
@@ -198,7 +201,7 @@ class Connections:
         many = session.watch_count > AT_ONCE
         for database in tuple(session.watching):
             if many:
-                # Events for it are dropped meanwhile.
+                # Unsubscribe in slices. Events for the closed session are dropped meanwhile.
                 self._work(self._subscriptions.unsubscribe_in_steps(session, database))
             else:
                 self._subscriptions.unsubscribe_all(session, database)
@@ -209,7 +212,7 @@ class Connections:
         self._commit()
         for listener in self.closed_listeners:
             listener(session)
-        # Before ``forget``, which fires the Deferreds that wait for its end.
+        # Detach first, because ``forget`` fires the Deferreds that wait for this session.
         session.detach()
         self._delivery.forget(session)
 
@@ -238,8 +241,8 @@ class Connections:
         self._count(database)
 
     def _count(self, database: Database) -> None:
-        """Set ``$connections``. Where many watch it, changes are sent together: else each of
-        thousands that connect at once would be told to all the others."""
+        """Update ``$connections``. If it has many watchers, its events are coalesced: otherwise n
+        clients that connect at once would cause n² events."""
         version = version_of(database.find(CONNECTIONS_KEY)) + 1
         entry = local_entry(database, CONNECTIONS_KEY, b"%d" % len(database.selected), version)
         database.store(entry)

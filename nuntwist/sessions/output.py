@@ -1,8 +1,8 @@
-"""Sends the output of sessions: at once, in a later turn, or when its operations are visible.
+"""Sends the output of sessions: at once, in a later turn, or when its log entries are visible.
 
-A change of a key with 5,000 watchers is 5,000 writes. So that these do not delay other sessions,
-the events of a batch for more than ``Limits.sends`` sessions are queued, and each turn sends that
-many, in order. Answers that did not wait for the log are not queued.
+A change of a key with 5,000 watchers takes 5,000 socket writes. So that these do not delay other
+sessions, the events of a batch for more than ``Limits.sends`` sessions are queued, and each turn of
+the reactor sends that many, in order. Answers that did not wait for the log are not queued.
 
 A session whose client reads too slowly is closed: the bytes that wait for one connection (held,
 ready or in a full transport) never exceed ``Limits.output_limit``.
@@ -28,7 +28,7 @@ _MARKED: Final = (Event, ReadAnswers, ParkedAnswers)
 class Delivery:
     """Sends the output of all sessions of a node.
 
-    :param resume: called with a session that may be read again.
+    :param resume: is called with a session whose connection may be read again.
     :ivar dirty: the sessions that the current batch sends something to.
     """
 
@@ -54,13 +54,13 @@ class Delivery:
 
     @property
     def pending(self) -> int:
-        """Bytes that wait for slow clients, in all."""
+        """The total bytes of unsent output."""
         return sum(session.unsent for session in self._waiting_for)
 
     def add_event(self, sessions: Collection[Session], data: bytes, index: int) -> None:
-        """Add a message that answers no command to the batch. The caller opens a turn.
+        """Add an event to the output of sessions. The caller must call ``Scheduler.open_turn``.
 
-        :param index: of the operation that has to be visible first.
+        :param index: the log index that must be visible before the event is sent.
         """
         event, dirty = Event(data), self.dirty
         event.needed = index
@@ -74,7 +74,7 @@ class Delivery:
                 dirty.append(session)
 
     def add_answers(self, session: Session, answers: Sequence[bytes]) -> None:
-        """Add encoded answers to the batch. The caller opens a turn."""
+        """Add encoded answers to the batch. The caller must call ``Scheduler.open_turn``."""
         session.out += answers
         session.answers += len(answers)
         if not session.dirty:
@@ -82,7 +82,7 @@ class Delivery:
             self.dirty.append(session)
 
     def add_parked(self, session: Session) -> None:
-        """Move the parked answers of a session to the batch. The caller opens a turn."""
+        """Move ``Session.parked`` to the batch. The caller must call ``Scheduler.open_turn``."""
         answers = ParkedAnswers(b"".join(session.parked))
         answers.place, answers.calls = session.answers, len(session.parked)
         answers.needed = session.parked_needed
@@ -91,7 +91,7 @@ class Delivery:
         session.answers = answers.place + answers.calls
 
     def send_event(self, sessions: list[Session], data: bytes) -> list[Session]:
-        """Send a message about visible operations at once, without a batch.
+        """Send an event at once, bypassing the batch. Its log entries must be visible already.
 
         :return: the sessions that did not get it, because other output is ahead of it.
         """
@@ -112,10 +112,10 @@ class Delivery:
         return others
 
     def send_batch(self, visible: int, last: int) -> None:
-        """Send the output of a batch, or keep it until its operations are visible.
+        """Send the output of a batch, or hold it until its log entries are visible.
 
-        :param visible: the last index that clients may know of.
-        :param last: the index of the last operation.
+        :param visible: the last log index that may be revealed to clients.
+        :param last: the index of the last log entry.
         """
         sessions, self.dirty = self.dirty, []
         are_few = len(sessions) <= self._limits.sends
@@ -123,7 +123,7 @@ class Delivery:
             session.dirty = False
             out = session.out
             if session.needed > visible or not session.direct:
-                # The state may have been replaced by one with a lower index.
+                # A full sync may have replaced the state by one with a lower index.
                 session.needed = min(session.needed, last)
                 if session.needed > visible or session.held:
                     session.out = []
@@ -135,7 +135,7 @@ class Delivery:
             if not (at_once and session.direct):
                 self.send(session, data, at_once)
                 continue
-            # This is the loop of a fan-out, so it calls nothing but the socket.
+            # This is the hot loop of a fan-out, so it writes to the socket without helper calls.
             try:
                 taken = session.send(data)
             except OSError:
@@ -146,7 +146,7 @@ class Delivery:
     def send(self, session: Session, data: bytes, at_once: bool = True) -> None:
         """Send bytes to a client, after what it was sent before.
 
-        :param at_once: False puts the session into the queue.
+        :param at_once: False queues the bytes for a later turn.
         """
         if at_once and not (session.ready or session.streaming):
             if not session.paused or self._fits(session, len(data)):
@@ -158,14 +158,15 @@ class Delivery:
             session.direct = False
 
     def pump(self) -> None:
-        """Write to the sessions that waited for a new turn."""
+        """Send the output that was queued for a later turn, to at most ``Limits.sends``
+        sessions."""
         for _ in range(min(len(self._queue), self._limits.sends)):
             session = self._queue.popleft()
             is_blocked = session.streaming or session.held or session.paused
             if is_blocked or len(session.ready) != 1 or session in self._drained:
                 self.send_ready(session)
                 continue
-            # The loop of a large fan-out, as in send_batch.
+            # Inlined as in send_batch, because this is the hot loop of a large fan-out.
             data = session.ready.pop()
             session.unsent -= len(data)
             session.direct = True
@@ -177,7 +178,7 @@ class Delivery:
                 session.write(data[taken:])
 
     def send_ready(self, session: Session) -> None:
-        """Send what has waited for its turn, or for the end of a long answer."""
+        """Send ``Session.ready``: output that has waited for a later turn or for a long listing."""
         if session.streaming or session.closed:
             return
         if session.ready:
@@ -189,8 +190,8 @@ class Delivery:
         self.wake(session)
 
     def hold(self, session: Session, out: Sequence[bytes]) -> None:
-        """Keep output until ``client.needed`` is visible. If too much is held, the connection is
-        not read."""
+        """Hold output until the log index ``session.needed`` is visible. If too much is held, stop
+        reading from the connection."""
         answers, session.answers = session.answers, 0
         data = out[0] if len(out) == 1 else b"".join(out)
         if not self._fits(session, len(data)):
@@ -204,7 +205,7 @@ class Delivery:
             session.connection.pause_reading()
 
     def release(self, visible: int) -> None:
-        """Send the held output whose operations are visible now."""
+        """Send the held output whose log entries are visible now."""
         waiting, self._held = self._held, {}
         are_few = len(waiting) <= self._limits.sends
         for session in waiting:
@@ -224,7 +225,7 @@ class Delivery:
         return list(self._held)
 
     def take_held(self, session: Session) -> list[Held]:
-        """Remove the output of a session that waits for its operations; the caller wakes it."""
+        """Remove and return the held output of a session. The caller must call :meth:`wake`."""
         self._held.pop(session, None)
         taken = list(session.held)
         session.held.clear()
@@ -232,11 +233,11 @@ class Delivery:
         return taken
 
     def drained(self, session: Session) -> Deferred[None]:
-        """Fires with None when all output of a session was sent, or the client has disconnected."""
+        """Return a Deferred that fires when a session's output is all sent, or it disconnects."""
         return self._drained.setdefault(session, Deferred())
 
     def note_drained(self, session: Session) -> None:
-        """The transport has sent its buffer."""
+        """Handle that the transport of a session has emptied its buffer."""
         session.unsent = sum(len(data) for _, data, _, _ in session.held)
         session.unsent += sum(map(len, session.ready))
         self.wake(session)
@@ -255,15 +256,15 @@ class Delivery:
             waiting.callback(None)
 
     def wake(self, session: Session) -> None:
-        """Continue with a session if nothing waits for it any more."""
+        """Update ``session.direct``, and resume whatever was waiting for its output to drain."""
         session.direct = not (
             session.held or session.ready or session.streaming or session.paused or session.closed
         )
         if session.stalled and not session.held and not session.closed:
             session.stalled = False
             self._resume(session)
-        # A long answer being written waits for the transport alone: what is held or ready
-        # follows it.
+        # A long listing waits only for the transport, because held and ready output is sent after
+        # the listing.
         if session in self._drained and (
             session.direct or (session.streaming and not session.paused)
         ):
@@ -281,16 +282,16 @@ class Delivery:
                 self._limit_total()
             return not session.closed and session.unsent <= limit
         if before > limit:
-            # It was closed already, and its transport has not reported that yet.
+            # The connection was aborted already, but its transport has not reported that yet.
             return False
         self._cut_off(session, limit)
         return False
 
     def _limit_total(self) -> None:
-        """If too much waits for all sessions together, close some of them.
+        """If the unsent output of all sessions together exceeds its limit, close some of them.
 
-        The sum is computed again only when a small part of the limit has been added since. So it
-        costs nothing for clients that read, and few are closed at once.
+        The sum is recomputed only after the output has grown by 1/128 of the limit. So clients that
+        keep up cost nothing, and only a few sessions are closed at a time.
         """
         self._grown = 0
         closed_above = self._limits.output_limit
@@ -302,7 +303,7 @@ class Delivery:
         for session in victims(sizes, waits, limit, holder_of):
             del self._waiting_for[session]
             self._cut_off(session, limit, " for all together (by NUN_MAX_CONNECTIONS)")
-            # Nothing more is kept for it until its transport reports the end.
+            # Mark it as over its limit, so that no output is kept until it has disconnected.
             session.unsent = max(session.unsent, closed_above + 1)
 
     def _cut_off(self, session: Session, limit: int, of_all: str = "") -> None:

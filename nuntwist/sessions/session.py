@@ -1,9 +1,9 @@
 """The state of one session: its rights, its selected database, and its input and output.
 
-A command adds its reply to ``out``. When the batch is in the log, ``out`` is joined and sent, or it
-waits: in ``held`` until the operations it depends on are visible, or in ``ready`` for a turn in
-which less is sent. A command that cannot run yet waits in ``backlog``, and the transport stops
-reading.
+A command appends its answer to ``out``. When the batch is in the log, ``out`` is sent. Otherwise it
+waits: in ``held`` until the log entries that it depends on are visible (durable and replicated as
+configured), or in ``ready`` if this turn has reached its limit of sends. A command that cannot run
+yet waits in ``backlog``, and the transport stops reading.
 """
 
 from __future__ import annotations
@@ -30,29 +30,31 @@ if TYPE_CHECKING:
     from nuntwist.sessions.topics import WindowTopic
 
 Input: TypeAlias = "bytes | Call"
-"""A line or a message of a client; or a call, from a session inside the process."""
+"""One request: the raw line or message of a client, or an already parsed call."""
 Inputs: TypeAlias = "list[bytes] | tuple[Call, ...]"
-"""Input that arrived together: a list of texts, or a tuple of calls. Any session may have calls,
-because forwarded writes that the primary did not run return to the backlog already parsed. The
-container tells the two apart, so the fast paths, which take only texts, check once for a list."""
+"""Requests that arrived together: a list of raw texts, or a tuple of calls. Any session may have
+calls, because forwarded writes that the primary did not run return to the backlog already parsed.
+The type of the container distinguishes the two, so the fast paths need only one check for a
+list."""
 NOBODY: Final = Principal()
 
 
 class Event(bytes):
-    """A message that answers no command.
+    """An encoded message that is not the answer to a command.
 
-    :ivar needed: the index of the operation that it tells of; 0 if it depends on none.
+    :ivar needed: the log index that must be visible before it is sent; 0 for none.
     """
 
     needed: int
 
 
 class ReadAnswers(bytes):
-    """The answers to some consecutive calls that have written nothing, if they may be held.
+    """The encoded answers to consecutive read-only calls. They are marked so that, if the commit
+    that they wait for stalls, they can be treated differently from the answers to writes.
 
     :ivar place: how many answers of the session's batch come before them.
     :ivar calls: how many calls they answer.
-    :ivar is_watch: whether that is a ``watch`` of the JSON dialect.
+    :ivar is_watch: whether the call is a ``watch`` of the JSON dialect.
     """
 
     place: int
@@ -61,19 +63,20 @@ class ReadAnswers(bytes):
 
     @classmethod
     def of(cls, data: bytes, place: int, calls: int, is_watch: bool = False) -> ReadAnswers:
-        """Mark encoded answers."""
+        """Wrap encoded answers in this class."""
         marked = cls(data)
         marked.place, marked.calls, marked.is_watch = place, calls, is_watch
         return marked
 
 
 class ParkedAnswers(bytes):
-    """The answers to some consecutive calls that have waited for the changes of their session.
-    Those changes may include later operations, on which the answers do not depend.
+    """The encoded answers to consecutive calls that were delayed until their session had been sent
+    its watched changes. Those changes may include later log entries, on which the answers do not
+    depend.
 
     :ivar place: how many answers of the session's batch come before them.
     :ivar calls: how many calls they answer.
-    :ivar needed: the index of the last operation on which they depend.
+    :ivar needed: the index of the last log entry on which they depend.
     """
 
     place: int
@@ -82,9 +85,9 @@ class ParkedAnswers(bytes):
 
 
 Held: TypeAlias = tuple[int, bytes, int, list[Event | ReadAnswers | ParkedAnswers]]
-"""Output of one batch that waits: the index that must be visible first, the bytes, how many
-commands they answer, and the parts that are treated differently if those answers are lost. It
-is a plain tuple, because with the durability ``disk`` every answer is one."""
+"""The output of one batch that waits for the log: the index that must be visible first, the bytes,
+the number of answers, and the parts that need special handling if those answers must be replaced by
+errors. It is a plain tuple for speed: with the durability ``disk`` every answer is held."""
 
 
 SIGNED_OUT: Final = b"signed out"
@@ -92,7 +95,7 @@ REPLACED: Final = b"the database was replaced"
 DROPPED: Final = b"the database was dropped"
 FULL_SYNC: Final = b"the node got a full sync: connect and watch again"
 SILENT: Final = b"silent for too long"
-"""Reasons why the node closes a connection, other than its own stop."""
+"""Reasons that a client is given when the node closes its connection, except at shutdown."""
 
 
 class Connection(Protocol):
@@ -115,25 +118,26 @@ class Connection(Protocol):
 
 
 class Encoding(Protocol):
-    """Lays out what a session is sent, in its dialect and for its transport."""
+    """Encodes the output of a session, in its dialect and for its transport."""
 
     def answer(self, call: Call, result: Any) -> bytes:
         """Encode the result of a call, or its error."""
 
     def again(self, errors: Sequence[Error]) -> bytes:
-        """Answer the last calls with an error each, because their own answers were never sent."""
+        """Encode one error for each of the latest calls, to replace answers that were never
+        sent."""
 
     def notice(self, notice: Notice) -> bytes:
         """Encode a notice."""
 
 
 def takes_nothing(data: bytes) -> int:
-    """The value of ``Session.send`` if bytes may not bypass the transport's own buffer."""
+    """The default ``Session.send``: accept no bytes, so that all go through the transport."""
     return 0
 
 
 class _Gone:
-    """The connection of a session that has no transport any more."""
+    """A null object that replaces the connection of a disconnected session."""
 
     def write(self, data: bytes) -> None:
         """Do nothing."""
@@ -151,9 +155,9 @@ GONE = _Gone()
 class ForwardedCommands:
     """The commands of a session that were forwarded to the primary.
 
-    :ivar count: how many are not answered.
+    :ivar count: how many of them are not answered yet.
     :ivar size: their bytes.
-    :ivar alone: whether it is one exclusive command.
+    :ivar alone: whether the only one is a blocking call, which must not overlap with other calls.
     """
 
     count: int = 0
@@ -163,10 +167,11 @@ class ForwardedCommands:
 
 @dataclass(frozen=True, slots=True)
 class ReadScope:
-    """What a session of the JSON dialect is shown. Watchers with equal ones share their messages.
+    """Which keys a session of the JSON dialect may be sent, and how notifications are framed for
+    it. Watchers with equal scopes share the same encoded messages.
 
-    :ivar notify: lays out a notification for the transport.
-    :ivar fingerprint: names the database and the policy.
+    :ivar notify: encodes a notification for the transport.
+    :ivar fingerprint: identifies the database and the policy, so that scopes can be compared.
     """
 
     notify: Notify
@@ -174,7 +179,7 @@ class ReadScope:
     policy: Policy = field(default=NO_RIGHTS, compare=False)
 
     def shows(self, key: bytes, is_named: bool) -> bool:
-        """Whether a key is shown, as :meth:`Policy.shows` says. The server's records never are."""
+        """Whether :meth:`Policy.shows` allows a key. The server's internal keys are never shown."""
         return self.policy.shows(key, is_named) and not key.startswith(SERVER_PREFIXES)
 
 
@@ -183,10 +188,11 @@ _NO_SCOPE: Final = ReadScope(lambda method, position, fields: b"")
 
 @dataclass(slots=True)
 class SignedToken:
-    """The end of a signed token, by which a session has access to a database.
+    """The expiry of the signed token with which a session has access to a database.
 
     :ivar expires: in seconds since 1970.
-    :ivar warn_at: when ``token-expiring`` is due, likewise; None if it was sent.
+    :ivar warn_at: when to send ``token-expiring``, in seconds since 1970; None if no warning is
+        due.
     """
 
     expires: float
@@ -200,56 +206,61 @@ class Session:
 
     :param connection: its transport.
     :param encoding: how replies and events are encoded for that transport.
-    :param peer: the address of the client, for logs.
+    :param peer: the address of the client, for the server log.
 
     :ivar write: gives bytes to the transport, which sends or buffers them.
-    :ivar send: offers bytes to the socket and returns how many it took; the rest goes to ``write``.
-        It may raise OSError, which means none.
-    :ivar address: that of the client, as limits count it; empty for a session inside the process.
-    :ivar account: pays for its processor time; None for a client with a token, and for the admin.
+    :ivar send: writes directly to the socket and returns the number of bytes accepted; the caller
+        passes the rest to ``write``. An OSError means that none were accepted.
+    :ivar address: the client's IP address as per-address limits count it; empty for an in-process
+        session.
+    :ivar account: is charged for its CPU time; None for a client with a token, and for the admin.
     :ivar database: the selected database.
-    :ivar principal: who it is in that database.
-    :ivar name: its public name, a hash of the secret one in its login; empty if it has none.
-    :ivar owner: its name with the address of its node, which owns its ephemeral keys.
+    :ivar principal: its identity in that database.
+    :ivar name: its public name, a hash of the secret session name in its login; empty if none.
+    :ivar owner: its name plus the address of its node; stored as the owner of its ephemeral keys.
     :ivar speaks_json: whether it uses the JSON dialect, as REST and plugins also do. False for the
         classic dialect.
     :ivar read_scope: the keys that it may be sent; unused in the classic dialect. It is replaced
         only while nothing is watched.
-    :ivar has_left: whether its client has closed the connection in order.
+    :ivar has_left: whether it was closed cleanly, so that its ephemeral keys need not wait for a
+        reconnect.
     :ivar watching: the watched keys, by database.
     :ivar windows: its live queries, by the name under which they are watched.
     :ivar watched_as: the principal as which it watches keys, by database.
     :ivar watched_bytes: the memory that its subscriptions take, without the windows.
-    :ivar known: the sequence number up to which it was sent the changes of its watches, or these
-        were collected for it (:mod:`nuntwist.sessions.topics`).
-    :ivar parked: encoded answers that wait until it was sent the changes that they caused.
-    :ivar parked_needed: the index of the last operation on which those answers depend.
+    :ivar known: the sequence number (:mod:`nuntwist.sessions.topics`) up to which the changes of
+        its watches were sent to it, or queued for it.
+    :ivar parked: encoded answers to writes, delayed until it was sent the changes that they caused.
+    :ivar parked_needed: the index of the last log entry on which those answers depend.
     :ivar tokens: its signed tokens, by database.
     :ivar out: encoded replies and events of the current batch.
-    :ivar needed: the index that must be visible before ``out`` is sent.
-    :ivar held: output of earlier batches that waits until its operations are visible.
+    :ivar needed: the log index that must be visible before ``out`` is sent.
+    :ivar held: output of earlier batches that waits until its log entries are visible.
     :ivar ready: output that is sent in a later turn.
     :ivar answers: how many commands ``out`` answers.
-    :ivar stalled: so much is held that nothing is read until all of it is sent.
-    :ivar backlog: input that waits, as (items, next, plain).
-    :ivar waiting: a command waits for a hash, a disk, a slice of a long listing, the primary or
-        its own changes.
+    :ivar stalled: reading is paused because too much output is held, until all of that is sent.
+    :ivar backlog: input that has not run yet, as tuples: the requests, the index of the next one,
+        and whether the classic fast path may take them.
+    :ivar waiting: a command is blocked: on password hashing, the disk, a long listing, the primary,
+        or the delivery of its own changes (see ``parked``).
     :ivar forwards: commands that were sent to the primary; None if there are none.
     :ivar streaming: a long answer is being sent; nothing else may be written meanwhile.
     :ivar paused: the buffer of the transport is full.
-    :ivar concern: its own write concern; None for that of the node.
+    :ivar concern: its own write concern; None for the node's default.
     :ivar linearizable: whether its reads are linearizable.
-    :ivar has_concern: whether one of these two is set; it does not use the fast path then.
+    :ivar has_concern: whether ``concern`` or ``linearizable`` is set, which disables the fast
+        paths.
     :ivar direct: output may be written at once: it is neither paused nor streaming, and nothing is
         held or ready.
-    :ivar dirty: the current batch sends it something.
+    :ivar dirty: the current batch has output for it.
     :ivar queued: a later turn will run its backlog.
-    :ivar room: bytes of replies that it may still produce in this run.
-    :ivar unsent: bytes that wait for it, held or in a full transport.
+    :ivar room: how many more bytes of answers it may produce before it must yield to other
+        sessions.
+    :ivar unsent: the bytes of its output that are held, ready, or buffered by a full transport.
     :ivar revoked: it has lost the right to be connected.
-    :ivar ending: it sends no more commands; it is closed when everything is answered.
-    :ivar close_reason: why the node closes it, for transports that can tell; None if the node stops
-        or the client has closed.
+    :ivar ending: no more commands are accepted; it is closed when all earlier ones are answered.
+    :ivar close_reason: why the node closes it, for transports that can report a reason; None at
+        shutdown, or if the client has closed.
     """
 
     connection: Connection
@@ -318,19 +329,19 @@ class Session:
 
     @property
     def admin(self) -> bool:
-        """Whether it has given the credentials of the node."""
+        """Whether the session has logged in with the admin's credentials."""
         return self.principal.admin
 
     @property
     def idempotency_name(self) -> bytes:
-        """The name under which the answers to its numbered writes are kept. That of a visitor's
-        session has the user in it, because a session belongs to its user."""
+        """The session's name in the idempotency table. For a visitor it includes the user id, so
+        that one user cannot reach the saved answers of another."""
         user = self.principal.user
         return b"%b/%b" % (user, self.name) if user and self.principal.is_visitor else self.name
 
     @property
     def policy(self) -> Policy:
-        """What it may do now with the keys of the selected database."""
+        """The session's current permissions on the keys of the selected database."""
         if self.database is None:
             return ADMIN if self.principal.admin else NO_RIGHTS
         if self.principal.rules:  # is_visitor, inlined because the fast paths come through here
@@ -345,12 +356,12 @@ class Session:
         return policy_of(self.principal, self.database.permissions)
 
     def forget_database(self) -> None:
-        """Select no database, and be nobody in it; an admin stays one."""
+        """Deselect the database and reset the principal; an admin stays an admin."""
         self.database, self.principal = None, Principal(admin=self.admin)
         self._visitor_policy = None
 
     def drop_token(self, database: Database) -> None:
-        """End the access that it has to a database by a signed token, if any."""
+        """Forget the session's signed token for a database, if any, and cancel its expiry timer."""
         signed = self.tokens.pop(database, None)
         if signed is not None and signed.timer is not None:
             signed.timer.cancel()

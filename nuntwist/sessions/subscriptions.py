@@ -1,10 +1,10 @@
-"""Subscriptions: watching keys and patterns, and turning an operation into events.
+"""Subscriptions: registers watched keys and patterns, and turns a log entry into events.
 
 A pattern is a prefix and ``*``. It is kept as a watched key of that name. A change of a key looks
 up one name for each length that a pattern has, so thousands of patterns cost no more than a few.
 
-A live query is kept as a watched key too, under the name of its window. The window lives as long
-as a session with its rights subscribes to it.
+A live query is registered as a watched key too, under the name of the query. Its current answer,
+the *window*, is shared by all sessions with the same rights, and lives while one is subscribed.
 
 An event is encoded once for all watchers with the same encoding. For each of them it is then one
 append to the output of the current batch.
@@ -42,21 +42,21 @@ from nuntwist.sessions.session import ReadScope, Session
 from nuntwist.sessions.topics import ChangeTracker, KeyTopic, WindowGroup, WindowTopic
 
 AT_ONCE: Final = 1_000
-"""Subscriptions that are ended in one step; 100,000 of them take 200 ms."""
+"""How many subscriptions are removed in one step; removing 100,000 takes 200 ms."""
 EACH: Final = 300
-"""Bytes of a subscription beside its key (measured, rounded down)."""
+"""The memory overhead of a subscription in bytes, without its key (measured, rounded down)."""
 GUARD: Final = 1_000
-"""Bytes of the guard of a subscription."""
+"""The memory of one :class:`Guard`, in bytes."""
 _logger = Logger()
 
 Watchers: TypeAlias = dict[Any, dict[Session, None]]
-"""The watchers of a key or pattern, by the encoding of their events or by their scope."""
+"""The watchers of a key or pattern, grouped by encoding (classic) or by read scope (JSON)."""
 
 
 def watchers_of(database: Database, key: bytes) -> list[Watchers]:
     """The watchers of a key: its own, and those of each pattern that matches it.
 
-    A pattern matches keys that begin with ``$`` or ``$$`` only if it begins so, too.
+    A key that begins with ``$`` or ``$$`` matches only patterns that begin the same way.
     """
     watchers = database.watchers
     own = watchers.get(key)
@@ -79,7 +79,7 @@ def all_watchers(database: Database) -> dict[Session, None]:
 
 
 def _visitor(database: Database, principal: Principal) -> tuple[Database, bytes] | None:
-    """Return the user for whom the limit of live queries counts a session, if it has one."""
+    """Return the key for the per-user limit of live queries; None if that limit does not apply."""
     return (database, principal.user) if principal.is_visitor and principal.user else None
 
 
@@ -87,7 +87,8 @@ class Subscriptions:
     """The subscriptions of all sessions of a node.
 
     :ivar tracker: the changes that :mod:`nuntwist.watches.send_changes` has yet to send.
-    :ivar suspect_guards: the guards of visitors that have to be checked before more is sent.
+    :ivar suspect_guards: the guards whose key may have been created or removed. They must be
+        checked before further changes are sent.
     :ivar total: bytes of all subscriptions.
     :ivar count: how many subscriptions there are; ``watchers`` is how many sessions have some.
     """
@@ -103,14 +104,15 @@ class Subscriptions:
         self._groups: dict[tuple[Order, bytes], WindowGroup] = {}
         self._most_windows, self._most_of_visitor = limits.windows, limits.visitor_windows
         self._visitor_windows: dict[tuple[Database, object], int] = {}
-        # The guards of each subscription, and each guard by its session and what it has found.
+        # The guards of each subscription; and each guard by session, key and whether the key
+        # existed.
         self._guards: dict[tuple[Session, bytes], list[Guard]] = {}
         self._shared_guards: dict[tuple[Session, bytes, bool], Guard] = {}
         self.suspect_guards: dict[Guard, None] = {}
         self.total = self.count = self.watchers = 0
 
     def notify(self, database: Database, entry: LogEntry) -> None:
-        """Notify the watchers of a key of an operation on it, in the current batch."""
+        """Notify the watchers of the key that a log entry has changed, in the current batch."""
         key, value = entry[KEY], entry[VALUE]
         if key[:2] == b"$$" and value is not None and is_secret(key):
             value = HIDDEN
@@ -123,7 +125,8 @@ class Subscriptions:
                     if encoding.shows(key, is_named):
                         self.tracker.record(sessions, entry)
                     continue
-                # A session may watch a key by several patterns, some of whose keys it may not read.
+                # A pattern may match keys that the session may not read. And a session whose
+                # watches overlap must get the event only once.
                 if not is_named:
                     sessions = {
                         session: None
@@ -140,23 +143,23 @@ class Subscriptions:
                 self._delivery.add_event(sessions, event, entry[INDEX])
 
     def changed_for(self, session: Session) -> list[KeyTopic]:
-        """Return the watched keys and patterns of a session with changes that it does not know."""
+        """Return the topics of a session's keys and patterns that have changes it was not sent."""
         topics, known = self.tracker.key_topics, session.known
         if len(topics) <= session.watch_count:
             return [one for one in topics.values() if one.last > known and session in one.sessions]
         return [
             topic
             for database, names in session.watching.items()
-            # The order of a set differs between processes, and that of the changes should not.
+            # Sorted, because the iteration order of a Python set differs between processes.
             for name in sorted(names)
             if (topic := topics.get(id(database.watchers[name][session.read_scope])))
             and topic.last > known
         ]
 
     def subscribe(self, session: Session, database: Database, key: bytes) -> None:
-        """Watch a key; a second time changes nothing.
+        """Watch a key or pattern. Watching it again has no effect.
 
-        :raise CommandError: the session watches as many keys as it may.
+        :raise CommandError: if the session has reached its limit of watches.
         """
         if key in session.watching.get(database, ()):
             return
@@ -178,9 +181,9 @@ class Subscriptions:
         self.charge(session, EACH + len(key))
 
     def guard(self, session: Session, name: bytes, pattern: bytes) -> None:
-        """Follow the keys on which the right to a subscription depends, if it is a visitor's.
+        """For a visitor, monitor the keys that the rules have looked up to allow a subscription.
 
-        :param name: of the subscription, which has just been allowed.
+        :param name: the name of the subscription, which has just been allowed.
         """
         policy = session.policy
         if not isinstance(policy, VisitorPolicy) or (session, name) in self._guards:
@@ -201,12 +204,12 @@ class Subscriptions:
             self.charge(session, GUARD)
 
     def is_guarded(self, session: Session, name: bytes) -> bool:
-        """Whether the right to a subscription depends on keys."""
+        """Whether the permission for a subscription depends on the existence of keys."""
         return (session, name) in self._guards
 
     def end_all(self, session: Session) -> list[bytes]:
-        """End all subscriptions of a session of the JSON dialect, and all that is still being sent
-        for them, because its rights have changed.
+        """End all subscriptions of a session of the JSON dialect because its rights have changed,
+        and cancel the changes that are still being sent for them.
 
         :return: their names.
         """
@@ -214,14 +217,14 @@ class Subscriptions:
         self._counters.watches_taken += len(names)
         for database in tuple(session.watching):
             self.unsubscribe_all(session, database)
-        # What is being sent belongs to this very object.
+        # A catch-up in progress compares the scope by identity, so a copy cancels it.
         session.read_scope = replace(session.read_scope)
         return names
 
     def open_window(self, session: Session, database: Database, selection: Selection) -> None:
-        """Let a session of the JSON dialect watch a live query; a second time changes nothing.
+        """Subscribe a session of the JSON dialect to a live query. Doing so again has no effect.
 
-        :raise CommandError: if it has as many as it may.
+        :raise CommandError: if the session or its user has reached the limit of live queries.
         """
         name, scope = selection.query.name, session.read_scope
         if name not in session.windows and len(session.windows) >= self._most_windows:
@@ -319,14 +322,14 @@ class Subscriptions:
             self.unsubscribe(session, database, key)
 
     def unsubscribe_in_steps(self, session: Session, database: Database) -> Iterator[None]:
-        """The same, ``AT_ONCE`` a step."""
+        """End all subscriptions of a session to one database, ``AT_ONCE`` in each step."""
         for count, key in enumerate(tuple(session.watching.get(database, ())), 1):
             self.unsubscribe(session, database, key)
             if count % AT_ONCE == 0:
                 yield None
 
     def charge(self, session: Session, size: int) -> None:
-        """The subscriptions of a session take so many bytes more, or fewer."""
+        """Add ``size`` bytes, which may be negative, to the watch memory of a session."""
         self.total += size
         session.watched_bytes += size
         if session.watched_bytes:
@@ -335,7 +338,7 @@ class Subscriptions:
             self._holders.pop(session, None)
 
     def make_room(self) -> None:
-        """Close sessions while the subscriptions of all together take more than their limit."""
+        """Close sessions until the memory of all subscriptions is within its limit."""
         if self.total <= self._limit:
             return
         sizes = {session: _held_by(session) for session in self._holders}
@@ -348,7 +351,7 @@ class Subscriptions:
                 self._close(session, sizes[session])
 
     def _close(self, session: Session, size: int) -> None:
-        # Visitors can cause this at will, so only the first of them is logged.
+        # Visitors can trigger this at will, so log only the first time for them.
         if session.account is None or not self._counters.watches_closed:
             _logger.warn(
                 "closed {peer}: its {count} watches take {size} bytes, and all together may take"

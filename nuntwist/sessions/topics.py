@@ -2,13 +2,15 @@
 their number. :mod:`nuntwist.watches.send_changes` sends it later.
 
 A *topic* is a key, a pattern or a live query, together with the sessions that watch it with the
-same rights. Each recorded change has a *sequence number*, and each session knows all changes up to
-one (``Session.known``). So a topic can tell any session what it lacks, with many changes merged::
+same rights. Each recorded change gets a *sequence number*, and ``Session.known`` is the number up
+to which a session was sent its changes. So a topic can compute, for any session, the changes that
+it is missing, with repeated changes of a key merged::
 
     write ──▶ KeyTopic ─────────────────────────────────▶ sessions
         └───▶ WindowGroup ──▶ WindowTopic (refresh) ────▶ sessions
 
-Each of these three is a *source*. A source with news asks for a *pass* over those that follow it.
+KeyTopic, WindowGroup and WindowTopic are *sources*. A source with new changes requests a *pass*,
+which hands the changes to its followers: the sessions of a topic, or the topics of a group.
 """
 
 from __future__ import annotations
@@ -23,17 +25,18 @@ from nuntwist.database.queries.field_order import FieldOrder
 from nuntwist.database.queries.window import Window
 
 Sessions: TypeAlias = dict[Any, None]
-"""The class of a session is not named here, because it refers to the topics of its windows."""
+"""An ordered set of sessions. Naming the class ``Session`` here would make an import cycle."""
 
 
 class ChangeTracker:
-    """Numbers the changes of a node, and lists the sources that have news.
+    """Assigns sequence numbers to changes, and queues the sources that need a pass.
 
     :ivar sequence: the number of the last change.
     :ivar due: the sources whose next pass may begin.
-    :ivar scheduled: how many sources are due, in a pass, or resting after one.
-    :ivar key_topics: those that are scheduled, by the ``id`` of their ``clients``. The others do
-        not exist, so a watched key that does not change takes no further memory.
+    :ivar scheduled: how many sources are due, in a pass, or in the pause that follows a pass.
+    :ivar key_topics: the scheduled key topics, by the ``id`` of their ``sessions``. A KeyTopic
+        exists only while it is scheduled, so a watched key that does not change takes no extra
+        memory.
     """
 
     def __init__(self) -> None:
@@ -42,7 +45,7 @@ class ChangeTracker:
         self.key_topics: dict[int, KeyTopic] = {}
 
     def announce(self, source: Source) -> None:
-        """Ask for a further pass of a source."""
+        """Mark a source as changed, and schedule a pass unless one is scheduled already."""
         source.has_news = True
         if not source.is_scheduled:
             source.is_scheduled = True
@@ -50,7 +53,7 @@ class ChangeTracker:
             self.due.append(source)
 
     def rested(self, source: Source) -> None:
-        """A pass and the rest after it are over: begin the next pass, or wait for news."""
+        """End the pause after a pass: queue the next pass if the source has changed meanwhile."""
         if source.has_news:
             self.due.append(source)
             return
@@ -60,7 +63,7 @@ class ChangeTracker:
             del self.key_topics[id(source.sessions)]
 
     def record(self, sessions: Sessions, entry: LogEntry) -> None:
-        """Record the change of a key for the sessions that watch it by one name."""
+        """Record the change of a key for a group of sessions that watch the same key or pattern."""
         topic = self.key_topics.get(id(sessions))
         if topic is None:
             topic = self.key_topics[id(sessions)] = KeyTopic(sessions)
@@ -73,7 +76,7 @@ class ChangeTracker:
 
 
 class Source:
-    """Something whose changes are handed on in passes.
+    """A topic or a window group: it records changes, which passes hand to its followers.
 
     :ivar has_news: whether it has changed since its last pass began.
     """
@@ -84,17 +87,18 @@ class Source:
         self.has_news = self.is_scheduled = False
 
     def passed(self, sequence: int) -> None:
-        """A pass has ended, so all followers have the changes up to a sequence number."""
+        """Handle the end of a pass: all followers now have the changes up to ``sequence``."""
         raise NotImplementedError
 
 
 class Topic(Source):
-    """A watched name with its sessions.
+    """A watched key, pattern or live query, with its sessions.
 
-    :ivar clients: the very dictionary that the database keeps of these sessions.
+    :ivar sessions: the dictionary in ``Database.watchers`` itself, not a copy.
     :ivar last: the sequence number of its last change.
-    :ivar floor: a session that is not behind and knows less lacks the same changes as one that
-        knows this much. So sessions that began to watch at different times share a message.
+    :ivar floor: the sequence number before its oldest undelivered change. All sessions with ``known
+        <= floor`` need the same changes (unless they are catching up), so they share one message
+        even if they began to watch at different times.
     """
 
     __slots__ = ("_is_settled", "floor", "last", "sessions")
@@ -103,7 +107,8 @@ class Topic(Source):
         super().__init__()
         self.sessions = sessions
         self.last = self.floor = 0
-        # Whether all its changes were in a pass that has ended; the next change sets the floor.
+        # Whether completed passes have delivered all its changes. If so, the next one sets
+        # ``floor``.
         self._is_settled = True
 
     def mark(self, sequence: int) -> None:
@@ -117,9 +122,10 @@ class Topic(Source):
 
 
 class KeyTopic(Topic):
-    """A key or a pattern.
+    """The topic of a key or a pattern.
 
-    :ivar changes: the last change of each key with its sequence number, in that order.
+    :ivar changes: the latest change of each key with its sequence number, in ascending order of
+        these.
     """
 
     __slots__ = ("changes",)
@@ -144,7 +150,7 @@ class KeyTopic(Topic):
 
 
 class WindowTopic(Topic):
-    """A live query.
+    """The topic of a live query.
 
     :ivar matched: the sequence number up to which the writes of its group were compared with it.
     """
@@ -162,7 +168,7 @@ class WindowTopic(Topic):
             was_stale = window.is_stale
             window.on_writes(group.items_since(self.matched))
             self.matched = group.last
-            # A stale window was announced already, and each of its sessions will refresh it.
+            # If the window was stale before, a pass that will refresh it is scheduled already.
             if window.is_stale and not was_stale:
                 group.tracker.announce(self)
         return window.is_stale
@@ -175,7 +181,7 @@ class WindowTopic(Topic):
 
 
 class WindowGroup(Source):
-    """The windows on one prefix of one order. A write is recorded once for all of them.
+    """The live queries on one prefix of one sorted index. A write is recorded once for them all.
 
     :ivar last: the sequence number of its last write.
     """
@@ -187,16 +193,17 @@ class WindowGroup(Source):
         self.tracker, self.order, self.prefix = tracker, order, prefix
         self.topics: dict[WindowTopic, None] = {}
         self.last = 0
-        # Each written item with its sequence number, in that order.
+        # The sort key (item) of each write, with its sequence number, oldest first.
         self._items: dict[bytes, int] = {}
         self._sorted: dict[int, list[bytes]] = {}
 
     def on_change(self, key: bytes, old: LogEntry | None, new: LogEntry | None) -> None:
-        """A key has changed in the order of keys."""
+        """Record a write, if the index is sorted by key."""
         self.on_item_change(None, key if old or new else None)
 
     def on_item_change(self, old: bytes | None, new: bytes | None) -> None:
-        """The key of an item was written; ``old`` or ``new`` is None if it came or went."""
+        """Record a write that has moved a key from the sort key ``old`` to ``new``. One of the two
+        is None if the key has entered or left the index."""
         tracker, items = self.tracker, self._items
         self.last = tracker.sequence = tracker.sequence + 1
         for item in (old, new):

@@ -1,1 +1,22 @@
-"""Sends changes to the sessions that watch them, and resumes watches after a reconnect."""
+"""Sends changes to watchers of the JSON dialect, resumes their watches, and caches query orders.
+
+A watch in the JSON dialect is a promise about state, not a queue of events: several changes of a
+key may be merged into one. (Classic watchers get one event per write, from
+:mod:`nuntwist.sessions.subscriptions`.)
+
+- A *position* identifies a point in the log. A client that was sent a position has the state of its
+  watched keys at that point, and can resume from it after a reconnect.
+- A *topic* is a key, pattern or live query with its watchers (:mod:`nuntwist.sessions.topics`).
+- A *window* is the current answer of a live query.
+- A *pass* sends the recorded changes of one topic to its watchers.
+- A session is *behind* if passes skip it, and it is brought up to date separately.
+- An *order* is a sorted in-memory index of keys, by name or by a field of their values.
+
+In reading order:
+
+- ``send_changes``   runs the passes
+- ``catch_up``       brings sessions that are behind up to date
+- ``notifications``  encodes the messages of both, and delivers published messages
+- ``resume``         positions, and the keys that have changed since one
+- ``order_cache``    builds, shares and evicts the orders that queries need
+"""

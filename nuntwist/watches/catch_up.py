@@ -1,13 +1,14 @@
-"""Brings sessions of the JSON dialect up to date that are *behind*.
+"""Sends their missing changes to sessions of the JSON dialect that are *behind*.
 
-A session is behind after it has begun to watch, while it reads slowly, and when its message would
-be too costly to make in a pass (:mod:`nuntwist.watches.send_changes`). Then only the names of its
-changed keys are collected. Their current values follow in chunks of ``CHUNK`` bytes, each when the
-client has read the one before, so it never gets an older value after a newer one. The changes of
-its windows follow the values. Only the last chunk has a position, so a transaction is seen whole.
+A session is behind right after it has begun to watch, while it reads slowly, and when its message
+would be too costly to make in a pass (:mod:`nuntwist.watches.send_changes`). Then only the names of
+its changed keys are collected. Their current values are sent in chunks of ``CHUNK`` bytes, each
+when the client has read the previous one, so it never gets an older value after a newer one. The
+changes of its live queries (windows) follow the values. Only the last chunk has a position, so the
+client never applies part of a transaction.
 
-Each step is a task in the session's own queue (:mod:`nuntwist.commit.scheduler`), so the session
-pays for that work and delays nobody else.
+Each step is a task in the session's own queue (:mod:`nuntwist.commit.scheduler`), so the work is
+charged to that session and does not delay others.
 """
 
 from __future__ import annotations
@@ -36,42 +37,47 @@ from nuntwist.watches.notifications import BEHIND, Notifications
 from nuntwist.watches.resume import STEP_KEYS, Keys
 
 CHUNK: Final = 32 << 10
-"""Bytes of changes that a session which is behind is sent at once, unless one value is longer."""
+"""The size of a chunk of changes in bytes; a single longer value makes a longer chunk."""
 LAST_KEYS: Final = 2_500
 LAST_BYTES: Final = 4 << 20
-"""Keys, and bytes of their values, that are sent in one go if chunks do not keep up with writes."""
+"""If keys change faster than chunks are sent, a backlog of up to this many keys and bytes is sent
+in one step."""
 WINDOW_BYTES: Final = 1 << 20
-"""Bytes of collected changes of windows above which no more are collected until they are sent."""
+"""Collecting the changes of live queries pauses while more than this many bytes of them are
+unsent."""
 MOST_KEYS: Final = 25_000
-"""Keys that are collected for a session. With more it is closed; it can go on from its position."""
+"""The most changed keys that may be queued for a session. Beyond that it is closed, and its client
+can resume from its position."""
 LONGEST_STEP: Final = 4
-"""Turns for which one step may refresh windows, if shorter steps did not keep up with writes."""
+"""The longest time, in turns, that one step may spend refreshing windows. Steps are lengthened when
+the windows change faster than shorter steps can refresh them."""
 STARVED_SECONDS: Final = 10.0
 """The time after which a session is closed whose windows change faster than they are refreshed."""
 _EACH: Final = 100
-"""Bytes of a collected key, beside its name."""
+"""The memory overhead of a queued key in bytes, without its name."""
 
 _logger = Logger()
 
 
 @dataclass(slots=True)
 class _Behind:
-    """What a session is still to be sent.
+    """The catch-up state of one session: what it has yet to be sent.
 
-    :ivar scope: with whose rights the keys were chosen.
-    :ivar since: the sequence number up to which the session knew its windows when it fell behind.
-        While it is behind, ``Session.known`` covers only its keys and patterns.
-    :ivar collected: for each window whose changes were collected since, up to which number.
-    :ivar keys: each with whether its last change was an expiry.
+    :ivar scope: the read scope with which the keys were selected.
+    :ivar since: the sequence number up to which the session was sent its windows when it fell
+        behind. While it is behind, ``Session.known`` covers only its keys and patterns.
+    :ivar collected: for each window, the sequence number up to which its changes were collected.
+    :ivar keys: the keys to send, each with whether its last change was an expiry.
     :ivar windows: the changes of windows as JSON, which follow the keys.
-    :ivar source: further keys, of a watch that is not answered yet.
+    :ivar source: yields further keys: the initial state of a ``watch`` that is not answered yet.
     :ivar source_ready: fires when the source may be read.
-    :ivar done: answers that watch.
-    :ivar size: bytes that count as memory of its subscriptions.
+    :ivar done: fires when that ``watch`` can be answered.
+    :ivar size: the bytes that are charged to the session's watch memory.
     :ivar backlog: how many keys and windows waited before the last chunk; None before the first.
     :ivar is_slow: whether the client has read too slowly since the session fell behind.
-    :ivar has_sent: whether a message without a position was sent, which a position must follow.
-    :ivar setbacks: the steps in which a collected window had changed again, and the time ran out.
+    :ivar has_sent: whether a chunk without a position was sent, so that a position must follow.
+    :ivar setbacks: the number of steps that ran out of time or room after collecting a window
+        again.
     :ivar starved_at: the time of the first of these steps.
     """
 
@@ -92,7 +98,7 @@ class _Behind:
     starved_at: float = 0.0
 
     def is_for(self, session: Session) -> bool:
-        """Whether a session still has that database and those rights."""
+        """Whether this state is still valid: the session has the same database and read scope."""
         is_same = session.database is self.database and session.read_scope is self.scope
         return is_same and not session.revoked
 
@@ -123,14 +129,15 @@ class CatchUp:
         are_few: bool,
         window: bytes | None = None,
     ) -> Deferred[bool]:
-        """Send a session the first state of a new watch, as it reads.
+        """Send a session the initial state of a new watch, as fast as its client reads.
 
-        :param keys: of its database; removed ones among them are sent as removed.
-        :param ready: fires when they may be asked for; None for now. Changes are collected at once.
+        :param keys: the keys to send; one that no longer exists is sent as a removal.
+        :param ready: fires when ``keys`` may be iterated; None if they may be now. New changes are
+            collected meanwhile.
         :param are_few: whether there are probably few keys; then the first chunk is sent at once.
         :param window: the name of a window to send whole.
-        :return: fires with True when the session knows everything up to the current position; with
-            False if it has lost its database or its rights.
+        :return: a Deferred that fires with True when the session was sent everything up to the
+            current position, or with False if its database or its rights have changed.
         """
         one, is_new = self._state_of(session)
         done: Deferred[bool] = Deferred()
@@ -142,9 +149,9 @@ class CatchUp:
         return done
 
     def fall_behind(self, session: Session, topic: KeyTopic | None = None) -> None:
-        """Let a session be brought up to date in its own queue.
+        """Mark a session as behind, so that tasks in its own queue bring it up to date.
 
-        :param topic: one whose changes are collected now, because the topic is about to drop them.
+        :param topic: a topic whose changes must be collected now, because it is about to drop them.
         """
         if session.database is None or session.revoked:
             return
@@ -156,7 +163,7 @@ class CatchUp:
             self._collect_keys(session, one, [topic])
 
     def collect(self, session: Session) -> None:
-        """Let a session be behind, and collect all keys that have changed for it up to now."""
+        """Mark a session as behind, and collect all its keys that have changed up to now."""
         self.fall_behind(session)
         if (one := self.sessions.get(session)) is not None and one.is_for(session):
             self._collect_all_keys(session, one)
@@ -167,11 +174,12 @@ class CatchUp:
         return one is not None and bool(one.keys or one.windows)
 
     def must_wait(self, session: Session, written: Iterable[bytes], may_work: bool) -> bool:
-        """Whether the answer to a write has to wait until its session has caught up. That may take
-        a slow reader very long, so a slow reader is sent the written keys now, and does not wait.
+        """Whether the answer to a write must wait until its session has caught up. A slow reader
+        might take very long to catch up, so it is sent just the written keys now, and does not
+        wait.
 
         :param written: the keys of the write.
-        :param may_work: whether the running task is the session's, so that a step may run now.
+        :param may_work: whether the running task is charged to this session, so a step may run now.
         """
         one = self.sessions.get(session)
         if one is None or not one.is_for(session):
@@ -185,12 +193,12 @@ class CatchUp:
         return False
 
     def release_all_answers(self) -> None:
-        """Add all parked answers to the batch, because their changes may never become visible."""
+        """Release all answers that wait for catch-up, because their changes may never commit."""
         for session in self.sessions:
             self._release_answers(session)
 
     def _release_answers(self, session: Session) -> None:
-        """Send the answers that have waited for the changes of a session, and let it go on."""
+        """Send the answers that have waited for a session's catch-up, and resume its input."""
         if session.parked and not session.closed:
             self._delivery.add_parked(session)
             if session.forwards is None:
@@ -282,7 +290,7 @@ class CatchUp:
         self._scheduler.submit(session.account, partial(self._run, session, one))
 
     def _run(self, session: Session, one: _Behind) -> None:
-        """Take the next step, or wait until the session can take more."""
+        """Run the next step of a catch-up, or wait until the session can take more output."""
         wait: Deferred[None] | None = None
         try:
             if self.sessions.get(session) is not one or not one.is_for(session):
@@ -327,7 +335,7 @@ class CatchUp:
             is_stuck = before is not None and before <= one.backlog
             sends_all = is_stuck and len(one.keys) <= LAST_KEYS and sum(sizes) <= LAST_BYTES
         elif len(one.keys) < STEP_KEYS:
-            # Two steps, so that the end of a source with one step is found at once.
+            # Fetch two batches, so that the end of a source with only one is detected at once.
             steps = list(islice(one.source, 2))
             one.keys = dict.fromkeys(chain(*steps), False) | one.keys
             if len(steps) < 2:
@@ -342,7 +350,7 @@ class CatchUp:
     def _send_chunk(self, session: Session, one: _Behind, is_current: bool) -> bool:
         """Send the next chunk; return whether it was the last one.
 
-        :param is_current: whether all that the session lacks has been collected.
+        :param is_current: whether all changes that the session is missing have been collected.
         """
         entries: list[bytes] = []
         windows: list[bytes] = []
@@ -361,7 +369,7 @@ class CatchUp:
             size += len(windows[-1])
         self._release(session, one, min(one.size, freed + sum(map(len, windows))))
         is_last = is_current and not one.keys and not one.windows
-        # The position of a watch is in its answer, which also says whether it is a reset.
+        # A new watch gets its position in its answer, together with the ``reset`` flag.
         has_position = is_last and one.done is None and (one.has_sent or bool(entries or windows))
         if entries or windows or has_position:
             one.has_sent = True

@@ -1,4 +1,4 @@
-"""Makes and sends the notifications of the JSON dialect, and ends watches whose rights are gone."""
+"""Encodes and sends notifications of the JSON dialect, and ends watches that are now forbidden."""
 
 from __future__ import annotations
 
@@ -23,14 +23,15 @@ from nuntwist.sessions.topics import WindowTopic
 from nuntwist.watches.resume import position_of
 
 BEHIND: Final = 64 << 10
-"""Bytes that may wait for a session before it counts as a slow reader."""
+"""The bytes of unsent output above which a session counts as a slow reader."""
 LEAST_CHARGE: Final = 2e-6
-"""Seconds below which a watcher's part of a refresh is not charged; charging would cost as much."""
+"""If refreshing a window costs each watcher fewer seconds than this, the watchers are not charged,
+because the accounting would cost as much as the refresh."""
 
 
 @dataclass(eq=False)
 class Notifications:
-    """What live watchers and those that are behind have in common."""
+    """Encodes and queues notifications, for both ``ChangeSender`` and ``CatchUp``."""
 
     _journal: Journal
     _scheduler: Scheduler
@@ -47,7 +48,8 @@ class Notifications:
     ) -> bytes:
         """Make a notification ``changes`` from encoded entries and windows.
 
-        :param has_position: whether its receivers then know everything up to the present.
+        :param has_position: whether to include the current log position, which promises the
+            receivers that they have all changes up to it.
         """
         journal = self._journal
         position = position_of(journal, scope, journal.index) if has_position else b""
@@ -57,12 +59,12 @@ class Notifications:
         return scope.notify(b"changes", position, fields)
 
     def write(self, sessions: Collection[Session], text: bytes) -> None:
-        """Add a message to the output of sessions. It leaves when the current state is visible."""
+        """Add a message to the output of sessions. It is sent once the current index is visible."""
         self._delivery.add_event(sessions, text, self._journal.index)
         self._scheduler.open_turn()
 
     def refresh(self, topic: WindowTopic) -> None:
-        """Refresh a stale window, and charge its watchers for that in equal parts."""
+        """Refresh a stale window, and split the CPU time evenly among its watchers' accounts."""
         scheduler, sessions = self._scheduler, topic.sessions
         began = scheduler.seconds()
         self._subscriptions.refresh(topic)
@@ -96,8 +98,8 @@ class Notifications:
     # -- rights that depend on keys ----------------------------------------------------------
 
     def review(self) -> None:
-        """End the watches that depend on a key which has come or gone. This comes before anything
-        is sent, and never within a transaction."""
+        """End the watches whose rule condition no longer holds, because a key was created or
+        removed. This must run before changes are sent, and never in the middle of a transaction."""
         suspect_guards = self._subscriptions.suspect_guards
         while suspect_guards:
             guard, _ = suspect_guards.popitem()
@@ -105,7 +107,7 @@ class Notifications:
                 self.end_watches(guard.session)
 
     def end_watches(self, session: Session) -> None:
-        """End all watches of a session, and tell it that its rights have changed. It then watches
-        again, and learns which pattern is refused."""
+        """End all watches of a session, and notify it that its rights have changed. The client then
+        subscribes again, and so learns which pattern is refused."""
         notice = RightsChanged(self._subscriptions.end_all(session))
         self.write((session,), session.encoding.notice(notice))

@@ -1,18 +1,19 @@
-"""Builds the orders that queries need, shares them between sessions, and drops unused ones.
+"""Builds the sorted indexes (*orders*) that queries need, shares them, and evicts unused ones.
 
-The order of keys is built after a start and after a full sync, and then kept. An order by a member
-is built at its first use, from the keys that the session may see, and sessions with the same rights
-on these keys share it. A small order is built at once, and a large one in slices while its queries
-wait.
+The order by key is built after a start and after a full sync, and then kept. An order by a field of
+the values (``order_by``) is built at its first use, from the keys that the session may read;
+sessions with the same rights on these keys share it. A small order is built at once, and a large
+one in slices while its queries wait.
 
-Any reader can ask for an order, and each one costs memory and makes writes slower. So there are
-limits on the orders of the node, on those that one key is in, and on the work of building them. One
-address gets only a part of each, so that it cannot keep others from their queries. Unused orders
-make room first; a query is refused only if that is not enough.
+Any reader can cause an order to be built, and each one costs memory and slows down writes. So there
+are limits on the orders of the node, on the orders that contain one key, and on the work of
+building them. One IP address gets only a part of each limit, so that it cannot block the queries of
+others. Unused orders are evicted first; a query is refused only if that is not enough.
 
-Visitors share a few orders that the rules bound, so these need no limit and are never dropped for
-room: one of the keys that match a template, and one for each member of ``order_by`` and each number
-of segments in a pattern. They are built at their first use, and kept as long as the rules.
+Visitors share a few orders whose number is bounded by the rules, so these need no limit and are
+never evicted: one for all keys that match a template of the rules, and one for each ``order_by``
+field and each number of segments in a pattern. They are built at their first use, and kept until
+the rules change.
 """
 
 from __future__ import annotations
@@ -48,48 +49,51 @@ IDLE_SECONDS: Final = 300.0
 """How long an order is kept after its last use, at least."""
 SWEEP_SECONDS: Final = 60.0
 OF_KEY: Final = 64
-"""Orders that one key may be in; each write to the key updates all of them."""
-SHARE: Final = 4
-"""One address may have asked for this fraction of the orders of a key, and of those of the node."""
+"""The most orders that may contain one key; each write to the key updates all of them."""
+ADDRESS_DIVISOR: Final = 4
+"""One IP address may use 1/ADDRESS_DIVISOR of the orders allowed for a key, and of those of the
+node."""
 WORK: Final = 2_000_000
-"""Work that the builds of one address, and of one user, may take in ``IDLE_SECONDS``. The unit is
-a key with a short value, which takes some 7 microseconds."""
+"""The budget for building orders per ``IDLE_SECONDS``, for each IP address and for each user. The
+unit is indexing one key with a short value, which takes about 7 microseconds."""
 LEAST_WORK: Final = 200
-"""What a build counts for beside its keys."""
+"""The fixed cost of building an order, in units of ``WORK``."""
 _STEPS_AT_ONCE: Final = 2
-"""Steps of a build that run within the request: one that reads keys, and one that finds no more."""
+"""How many steps of a build run within the request. Two complete a small order: one reads the keys,
+and one finds that there are no more."""
 _RIGHTS_PER_KEY: Final = 40
-"""To check a key against so many bytes of a permission list is as much work as to add it."""
+"""Checking a key against this many bytes of a permission list costs as much as indexing the key."""
 _logger = Logger()
 
 
 class _Identity(NamedTuple):
-    """What decides the items of an order.
+    """The cache key of an order: all that determines its contents.
 
-    :ivar policy: None if the ranges say all about the rights.
+    :ivar policy: filters the keys in the ranges; None if all of them may be read.
     """
 
     keys: KeyOrder
     ranges: Ranges
     policy: Policy | None
-    member: tuple[str, ...] | None
+    path: tuple[str, ...] | None
 
 
 class _VisitorsOrder(NamedTuple):
-    """What decides the items of an order for visitors; ``depth`` is that of a FieldOrder."""
+    """The cache key of an order for visitors. ``depth`` is the number of leading key segments by
+    which its items are grouped."""
 
     database: Database
     keys: KeyOrder
     rules: Rules
-    member: tuple[str, ...] | None
+    path: tuple[str, ...] | None
     depth: int
 
 
 @dataclass(eq=False, slots=True)
 class _Cached:
-    """An order by a member.
+    """A cached order.
 
-    :ivar address: of the session that asked for it first; None for an admin.
+    :ivar address: the IP address of the session that first requested it; None for an admin.
     :ivar used: when it was last used.
     """
 
@@ -110,12 +114,12 @@ class OrderCache:
     _scheduler: Scheduler
     _limits: Limits
     _counters: Counters
-    # The one that was not asked for the longest comes first.
+    # Least recently used first.
     _cached: OrderedDict[_Identity, _Cached] = field(default_factory=OrderedDict)
     _by_prefix: dict[KeyOrder, SortedDict[bytes, list[_Cached]]] = field(default_factory=dict)
     _by_address: dict[str | None, dict[_Cached, None]] = field(default_factory=dict)
     _waiting: dict[Order, list[Deferred[None]]] = field(default_factory=dict)
-    # The work of each address and each user, until the period ends.
+    # The build work of each IP address and each user in the current period.
     _work: Counter[object] = field(default_factory=Counter)
     _period_ends: float = 0.0
     _of_visitors: dict[_VisitorsOrder, KeyOrder | FieldOrder] = field(default_factory=dict)
@@ -132,9 +136,10 @@ class OrderCache:
     ) -> Deferred[None] | None:
         """Complete the order of a database's keys.
 
-        :param session: the session that waits, if any; it goes on in its own turn.
-        :return: None if it is complete now; else a Deferred that fires when it is. The database may
-            have other contents by then, so ask again.
+        :param session: the session that waits, if any; the Deferred then fires in a task of its
+            own.
+        :return: None if the order is complete now; else a Deferred that fires when it is. A full
+            sync may have replaced the database's contents by then, so call this again.
         """
         order = database.order
         if not order.is_complete and order not in self._waiting:
@@ -149,8 +154,8 @@ class OrderCache:
     ) -> Selection | Deferred[None]:
         """Find the items that answer a query of a session.
 
-        :return: these, or a Deferred that fires when it is worth asking again. It fails with
-            CommandError if the order turns out to be too large.
+        :return: the selection; or, while an order is being built, a Deferred after which to call
+            this again. The Deferred fails with CommandError if the order turns out too large.
         :raise CommandError: if an order would have to be built, and a limit forbids it.
         """
         if (unsorted := self.when_sorted(database, session)) is not None:
@@ -196,7 +201,7 @@ class OrderCache:
         return self._when_built(order, session) or Selection(query.grouped(), order, EVERYTHING)
 
     def _drop_outdated(self) -> None:
-        """Drop the visitors' orders of former rules, and of former contents of a database."""
+        """Drop the visitors' orders of databases whose rules or contents have been replaced."""
         for identity, order in list(self._of_visitors.items()):
             database, keys, rules, _, _ = identity
             is_current = database.order is keys and keys.is_complete and database.rules is rules
@@ -208,18 +213,21 @@ class OrderCache:
     # -- building ------------------------------------------------------------------------------
 
     def _begin(self, session: Session, database: Database, identity: _Identity) -> _Cached:
-        keys, ranges, policy, member = identity
+        keys, ranges, policy, path = identity
         prefix, count = common_prefix(ranges), keys.count(ranges)
         address = None if session.admin else address_of(session.peer)
         charge = self._account(session, database)
         charge(LEAST_WORK + self._make_room_for_keys(keys, prefix, address))
-        while address and len(self._by_address.get(address, ())) >= self._limits.orders // SHARE:
+        while (
+            address
+            and len(self._by_address.get(address, ())) >= self._limits.orders // ADDRESS_DIVISOR
+        ):
             self._drop_one(self._by_address[address], b"your address has too many orders in use")
         self._make_room(1, count * EACH)
         shows = None if policy is None else partial(policy.shows, is_named=False)
         weight = 1 + len((policy and policy.text) or b"") // _RIGHTS_PER_KEY
         charge(count * weight)
-        order = FieldOrder(database, prefix, ranges, shows, member)
+        order = FieldOrder(database, prefix, ranges, shows, path)
         cached = self._cached[identity] = _Cached(identity, order, address, 0.0)
         self._by_prefix.setdefault(keys, SortedDict()).setdefault(prefix, []).append(cached)
         self._by_address.setdefault(address, {})[cached] = None
@@ -246,7 +254,7 @@ class OrderCache:
 
     def _start(self, order: Order, steps: Iterator[None]) -> None:
         def ended(outcome: object) -> None:
-            # The callback of a Deferred takes a failure too.
+            # If ``outcome`` is a Failure, ``callback`` runs the errbacks.
             for waiting in self._waiting.pop(order):
                 waiting.callback(outcome)  # type: ignore[arg-type]
 
@@ -263,14 +271,15 @@ class OrderCache:
     # -- limits --------------------------------------------------------------------------------
 
     def _account(self, session: Session, database: Database) -> Callable[[int], None]:
-        """Return a function that counts work for the address and the user of a session.
+        """Return a function that charges build work to the IP address and the user of a session.
 
-        :raise CommandError: if one of them has used up its work for now.
+        :raise CommandError: if either has used up its budget for the current period.
         """
         if (now := self._scheduler.seconds()) >= self._period_ends:
             self._work, self._period_ends = Counter(), now + IDLE_SECONDS
         payers: list[object] = [] if session.admin else [address_of(session.peer)]
-        # All visitors with the token of the database are one principal, so only addresses count.
+        # All clients with the database token are one principal, so they are limited only by
+        # address.
         if payers and session.principal.user is not None:
             payers.append((database.number, session.principal.user))
         if any(self._work[payer] >= WORK for payer in payers):
@@ -279,33 +288,34 @@ class OrderCache:
         return lambda work: self._work.update(dict.fromkeys(payers, work))
 
     def _make_room_for_keys(self, keys: KeyOrder, prefix: bytes, address: str | None) -> int:
-        """Drop unused orders until each key below a prefix may be in one more.
+        """Evict unused orders until every key with a prefix has room for one more order.
 
         :return: how many prefixes it has looked at.
         """
         places = self._by_prefix.get(keys, SortedDict())
-        # These are the orders that a key is in, for each prefix on the way to the present one.
-        path = [(b"", [one for end in range(len(prefix)) for one in places.get(prefix[:end], ())])]
+        # A stack of nested prefixes, each with all the orders that contain the keys with that
+        # prefix.
+        stack = [(b"", [one for end in range(len(prefix)) for one in places.get(prefix[:end], ())])]
         below = [prefix, *places.irange(prefix, prefix + END, inclusive=(False, False))]
         for place in below:
-            while not place.startswith(path[-1][0]):
-                path.pop()
-            path.append((place, path[-1][1] + places.get(place, [])))
-            if len(path[-1][1]) >= OF_KEY // SHARE:
-                self._thin_out(path[-1][1], address)
+            while not place.startswith(stack[-1][0]):
+                stack.pop()
+            stack.append((place, stack[-1][1] + places.get(place, [])))
+            if len(stack[-1][1]) >= OF_KEY // ADDRESS_DIVISOR:
+                self._thin_out(stack[-1][1], address)
         return len(below)
 
     def _thin_out(self, orders: list[_Cached], address: str | None) -> None:
-        """Drop one of the orders of a key, if there is no room for a further one of an address."""
+        """Evict one of the ``orders`` that contain a key, if ``address`` could not add another."""
         left = [one for one in orders if one in self._by_address.get(one.address, ())]
         own = [one for one in left if address and one.address == address]
-        if len(own) >= OF_KEY // SHARE or len(left) >= OF_KEY:
-            chosen = own if len(own) >= OF_KEY // SHARE else left
+        if len(own) >= OF_KEY // ADDRESS_DIVISOR or len(left) >= OF_KEY:
+            chosen = own if len(own) >= OF_KEY // ADDRESS_DIVISOR else left
             chosen.sort(key=lambda one: one.used)
             self._drop_one(chosen, b"these keys are watched in too many orders already")
 
     def _make_room(self, count: int, size: int) -> None:
-        """Drop unused orders until so many further ones, with so many bytes, fit."""
+        """Evict unused orders until ``count`` more orders with ``size`` bytes fit the limits."""
         limits = self._limits
         while len(self._cached) + count > limits.orders or self._size + size > limits.order_total:
             candidates = self._cached.values() if size <= limits.order_total else ()
@@ -315,7 +325,7 @@ class OrderCache:
         self._counters.orders_refused += 1
         if self._counters.orders_refused == 1:
             _logger.warn(
-                "refused a query with `order_by` ({why}); see which queries your pages make, or"
+                "refused a query with `order_by` ({why}); see which queries your clients make, or"
                 " spread them over more nodes. The metric orders_refused counts further ones",
                 why=text.decode(),
             )
@@ -324,9 +334,9 @@ class OrderCache:
     # -- dropping ------------------------------------------------------------------------------
 
     def _drop_one(self, candidates: Iterable[_Cached], refusal: bytes) -> None:
-        """Drop the first unused one of some orders.
+        """Evict the first unused order among ``candidates``.
 
-        :raise CommandError: with that text, if all are in use.
+        :raise CommandError: with the message ``refusal``, if all are in use.
         """
         unused = next((one for one in candidates if one.is_unused), None)
         if unused is None:
@@ -361,18 +371,18 @@ class OrderCache:
 
 
 def _new_order(identity: _VisitorsOrder) -> KeyOrder | FieldOrder:
-    """Make an order for visitors. It follows the keys at once, and has yet to be built."""
-    database, keys, rules, member, depth = identity
-    if member is None:
+    """Make an order for visitors. It tracks new writes at once, but has yet to be built."""
+    database, keys, rules, path, depth = identity
+    if path is None:
         order = KeyOrder(database.shards, (), rules.of_key)
         order.discard()
         keys.follow(b"", order)
         return order
-    listed = [one for one in rules.keys if member in one.order_by]
+    listed = [one for one in rules.keys if path in one.order_by]
     wanted = [one for one in listed if len(one.template.literals) > depth]
     ranges = ranges_of(wanted)
 
     def shows(key: bytes) -> bool:
         return rules.of_key(key) in wanted
 
-    return FieldOrder(database, common_prefix(ranges), ranges, shows, member, depth)
+    return FieldOrder(database, common_prefix(ranges), ranges, shows, path, depth)

@@ -1,12 +1,13 @@
-"""Positions, and the keys that a client lacks: all of its patterns, or those changed since.
+"""Positions, and the keys to send to a new or resumed watch: all that match, or the changed ones.
 
-A position reads ``EPOCH-INDEX-CHECK``. The check is a hash of the random origin of the epoch, the
-index, the database and the rights of the session. So a position is not recognised under other
-rights, nor in another log, such as that of a data directory which was put back from a copy. Clients
-are not told the origin, so they cannot make up an earlier position.
+A position has the form ``EPOCH-INDEX-CHECK``. The check is a hash of the epoch's random id, the
+index, the database and the rights of the session. So a position is not accepted under other rights,
+nor in another log, such as that of a data directory restored from a copy. Clients never learn the
+random id, so they cannot forge an earlier position.
 
-Changed keys are found in the log, so a write pays nothing for them. The log is read once for all
-clients, in blocks. A block keeps the sorted names of its keys; a pattern is a binary search in it.
+Changed keys are found by reading the log, so resuming adds no cost to writes. The log is read in
+blocks that are cached for all clients. A block keeps its keys sorted, so a pattern is matched by
+binary search.
 """
 
 from __future__ import annotations
@@ -40,25 +41,26 @@ from nuntwist.errors import CorruptData
 from nuntwist.sessions.session import ReadScope
 
 MOST_READ: Final = 100_000
-"""Log entries that a client may have missed; after more it gets the whole state."""
+"""The most log entries that a resuming client may have missed; beyond that it gets the full
+state."""
 BLOCK: Final = 512
-"""Log entries of a block."""
+"""The number of log entries in a block."""
 STEP_BYTES: Final = 1 << 20
 """Bytes of values after which a step stops reading the log."""
 STEP_KEYS: Final = 500
 """Keys that are compared with a pattern in one step."""
 KEPT_BYTES: Final = 32 << 20
-"""Memory of all blocks; above it the oldest are dropped, and read again when needed."""
+"""The memory limit of the block cache; above it the oldest blocks are evicted."""
 _EACH: Final = 200
-"""Bytes of a key in a block, beside its name."""
+"""The memory overhead of a key in a block, in bytes."""
 _POSITION: Final = re.compile(r"([0-9]{1,19})-([0-9]{1,19})-[0-9a-f]{1,8}")
 
 Keys: TypeAlias = Iterator[Sequence[bytes]]
-"""Names of keys, in steps of about a millisecond of work."""
+"""Yields keys in batches, each of which takes about a millisecond of work."""
 
 
 def position_of(journal: Journal, scope: ReadScope, index: int) -> bytes:
-    """The position of an applied entry, as a session is told it."""
+    """Return the position of an applied log entry, as it is sent to sessions with this scope."""
     epoch = journal.oplog.epoch_at(index) or journal.epoch
     check = blake2s(b"%d %d %b" % (epoch.origin, index, scope.fingerprint), digest_size=4)
     return b"%d-%d-%b" % (epoch.number, index, check.hexdigest().encode())
@@ -70,7 +72,7 @@ def index_of(position: str) -> int:
 
 
 class Wanted(Protocol):
-    """The keys that somebody looks for in the log: some exact ones, and those of some prefixes."""
+    """The keys to search the log for: exact keys, and prefixes."""
 
     @property
     def exact(self) -> Collection[bytes]:
@@ -81,14 +83,14 @@ class Wanted(Protocol):
         """The prefixes."""
 
     def choose(self, keys: Sequence[bytes]) -> list[bytes]:
-        """Return the keys to give for some that were found."""
+        """Filter the keys that were found, and return those to report."""
 
 
 class Patterns:
-    """Some keys and patterns, and the rights with which they are read.
+    """The keys and patterns of a watch, and the scope that decides which matches may be read.
 
-    :ivar exact: the keys among them.
-    :ivar prefixes: of the patterns.
+    :ivar exact: the exact keys.
+    :ivar prefixes: the patterns without their ``*``.
     """
 
     def __init__(self, patterns: Sequence[bytes], scope: ReadScope) -> None:
@@ -109,18 +111,19 @@ class Patterns:
         ]
 
     def _reaches(self, key: bytes) -> bool:
-        """A pattern matches a key that begins with ``$`` or ``$$`` only if it begins so, too."""
+        """A key that begins with ``$`` or ``$$`` matches only patterns that begin the same way."""
         if key[:1] != b"$":
             return True
         return key.startswith(self._secure if key[:2] == b"$$" else self._special)
 
     def ranges(self) -> Ranges:
-        """Return ranges that hold the keys of the prefixes, as far as they may be read."""
+        """Return key ranges that cover all readable keys with one of the prefixes."""
         shown = self._scope.policy.shown_ranges
         return union(one for prefix in self.prefixes for one in shown(prefix + b"*")[0])
 
     def all_keys(self, database: Database) -> Keys:
-        """The matching keys of a database. Those that come or go meanwhile may be missing."""
+        """Yield the matching keys of a database. Keys created or removed meanwhile may be
+        missed."""
         named = self.choose([key for key in self.exact if database.value(key) is not None])
         if self.prefixes:
             yield from (() for _ in database.order.build())
@@ -136,10 +139,10 @@ class Patterns:
 class _Block:
     """The keys that the log entries from ``after + 1`` to ``last`` have changed.
 
-    :ivar epoch: of the last entry; it differs in a log that has replaced this one.
-    :ivar indexes: the last change, by database and key.
+    :ivar epoch: the epoch of the last entry; a mismatch shows that the log has been replaced.
+    :ivar indexes: the log index of the last change, by database and key.
     :ivar names: the keys of ``indexes``, sorted.
-    :ivar size: the bytes of its memory, about.
+    :ivar size: its approximate memory, in bytes.
     """
 
     after: int
@@ -153,7 +156,8 @@ class _Block:
         names, indexes = self.names, self.indexes
         found = [key for key in patterns.exact if indexes.get((number, key), 0) > since]
         for prefix in patterns.prefixes:
-            # No text in UTF-8 has the byte 0xff.
+            # UTF-8 never has the byte 0xff, so ``prefix + 0xff`` sorts after all keys with the
+            # prefix.
             begin = bisect_left(names, (number, prefix))
             for name in names[begin : bisect_left(names, (number, prefix + b"\xff"), begin)]:
                 if indexes[name] > since:
@@ -162,7 +166,7 @@ class _Block:
 
 
 class ChangeHistory:
-    """The recent changes of a node's databases."""
+    """Finds the keys that have changed since a position, by reading the log."""
 
     _logger = Logger()
 
@@ -182,7 +186,7 @@ class ChangeHistory:
         )
 
     def find(self, scope: ReadScope, position: str) -> int | None:
-        """The index of a position; None if the client has to get the whole state."""
+        """Return the log index of a position; None if the client cannot resume from it."""
         found, journal = _POSITION.fullmatch(position), self._journal
         index = 0 if found is None else int(found[2])
         if found is None or not journal.index - MOST_READ <= index <= journal.index:
@@ -194,15 +198,15 @@ class ChangeHistory:
     def changes_since(
         self, database: Database, patterns: Wanted, since: int, until: int
     ) -> Generator[Sequence[bytes], None, bool]:
-        """Give the matching keys that have changed after an index.
+        """Yield the matching keys that have changed after the log index ``since``.
 
-        :param until: the last index that counts; the log must have written it.
-        :return: False if the log does not tell all of them any more.
+        :param until: the last index to include; it must have been written to the log.
+        :return: False if the log no longer has all the entries that are needed.
         """
         if database.number == ADMIN_ID:
-            # Its keys also follow from entries that create and drop databases.
+            # The keys of ``$admin`` also change by entries that create or drop databases.
             return False
-        # The number of connections changes without an entry.
+        # ``$connections`` changes without a log entry, so it is always reported.
         found, work = {CONNECTIONS_KEY: None}, 0
         while since < until:
             block = self._block(since // BLOCK)
@@ -230,12 +234,13 @@ class ChangeHistory:
 
     def _block(self, number: int) -> _Block:
         oplog, block = self._journal.oplog, self._blocks.get(number)
-        # A block cannot be completed when the entries that follow it were cleaned away.
+        # A partial block cannot be completed if its remaining entries were removed from the log.
         is_stuck = block is not None and block.last < min(oplog.first - 1, (number + 1) * BLOCK)
         if block is None or is_stuck or block.epoch != oplog.epoch_at(block.last):
             if block is not None:
                 self._size -= self._blocks.pop(number).size
-            # To free all blocks at once would hold clients up for tens of milliseconds.
+            # Evict only what is needed: freeing all blocks would stall clients for tens of
+            # milliseconds.
             while self._size > KEPT_BYTES:
                 self._size -= self._blocks.pop(next(iter(self._blocks))).size
             after = max(number * BLOCK, oplog.first - 1)
@@ -243,7 +248,7 @@ class ChangeHistory:
         return block
 
     def _read(self, block: _Block) -> bool:
-        """Add the next entries of the log to a block; gives whether there were any."""
+        """Add the next entries of the log to a block; return whether there were any."""
         oplog, before, size, old_size = self._journal.oplog, block.last, 0, block.size
         end = min((before // BLOCK + 1) * BLOCK, self._journal.index)
         try:
@@ -265,7 +270,7 @@ class ChangeHistory:
             self._counters.resumes_failed += 1
             if self._counters.resumes_failed == 1:
                 self._logger.error(
-                    "the log cannot be read ({error}): returning pages get their whole state; take"
+                    "the log cannot be read ({error}): resuming clients get their whole state; take"
                     " a snapshot, and check the disk",
                     error=error,
                 )

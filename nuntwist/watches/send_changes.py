@@ -1,18 +1,18 @@
 """Sends sessions of the JSON dialect what has changed; under load, in fewer and larger messages.
 
-A write is only recorded (:mod:`nuntwist.sessions.topics`). At the end of the turn, each topic with
-news begins a *pass* over its sessions. A session gets one message with the latest values for all
-its watches and with the present position, so a transaction is whole at each position. Sessions that
-lack the same changes share one message.
+A write is only recorded (:mod:`nuntwist.sessions.topics`). At the end of the turn, each changed
+topic begins a *pass* over its sessions. A session gets one message with the latest values for all
+its watches and the current position, so it never sees part of a transaction at a position. Sessions
+that are missing the same changes share one encoded message.
 
-A pass over many sessions runs in slices, after the passes that have just begun. Then the topic
-*rests* for at least twice as long as the pass took, and the changes of that time are merged into
-the next pass. So a large scope takes a bounded share of the node, and delays no small one. A
-writer that watches is served alone before its answer.
+A pass over many sessions runs in slices, and newly begun passes go first. Afterwards the topic
+*rests* for at least twice as long as the pass took, and changes during the rest are merged into the
+next pass. So a topic with many watchers takes a bounded fraction of the CPU, and does not delay
+small topics. A session that writes a key it watches is sent the change before its answer.
 
-Work for few sessions, such as refreshing a window of their own, is charged to them. A pass does
-only a bounded amount of it; beyond that, and if a session reads slowly, the session falls behind
-and is served in its own queue (:mod:`nuntwist.watches.catch_up`).
+Work that benefits only a few sessions, such as refreshing an unshared live query, is charged to
+their CPU accounts. Passes do only a bounded amount of such *private* work. Beyond that bound, or if
+a session reads slowly, the session falls *behind*, and :mod:`nuntwist.watches.catch_up` serves it.
 """
 
 from __future__ import annotations
@@ -41,37 +41,39 @@ from nuntwist.watches.notifications import BEHIND, Notifications
 SLICE: Final = 256
 """Sessions or windows that a pass visits before other passes get their turn."""
 LONGEST_VISIT: Final = 0.0002
-"""Seconds that one of them can take, also over TLS."""
+"""The most seconds that visiting one session or window should take, even over TLS."""
 REST: Final = 2.0
 BUSY_REST: Final = 5.0
-"""How long a source rests after a pass, as a multiple of the time of that pass; and how long while
-many requests wait."""
+"""How long a source pauses after a pass, as a multiple of the duration of that pass: normally, and
+while many requests are queued."""
 LONGEST_BUSY_REST: Final = 1.2
-"""Seconds beyond which waiting requests do not lengthen a rest."""
+"""``BUSY_REST`` does not lengthen a pause beyond this many seconds."""
 SHORTEST_REST: Final = 0.002
-"""Seconds below which a rest is not worth a timer."""
+"""A pause of fewer seconds than this is skipped, because it is not worth a timer."""
 HELD_COST: Final = 4.0
-"""What a message costs in all, as a multiple of its time in the pass, if it is sent only later
-because it waits for the log."""
+"""If messages are held for the log, most of their cost arises after the pass. The duration of the
+pass is then multiplied by this factor."""
 LONGEST_LIVE: Final = 256 << 10
-"""Bytes of changed keys and values in one message of a pass."""
+"""The most bytes of keys and values in one message of a pass; larger ones are sent by catch-up."""
 FEW_WINDOWS: Final = 16
 FEW_TOPICS: Final = 256
-"""The windows, and the keys and patterns, of one session that a pass looks at."""
+"""The most live queries, and the most keys and patterns, that a pass examines for one session. A
+session with more is served by catch-up."""
 LARGE_TOPIC: Final = 64
-"""Sessions above which the work for a topic counts as shared."""
+"""With more sessions than this, the work for a topic counts as shared and is not charged to
+them."""
 SHARED_MESSAGES: Final = 4
-"""Different messages in one slice of a large scope that count as shared."""
+"""How many different messages in one slice of a large topic count as shared work."""
 PRIVATE_FRACTION: Final = 0.25
 PRIVATE_BURST: Final = 0.01
-"""The share of the node, and the seconds at once, that passes spend on work that is not shared."""
+"""The fraction of CPU time, and the burst in seconds, that passes may spend on unshared work."""
 
 
 class _Message(NamedTuple):
     """A message with the sessions that get it.
 
-    :ivar text: empty if they lack nothing.
-    :ivar sequence: the number of the last change when it was made.
+    :ivar text: empty if they are not missing any change.
+    :ivar sequence: the latest sequence number when the message was made.
     """
 
     text: bytes
@@ -80,19 +82,19 @@ class _Message(NamedTuple):
 
 
 _Missing: TypeAlias = tuple[tuple[Topic, int], ...]
-"""The topics that have changed for a session, each with the sequence number that it knows."""
+"""The topics that have changed for a session, each with the sequence number that it was sent."""
 _Messages: TypeAlias = dict[_Missing, _Message | None]
-"""The messages of one slice; None for one that is too long."""
+"""The messages of one slice, by the changes they contain; None for one that is too long."""
 
 
 @dataclass(slots=True)
 class _Pass:
-    """A pass that has begun.
+    """A pass in progress.
 
     :ivar followers: the sessions of a topic, or the topics of a group.
     :ivar sequence: the number of the last change when it began.
     :ivar done: how many followers it has visited.
-    :ivar cost: its seconds so far.
+    :ivar cost: the seconds that it has taken so far.
     """
 
     source: Source
@@ -133,7 +135,7 @@ class ChangeSender:
     # -- one session -------------------------------------------------------------------------
 
     def update(self, session: Session) -> None:
-        """Send a session what it lacks now, or let it be behind with its changed keys collected."""
+        """Send a session its missing changes now, or else queue the changed keys for catch-up."""
         self.notifications.review()
         if session.known == self._tracker.sequence:
             return
@@ -152,7 +154,7 @@ class ChangeSender:
     ) -> bool:
         """Send a watcher the changes of the call that is about to be answered.
 
-        :param arguments: of that call.
+        :param arguments: the arguments of that call.
         :return: whether the answer has to wait in ``Session.parked`` for these changes.
         """
         self.update(session)
@@ -167,7 +169,7 @@ class ChangeSender:
     # -- passes ------------------------------------------------------------------------------
 
     def run_passes(self) -> bool:
-        """Go on with the passes for one turn; the batch must be empty.
+        """Run passes for the time of one turn. The current batch must be empty.
 
         :return: whether some are left for the next turn.
         """
@@ -181,7 +183,7 @@ class ChangeSender:
             while long_passes and (is_owed or (room > 0 and scheduler.seconds() <= deadline)):
                 room -= self._advance(long_passes.popleft())
                 is_owed = False
-        # Windows and collected keys have grown, and here no session is being worked on.
+        # Watch memory may have grown, and here it is safe to close sessions: none is being served.
         self._subscriptions.make_room()
         return bool(due or long_passes)
 
@@ -195,7 +197,7 @@ class ChangeSender:
         if isinstance(source, WindowTopic) and len(followers) > LARGE_TOPIC:
             if source.match():
                 self.notifications.refresh(source)
-            # The refresh has found no difference since the last pass, so nobody lacks anything.
+            # The window has not changed since the last pass, so there is nothing to send.
             if source.last <= source.floor:
                 followers.clear()
         source.has_news = False
@@ -214,7 +216,7 @@ class ChangeSender:
             for topic in followers:
                 if topic.sessions:
                     topic.match()
-        # A longer time is a pause of the whole process, which must not lengthen the rest.
+        # Cap the cost: more means that the process was suspended, which must not lengthen the rest.
         longest = scheduler.turn_seconds + LONGEST_VISIT * len(followers)
         one.cost += min(scheduler.seconds() - began, longest) * weight
         if one.done < len(one.followers):
@@ -235,16 +237,17 @@ class ChangeSender:
         self._scheduler.open_turn()
 
     def _serve(self, topic: Topic, sessions: list[Session], sequence: int, began: float) -> int:
-        """Bring those of some sessions of a topic up to date that lack changes before ``sequence``.
+        """Send their missing changes to those of ``sessions`` that are not yet at ``sequence``.
 
         :param began: when this slice began.
-        :return: how many of them there was time for.
+        :return: how many of the sessions were visited before the time ran out.
         """
         scheduler, watching, behind = self._scheduler, topic.sessions, self.catch_up.sessions
         is_large, visited = len(watching) > LARGE_TOPIC, len(sessions)
         messages: _Messages = {}
-        # Sessions with equal watches that know the same get the same message, without a look at
-        # their topics. If no other source has news, their other watches make no difference.
+        # Sessions with the same watches and the same ``known`` get the same message, so their
+        # topics need not be examined. If no other source has changed, their other watches do not
+        # matter either.
         is_only_source, alike = self._tracker.scheduled == 1, dict[object, _Message]()
         floor = topic.floor
         for session in sessions:
@@ -296,8 +299,9 @@ class ChangeSender:
     ) -> _Message | None:
         """Find or make the message that brings a session up to date; None if it is too costly now.
 
-        :param messages: those that were made for the present state; a new one is added.
-        :param is_own_turn: whether the running task is the session's, which pays for all work.
+        :param messages: the messages already made for the current state; a new one is added.
+        :param is_own_turn: whether the running task is charged to this session, so that its work
+            needs no separate limit.
         :param is_shared: whether a new message is likely to serve many sessions.
         """
         tracker, scheduler, known = self._tracker, self._scheduler, session.known

@@ -177,7 +177,7 @@ def test_unused_orders_make_room_and_an_address_gets_only_its_share() -> None:
 @pytest.mark.parametrize("step", [1, -1], ids=["longer and longer", "shorter and shorter"])
 def test_a_key_is_in_a_limited_number_of_orders(step: int) -> None:
     node, database = filled()
-    key, share = "k" * 100, order_cache.OF_KEY // order_cache.SHARE
+    key, share = "k" * 100, order_cache.OF_KEY // order_cache.ADDRESS_DIVISOR
     page, patterns = node.page("board"), [key[:end] + "*" for end in range(1, 100)][::step]
     page.call("set", key=key, value=1)
     assert {top(page, "votes", pattern) for pattern in patterns} == {key}
