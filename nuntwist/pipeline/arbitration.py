@@ -1,11 +1,11 @@
-"""Sends conflicts to arbiters: an open conflict goes to each arbiter of its database.
+"""Sends each open conflict to all *arbiters* of its database: the clients that resolve conflicts.
 
 A conflict is a replicated key, so each node sends it to the arbiters that are connected to it. The
-first ``resolve`` decides it; later ones are answered ``no such conflict``.
+first ``resolve`` resolves it; later ones are answered ``no such conflict``.
 
-Each arbiter has a *window*, a limit for the conflicts (and their bytes) that were sent to it and
-are not decided. The next ones follow as those are decided, by any arbiter. So thousands of open
-conflicts do not overflow the connection of a new arbiter.
+Flow control limits the number and the bytes of the unresolved conflicts that an arbiter has been
+sent. Further ones follow as those are resolved, by any arbiter. So thousands of open conflicts do
+not overflow the connection of a new arbiter.
 """
 
 from __future__ import annotations
@@ -28,17 +28,17 @@ from nuntwist.sessions.lifecycle import Connections
 from nuntwist.sessions.session import Session
 
 OUTPUT_DIVISOR: Final = 4
-"""A window holds at most the output limit of a connection divided by this."""
+"""The unresolved conflicts sent to an arbiter may total its output limit divided by this."""
 AT_ONCE: Final = 1_000
-"""Conflicts that are checked in one turn."""
+"""The most queued conflicts that are examined in one turn."""
 
 
 @dataclass(slots=True)
 class _Outbox:
     """The conflicts of one arbiter.
 
-    :ivar sent: undecided conflicts that were sent, with their bytes; ``size`` is the sum of these.
-    :ivar waiting: conflicts that are still to be sent, oldest first. Some may be decided by now.
+    :ivar sent: the sizes of the conflicts that were sent and are unresolved; ``size`` is their sum.
+    :ivar waiting: conflicts that are still to be sent, oldest first. Some may be resolved by now.
     """
 
     sent: dict[bytes, int] = field(default_factory=dict)
@@ -82,7 +82,7 @@ class Arbitration:
         return bool(database.arbiters) or self._journal.log.has_arbiter(database.number)
 
     def begin(self, session: Session, database: Database) -> list[LogEntry]:
-        """Make a session an arbiter, if it is none yet; return the first conflicts to send it."""
+        """Register a session as an arbiter, and return the first conflicts to send it."""
         if session not in database.arbiters:
             database.arbiters[session], self._outboxes[session] = None, _Outbox()
             self._journal.log.arbiters_changed()
@@ -90,28 +90,28 @@ class Arbitration:
         return self._take(session)
 
     def review(self, session: Session, database: Database) -> None:
-        """A session has another principal: check whether it may still be an arbiter."""
+        """After a session's principal has changed, check whether it may still be an arbiter."""
         if not session.policy.allows_any(Action.ARBITRATE):
             self.drop(session, database)
         elif session in database.arbiters:
             self.rights_changed(database)
 
     def drop(self, session: Session, database: Database) -> None:
-        """A session is no arbiter of a database any more, if it was one."""
+        """Unregister a session as an arbiter of a database, if it is one."""
         if session in database.arbiters:
             del database.arbiters[session], self._outboxes[session]
             self._ready.pop(session, None)
             self._journal.log.arbiters_changed()
 
     def send_again(self) -> None:
-        """Send all open conflicts again: answers of arbiters may be lost, or the state was
-        replaced."""
+        """Send all open conflicts again, after a failover or a full sync may have lost
+        resolutions."""
         for session in self._outboxes:
             self._offer(session, again=True)
             self._send_later(session)
 
     def rights_changed(self, database: Database) -> None:
-        """Send arbiters the conflicts that new permissions let them decide."""
+        """Send arbiters the conflicts that new permissions let them resolve."""
         for session in database.arbiters:
             self._offer(session, again=False)
             self._send_later(session)
@@ -134,11 +134,11 @@ class Arbitration:
                 self._send(session)
             elif conflict in outbox.sent:
                 outbox.size -= outbox.sent.pop(conflict)
-                # After the answer to the command that decided it.
+                # Send the next one later, so that it follows the answer to the ``resolve`` command.
                 self._send_later(session)
 
     def _take(self, session: Session) -> list[LogEntry]:
-        """Remove and return the next conflicts that fit into an arbiter's outbox."""
+        """Dequeue and return as many conflicts as an arbiter's flow-control limit allows."""
         outbox, database, taken = self._outboxes[session], session.database, list[LogEntry]()
         assert database is not None
         for _ in range(min(len(outbox.waiting), AT_ONCE)):
@@ -187,6 +187,6 @@ def _key_of(conflict: bytes) -> bytes:
 
 
 def _is_open(entry: LogEntry | None) -> bool:
-    """Whether a conflict, given by its entry, is still to be decided."""
+    """Whether a conflict, given by its entry, is still unresolved."""
     value = None if entry is None else entry[VALUE]
     return value is not None and not value.startswith(RESOLVED)

@@ -1,12 +1,12 @@
 """Collects the output of a batch, commits the batch, and sends what waited for it.
 
-The answers to calls and the events that they cause are added to the ``out`` lists of sessions.
-``commit`` writes the operations of the batch to the log with one write, and only then is anything
-sent, with one write a session. So no answer and no event tells of an operation that is not in the
-log, and a busy node pays for one log write where it would pay for thousands.
+Answers, and the events that calls cause, are appended to ``Session.out``. ``commit`` writes the
+batch's entries to the log in one write, and only then sends the output, in one write per session.
+So no answer or event reveals a change that is not in the log, and a busy node needs one log write
+for thousands of requests (group commit).
 
-If this node is primary no longer, the next primary may not have its last operations. So calls
-whose answers still wait are answered with errors (:mod:`nuntwist.commit.stalls`).
+If this node stops being primary, the next primary may lack its last log entries. So calls whose
+answers are still held are answered with errors (:mod:`nuntwist.commit.stalls`).
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ from nuntwist.watches.send_changes import ChangeSender
 
 
 class Batches:
-    """The output side of a node's batches.
+    """Adds answers and events to the current batch, and commits it.
 
-    :param operations: of the node, by name.
-    :ivar stalls: answers the calls that wait for a commit which does not come.
-    :ivar concerns: write concerns of sessions that differ from that of the node.
+    :param operations: the node's operations, by name.
+    :ivar stalls: answers with errors the calls whose commit takes too long.
+    :ivar concerns: handles sessions whose write concern differs from the node's default.
     :ivar error_listeners: are called with each session that is answered with an error, its call,
         and that error.
     """
@@ -72,7 +72,7 @@ class Batches:
         """Add the result of a call, or its error, to a session's output."""
         journal, must_wait = self._journal, bool(session.parked)
         if session.watch_count and session.speaks_json and not must_wait:
-            # During a stall no changes are sent, so an answer must not wait for them.
+            # While commits are stalled no changes are sent, so an answer must not wait for them.
             is_done = not (isinstance(result, Error) or journal.is_stalled)
             has_written = is_done and self._operations[call.operation].writes
             must_wait = self._changes.before_answer(session, call.arguments, has_written)
@@ -99,22 +99,22 @@ class Batches:
     def send_notice(self, session: Session, notice: Notice, index: int = 0) -> None:
         """Add a notice to a session's output.
 
-        :param index: of the operation that it tells of, if any.
+        :param index: the log index that must be visible before the notice is sent, if any.
         """
         self._delivery.add_event((session,), session.encoding.notice(notice), index)
         self._scheduler.open_turn()
 
     def cut_off(self, session: Session) -> None:
-        """End all watches of a session of the JSON dialect, and tell it that this node gets no more
-        changes."""
+        """End all watches of a session of the JSON dialect, and notify it that this node is cut off
+        from the primary."""
         for database in tuple(session.watching):
             self._subscriptions.unsubscribe_all(session, database)
-        # Another object interrupts a watch that is not answered yet.
+        # A catch-up in progress compares the scope by identity, so a copy cancels it.
         session.read_scope = dataclasses.replace(session.read_scope)
         self.send_notice(session, CutOff())
 
     def notify(self, database: Database, entry: LogEntry) -> None:
-        """Notify the watchers of a key of an operation, in the current batch."""
+        """Notify the watchers of the key that a log entry has changed, in the current batch."""
         if database.pattern_lengths or entry[KEY] in database.watchers:
             self._subscriptions.notify(database, entry)
         self._scheduler.open_turn()
@@ -139,7 +139,7 @@ class Batches:
                 self.stalls.answer([session for session in served if not session.dirty])
 
     def progress(self) -> None:
-        """More is durable or committed: send the output that waited for it."""
+        """Send the held output whose log entries have become durable or committed."""
         self._journal.update()
         if self._journal.is_stalled:
             self.stalls.progress()
@@ -151,8 +151,8 @@ class Batches:
     # -- a change of the primary -------------------------------------------------------------
 
     def fail_writers(self, readers_too: bool = False) -> None:
-        """This node is primary no longer: writes whose answers wait are answered ``outcome
-        unknown``. Events go on waiting, because the next primary may have what they tell of.
+        """After this node has stepped down, answer the uncommitted writes with ``outcome unknown``.
+        Events stay held, because the next primary may still commit their log entries.
 
         :param readers_too: whether reads fail; otherwise they wait for the next primary.
         """
@@ -165,9 +165,9 @@ class Batches:
         """Replace the whole state, as after a full sync. Calls whose answers wait are answered
         with errors.
 
-        :param replace: replaces it, and returns a function that notifies watchers of the keys that
-            differ and returns their number. It is called last.
-        :return: that number.
+        :param replace: replaces the state, and returns a function to call afterwards, which
+            notifies the watchers of the keys that differ and returns how many keys differ.
+        :return: how many keys differ.
         """
         self.fail_writers(readers_too=True)
         # Events of the old state are dropped, because the current values are sent.

@@ -1,7 +1,7 @@
-"""Blocking calls: they wait for something, or change the session itself.
+"""Runs blocking calls: those that wait for something, or change the session itself.
 
-Such a call is in no batch with others. The calls behind it on the same connection wait until it is
-answered. A read or a write of a session with a concern of its own is run in the same way
+Such a call is not batched with others, and later calls on the same connection wait until it is
+answered. Reads and writes of a session with its own read or write concern are run in the same way
 (:mod:`nuntwist.commit.concerns`).
 """
 
@@ -37,14 +37,15 @@ class BlockingCalls:
         """Run a call, and answer it now or when its outcome is known. The current batch must be
         empty."""
         concerns = self.batches.concerns
-        # The answer to a write waits until all that was decided before it is visible.
+        # The answer to a write waits until all earlier log entries are visible.
         awaits_log = operation.writes and session.concern is None
-        # A call that is refused in any state must not cost the primary a confirmation.
+        # A call without the required login must not trigger a round trip to the primary.
         has_concern = concerns.holds(session, operation) and not unmet_need(
             session, operation, call
         )
         if has_concern and not operation.writes:
-            # The wait ends while entries are being applied, so the read runs in a task of its own.
+            # The confirmation fires in the middle of applying entries, so run the read in a
+            # separate task.
             confirmed = self.scheduler.in_turn(session, concerns.when_linearizable())
             outcome: Any = confirmed.addCallback(self._start_confirmed, session, call)
         else:
@@ -59,7 +60,7 @@ class BlockingCalls:
             self.batches.commit()
 
     def _start_confirmed(self, _: None, session: Session, call: Call) -> Any:
-        # A watch or a login of a session that has ended meanwhile would never be cleaned up.
+        # A watch or a login of a session that has been closed meanwhile would never be cleaned up.
         if session.closed or session.revoked:
             return NO_DATABASE
         self.batches.commit()

@@ -1,10 +1,10 @@
-"""Runs one call up to its outcome, and enforces all that its operation declares.
+"""Parses and runs one call, and enforces the requirements that its operation declares.
 
-    input ──parse──▶ call ──▶ is the node current? ──▶ needs ──▶ are writes taken?
-                                  ──▶ is it next in order, and new? ──▶ right ──▶ operation
+    input ──parse──▶ call ──▶ has the node caught up? ──▶ logged in? ──▶ writes accepted?
+                                  ──▶ next in order, and no retry? ──▶ permitted? ──▶ operation
 
-Each step may end the call with an error; then nothing has changed. The outcome of an operation is
-its result, an Error, a Listing that is sent in slices, or a Deferred that fires with one of these.
+Each step may fail the call with an error, in which case nothing has changed. The *outcome* of an
+operation is its result, an Error, a Listing that is sent in slices, or a Deferred of one of these.
 """
 
 from __future__ import annotations
@@ -45,8 +45,8 @@ _logger = Logger()
 class Dispatcher:
     """Parses, authorises and runs single calls.
 
-    :param longest: the limit of a line, in bytes.
-    :ivar audit: records logins and the calls of admins; None if that is off.
+    :param longest: the maximum length of a line, in bytes.
+    :ivar audit: records logins and the calls of admins; None if the audit log is off.
     """
 
     def __init__(
@@ -79,7 +79,7 @@ class Dispatcher:
         """Authorise and run a call."""
         operation, journal = self.operations[call.operation], self._journal
         outcome: Any = unmet_need(session, operation, call)
-        # The answer to a numbered call is logged, whatever its operation does.
+        # A numbered call always needs the log, because its answer is saved for retries.
         needs_log = not operation.only_reports or call.numbering is not None
         refusal = journal.refusal if needs_log else journal.not_primary
         if journal.staleness is Staleness.STARTING and _needs_current_state(session, operation):
@@ -95,19 +95,19 @@ class Dispatcher:
                     session, call.numbering, lambda: run(session, operation, call)
                 )
             if operation.writes and session.needed < journal.index:
-                # A refusal, too, may depend on an operation that is not visible yet.
+                # Even an error may reveal a log entry that is not visible yet, so it must wait too.
                 session.needed = journal.index
         return outcome if self.audit is None else self.audit.outcome(session, call, outcome)
 
     def _run_for_visitor(self, session: Session, operation: Operation, call: Call) -> Any:
-        """Run a call of a visitor, and count it if the rules refuse it."""
+        """Run a call of a visitor, and count it in the metrics if the rules refuse it."""
         database = session.database
         assert database is not None
         if operation.needs is not Needs.NOTHING:
             policy = session.policy
             if not isinstance(policy, VisitorPolicy) or policy.rules is NO_RULES:
                 return RULES_CHANGED
-            # The rules may have looked at any key.
+            # A rule may have read any key, so the answer depends on the database's last write.
             session.needed = max(session.needed, database.last_index)
         outcome = _run(session, operation, call)
         if isinstance(outcome, Error) and outcome.details is not None:
@@ -127,23 +127,24 @@ def _run(session: Session, operation: Operation, call: Call) -> Any:
 
 
 def _needs_current_state(session: Session, operation: Operation) -> bool:
-    """Whether an operation uses the keys or the rights that this node holds. Logins check that
-    themselves, and the primary decides the writes of an admin."""
+    """Whether an operation depends on this node's keys or permissions, and so must wait until the
+    node has caught up. Logins check that themselves, and the primary decides an admin's writes."""
     if operation.needs & Needs.ADMIN or (session.admin and operation.writes):
         return False
     return operation.needs is not Needs.NOTHING
 
 
 def unmet_need(session: Session, operation: Operation, call: Call) -> Error | None:
-    """Return the error if a session has not logged in as a call needs it; else None."""
-    # Each operation on flags takes a microsecond, so they are compared as numbers.
+    """Return an error if the session is not logged in as the call requires; else None."""
+    # A bitwise operator on an IntFlag takes a microsecond, so plain ints are used.
     needs = int(operation.needs)
     if not session.principal.admin:
         if call.as_admin or (needs & _ADMIN and not needs & _DATABASE):
             return NOT_ADMIN
         if needs & _ADMIN:
-            # Operations that need both read or write the "$$" keys of the selected database.
-            # A write that names such a key asks for a database first, as each other write does.
+            # Operations that need both ADMIN and DATABASE access the "$$" keys of the selected
+            # database. A write to such a key reports a missing database first, like any other
+            # write.
             lacks_database = session.database is None and call.operation == "write_secure"
             return NO_DATABASE if lacks_database else SECURE_KEY
         if needs & _ADMIN_OR_DATABASE and session.database is None:

@@ -1,23 +1,22 @@
 """The fast path: ``get KEY`` and ``set KEY VALUE`` on plain keys.
 
-The general path (parse, authorise, handler, one command at a time) does the same, and a test runs
-both side by side on random conversations and compares every byte. This module exists because these
-two commands are nearly all of the traffic, and each function call or attribute look-up that is left
-out is worth 2 to 5 % of a node's throughput. So what is the same for a whole chunk (the session,
-the database, the watchers, the counters) is looked up once, and the loops contain only what differs
-from line to line.
+The general path (parse, authorise and run one command at a time) has the same effect; a test runs
+both on random conversations and compares every byte. This module exists because these two commands
+are nearly all of the traffic, and each function call or attribute look-up that is saved is worth 2
+to 5 % of a node's throughput. So whatever is the same for all lines of a read (the session, the
+database, the watchers, the counters) is looked up once, outside the loops.
 
-One guard, :func:`fast_database`, stands before this fast path and that of the JSON dialect. Beyond
-it, this one takes lines only under these conditions, and stops before the first line that does not
-meet them; the general path then takes that line:
+:func:`fast_database` decides whether a session may use this fast path or that of the JSON dialect.
+In addition, each line must meet these conditions. The fast path stops at the first line that does
+not, and leaves it to the general path:
 
-- the chunk is plain (see :class:`nuntwist.protocol.framing.Chunk`), so a line needs no
+- the chunk is plain (see :data:`nuntwist.protocol.framing.Chunk`), so a line needs no
   cleaning and its key is no ``$`` key;
 - the policy of the session allows everything;
-- for ``set``, writes are taken, the quota of the database has room, and the key is not too long;
-- the key has no lifetime, and is not in conflict resolution.
+- for ``set``, writes are accepted, the quota of the database has room, and the key is not too long;
+- the key has no TTL, is not ephemeral, and has no open conflict.
 
-``apply_sets`` is the same for a secondary, which gets these commands as operations of its primary.
+``apply_sets`` is the fast path of a secondary, which gets these writes as replicated log entries.
 """
 
 from __future__ import annotations
@@ -63,8 +62,8 @@ class Core(Protocol):
 def fast_database(pipeline: Core, session: Session) -> Database | None:
     """Return the database of a session if it may take a fast path there; else None.
 
-    It may not in ``$admin``, in a database with rules, validators or links, with a concern of its
-    own, or before the node has caught up with its set.
+    The fast paths are off in ``$admin``, in a database with rules, validators or links, for a
+    session with its own read or write concern, and until the node has caught up with its set.
     """
     database, validated = session.database, pipeline.validated
     if database is None or database.number == ADMIN_ID or session.has_concern:
@@ -79,14 +78,15 @@ def fast_database(pipeline: Core, session: Session) -> Database | None:
 def run(pipeline: Core, session: Session, lines: list[bytes], at: int, stop: int) -> int:
     """Run the commands ``lines[at:stop]`` as far as the fast path takes them.
 
-    :return: the place of the first line that it did not take.
+    :return: the index of the first line that was not run.
     """
     database = fast_database(pipeline, session)
     if database is None:
         return at
     if (session.principal.user or database.permissions) and session.policy.text is not None:
         return at
-    # A client that waits for each answer sends single lines; the loop would cost more than these.
+    # A client that does not pipeline sends single lines. They skip the loop, whose overhead would
+    # exceed their cost.
     single = len(lines) == 1 and lines[0][:4]
     if single == b"set ":
         at = stop = _sets(pipeline, session, database, lines)
@@ -120,9 +120,9 @@ def run(pipeline: Core, session: Session, lines: list[bytes], at: int, stop: int
 def _gets(
     pipeline: Core, session: Session, database: Database, lines: list[bytes], are_last: bool
 ) -> int:
-    """Run the leading ``get`` commands; gives their number."""
+    """Run the ``get`` commands at the start of ``lines``; return how many were run."""
     shards, room, visible = database.shards, session.room, pipeline.journal.visible
-    # If all operations are visible, the index of an entry need not be fetched from memory.
+    # If all log entries are visible, skip reading each entry's index, which is a cache miss.
     is_ahead = pipeline.journal.index > visible
     values, expiring = [], database.lifetimes.by_key
     for line in lines:
@@ -154,7 +154,7 @@ def _gets(
     pipeline.counters.gets += count
     is_all = are_last and count == len(lines) and not session.out
     if is_all and session.direct and session.needed <= visible:
-        # Reads that depend on nothing new need no batch.
+        # These reads depend only on visible entries, so they can be answered without a batch.
         session.write(data)
     else:
         if is_ahead and pipeline.journal.majority:
@@ -166,7 +166,7 @@ def _gets(
 
 
 def _sets(pipeline: Core, session: Session, database: Database, lines: list[bytes]) -> int:
-    """Run the leading ``set`` commands; gives their number."""
+    """Run the ``set`` commands at the start of ``lines``; return how many were run."""
     journal, limits, usage = pipeline.journal, pipeline.limits, database.usage
     if journal.refusal is not None:
         return 0
@@ -176,7 +176,8 @@ def _sets(pipeline: Core, session: Session, database: Database, lines: list[byte
     expiring, scheduler = database.lifetimes.by_key, pipeline.scheduler
     encoding: Any = session.encoding
     index = answered = journal.index
-    # The writes of a batch share a stamp: one each would take a seventh of a small key's memory.
+    # The writes of a batch share one timestamp object: an int for each would be a seventh of a
+    # small key's memory.
     stamp = journal.stamps.last if entries else 0
     for line in lines:
         try:
@@ -202,7 +203,7 @@ def _sets(pipeline: Core, session: Session, database: Database, lines: list[byte
             if usage and usage.refusal((old, key, value)):
                 break
             is_watched = database.pattern_lengths or key in watchers or order.followers
-            # Thousands may watch the key, so time and output count.
+            # A key may have thousands of watchers, so check the time and output limits.
             if is_watched and (session.room < 0 or scheduler.seconds() > scheduler.deadline):
                 break
             if usage or database.scans:
@@ -211,7 +212,8 @@ def _sets(pipeline: Core, session: Session, database: Database, lines: list[byte
                 shard[key] = entry
                 order.on_change(key, old, entry)
             if is_watched:
-                # This client may watch the key itself: the answers before the event come first.
+                # The writer may watch the key itself, so its earlier answers must precede the
+                # event.
                 session.out.append(encoding.ok * (index - answered))
                 answered = index
                 session.room -= len(value)
@@ -230,10 +232,10 @@ def _sets(pipeline: Core, session: Session, database: Database, lines: list[byte
 def apply_sets(
     journal: Journal, by_id: Mapping[int, Database], entries: deque[LogEntry], last: int
 ) -> None:
-    """Apply and remove the first operations of a queue, as long as they set plain keys of one
-    database that are not watched here.
+    """Apply and pop the log entries at the front of a queue, as long as they set plain keys of one
+    database that are not watched on this node.
 
-    :param entries: at least one; the first follows on the last one applied.
+    :param entries: not empty; the first is the successor of the last applied entry.
     :param last: the last index to apply.
     """
     database = by_id.get(entries[0][DATABASE])

@@ -1,8 +1,9 @@
 """The fast path of the JSON dialect: ``set`` without a condition or a lifetime.
 
-It is to :mod:`nuntwist.operations.writes.writer` what :mod:`nuntwist.pipeline.fast_path` is to the
-classic commands, and a test compares every byte of both. Two things are done once for writes that
-arrive together: their session is stored, and their changes are sent to a writer that watches them.
+It has the same effect as the general path through :mod:`nuntwist.operations.writes.writer`, and a
+test compares every byte of both. For writes that arrive together, two things are done only once:
+saving their answers in the idempotency table, and sending their changes to a writer that watches
+them.
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ _decode = json.Decoder(_Set).decode
 def run(pipeline: Core, session: Session, lines: list[bytes], at: int, stop: int) -> int:
     """Run the messages ``lines[at:stop]`` as far as the fast path takes them.
 
-    :return: the place of the first message that it did not take.
+    :return: the index of the first message that was not run.
     """
     database, journal, encoding = (
         fast_database(pipeline, session),
@@ -62,7 +63,7 @@ def run(pipeline: Core, session: Session, lines: list[bytes], at: int, stop: int
     )
     if database is None or database.usage or database.scans or journal.refusal:
         return at
-    # A look at the text costs less than to decode another method twice.
+    # A substring search is cheaper than decoding a message of another method twice.
     if type(encoding) is not JsonEncoding or b'"set"' not in lines[at]:
         return at
     numbers, versions = _sets(pipeline, session, database, lines[at:stop])
@@ -87,7 +88,7 @@ def run(pipeline: Core, session: Session, lines: list[bytes], at: int, stop: int
 def _sets(
     pipeline: Core, session: Session, database: Database, lines: list[bytes]
 ) -> tuple[list[int], list[bytes]]:
-    """Do the leading writes; return the id of each, and the version of each."""
+    """Run the writes at the start of ``lines``; return their request ids and their versions."""
     journal, stamps, expiring = pipeline.journal, pipeline.journal.stamps, database.lifetimes.by_key
     policy, shards, longest = session.policy, database.shards, pipeline.limits.key
     numbers: list[int] = []
@@ -117,7 +118,7 @@ def _sets(
         index, stamp = journal.index + 1, stamps.last + 1
         shown = b"%d-%x" % (index, stamp)
         if once:
-            # The general path decides about a repeated write, and about the first of a session.
+            # Leave a retried write, and a session's first numbered write, to the general path.
             kept = kept or pipeline.idempotency.find(database, session.name)
             if kept is None or params.again or once < kept.lowest or once in kept.answers:
                 break

@@ -1,17 +1,18 @@
-"""The table by which a request that is sent again runs once, and in order.
+"""The idempotency table, which makes a retried request run exactly once, and in order.
 
-A *session* is a key ``$$session_ID``. A node that forwards requests has one in ``$admin``, whose ID
-is the index of the operation that made it; a client has one in its database, under its own name.
+The table has one key ``$$session_ID`` for each sender of numbered requests. A node that forwards
+requests has its key in ``$admin``, and its ID is the index of the log entry that created the key. A
+client has its key in the selected database, and its ID is the name of its session.
 
-The requests of a session are numbered. The answer to each is kept under that key, in the same batch
-as its changes. So every node has both or neither, and any primary answers a repeated request from
-the table. With each request the sender tells its lowest number that is not answered yet; answers
-before that are dropped (Ongaro, 2014, section 6.3).
+A sender numbers its requests. The answer to each is saved under the sender's key, in the same batch
+as the request's changes. So every node has both or neither, and any primary can answer a retry from
+the table. Each request also carries the lowest number whose answer the sender still lacks; the
+answers before that are dropped (Ongaro, 2014, section 6.3).
 
-A visitor must not be able to fill the log with writes that are refused. So the answer to its write
-that has changed nothing stays in the memory of the primary, and joins the table with the next
-change of that session. If a failover loses it before, no later write of the session has run, so the
-write may as well be decided again.
+A visitor must not be able to fill the log with refused writes. So if a visitor's write changes
+nothing, its answer is kept only in the primary's memory, and is logged with the session's next
+change. If a failover loses that answer, no later write of the session has run, so the write can
+safely be run again.
 
 A value is JSON: ``[LOWEST, {NUMBER: [RESULT, ...]}]``.
 """
@@ -44,30 +45,31 @@ from nuntwist.protocol.calls.results import WriteResult
 from nuntwist.sessions.session import Session
 
 MOST: Final = 100_000
-"""Sessions that a database keeps; those that were used last stay."""
+"""The most sessions in the table of a database; the least recently used are evicted."""
 OF_VISITOR: Final = 16
-"""Sessions that a database keeps for one visitor."""
+"""The most sessions of one visitor in the table of a database."""
 UNLOGGED: Final = 2_000
-"""Sessions of visitors whose last answers wait in memory. They matter while later writes are on
-their way; without them these are refused with ``retry``."""
+"""The most visitors' sessions whose unlogged answers are kept in memory. If a session is evicted
+while it has later writes in flight, those are refused with a retryable error."""
 UNANSWERED: Final = 64
-"""Numbered writes of a client whose answers are kept."""
+"""How many of a client's latest numbered writes have their answers saved."""
 REPEAT_SECONDS: Final = 1_800.0
-"""How long after its first sending a client may repeat a write."""
+"""For how many seconds after first sending a write a client may retry it."""
 CLIENT_BYTES: Final = 64 << 10
-"""Bytes of the answers kept for a client; above it the earliest are dropped."""
+"""The most bytes of answers saved for a client; beyond that the oldest are dropped."""
 VISITOR_BYTES: Final = 8 << 10
-"""The same for a visitor, whose answers are logged again with each write and count for no rate."""
+"""The same limit for a visitor. It is lower, because the saved answers are logged again with each
+write, and no rate limit counts those bytes."""
 TABLE_BYTES: Final = 64 << 20
-"""Bytes of a table above which a client keeps only ``FEW_BYTES``. The table is outside the quota of
-its database, and every visitor can open sessions."""
+"""When a table exceeds this size, only ``FEW_BYTES`` are saved for each client. This is needed
+because the table does not count towards its database's quota, and any visitor can open sessions."""
 FEW_BYTES: Final = 1 << 10
 KEPT_VALUE: Final = 256
-"""Bytes of the current key and value above which a conflict is kept without them."""
+"""A conflict error is saved without the key's current entry if that has more bytes than this."""
 KEPT_RESULT: Final = 20 << 10
-"""Bytes of the values of a result that is kept. Only the command of a plugin can return more."""
+"""The most bytes of values in a saved result. Only a plugin's command can return more."""
 RESTORED: Final = SESSION_PREFIX + b"restored"
-"""This key is written by a restore, which brings the changes of sessions but not their answers."""
+"""A marker that a restore writes: the restored data include writes whose answers are not saved."""
 _UNKNOWN: Final = Error(
     ErrorKind.OUTCOME_UNKNOWN, b"this write may have been done, and its session is not kept"
 )
@@ -79,10 +81,10 @@ _MISSING: Final = b"write %d of this session is missing; repeat it first, or cou
 
 
 class SavedAnswers(Struct, array_like=True):
-    """What is known of a session.
+    """The saved answers of one session.
 
-    :ivar lowest: earlier requests are answered.
-    :ivar answers: by the number of the request. They stay encoded, as few are read again.
+    :ivar lowest: the lowest request number that may still run or be retried.
+    :ivar answers: by request number. They stay encoded, because few are ever read again.
     """
 
     lowest: int
@@ -101,7 +103,7 @@ class SavedAnswers(Struct, array_like=True):
         self.answers[number] = Raw(encoded)
 
     def trim(self, most: int) -> None:
-        """Drop the earliest answers until the others have ``most`` bytes; the last one stays."""
+        """Drop the oldest answers until at most ``most`` bytes remain; always keep the latest."""
         size = sum(map(len, self.answers.values()))
         while size > most and len(self.answers) > 1:
             first = min(self.answers)
@@ -109,14 +111,14 @@ class SavedAnswers(Struct, array_like=True):
             self.lowest = max(self.lowest, first + 1)
 
     def follows(self, number: int, answered: int) -> bool:
-        """Whether a request is next in order: the one before it is decided or answered.
+        """Whether a request is next in order: its predecessor has run, or was answered.
 
         :param answered: the number up to which the sender has all answers.
         """
         return number - 1 in self.answers or number <= max(answered + 1, self.lowest)
 
     def results(self, number: int) -> tuple[WriteResult, ...]:
-        """Return the results of a request that is kept."""
+        """Return the saved results of a request."""
         return json.decode(self.answers[number], type=tuple[WriteResult, ...])
 
 
@@ -137,7 +139,7 @@ _decode = json.Decoder(SavedAnswers).decode
 
 
 class IdempotencyTable:
-    """The tables of a node's databases; only the primary changes them."""
+    """Reads and writes the idempotency table of each database; only the primary writes."""
 
     def __init__(self, state: StateMachine, clock: IClock) -> None:
         self._change, self._clock = state.change, clock
@@ -146,7 +148,7 @@ class IdempotencyTable:
     def once(
         self, session: Session, numbering: Numbering, run: Callable[[], WriteResult]
     ) -> WriteResult:
-        """Run a numbered write of a client, or give its result again.
+        """Run a numbered write of a client, or return its saved result if it has run before.
 
         :param run: does the write.
         """
@@ -164,15 +166,16 @@ class IdempotencyTable:
         if once in kept.answers:
             return kept.results(once)[0]
         if self._may_lack_writes(database, name):
-            # No earlier write may run any more, and a repeated one may have run.
+            # Answers may have been lost. So refuse all earlier writes, and this one if it is a
+            # retry, because they may have run already.
             kept.lowest = max(kept.lowest, once + numbering.again)
         if once < kept.lowest:
             return _UNKNOWN
         if not kept.follows(once, answered):
             return Error(ErrorKind.UNAVAILABLE, _MISSING % (once - 1), retry=True)
         before, result = database.last_index, run()
-        # A refusal is kept too, because it might succeed if it were repeated after later writes.
-        # A session that can change nothing leaves nothing behind.
+        # Errors are saved too: a retry could otherwise succeed after later writes, out of order.
+        # Nothing is saved for a retryable error, or for a session without write permission.
         if not (kept.answers or may_write) or (isinstance(result, Error) and result.retry):
             return result
         lowest, encoded = max(answered, once - UNANSWERED) + 1, encode_results([result])
@@ -189,8 +192,9 @@ class IdempotencyTable:
         return result
 
     def _may_lack_writes(self, database: Database, session: bytes) -> bool:
-        """Whether the table may lack recent writes of a session: a restore came after the last one
-        that it has, or the table or the visitor's part of it is full and has dropped sessions."""
+        """Whether the table may have lost recent answers of a session: because of a restore after
+        its last saved write, or because the table, or the visitor's part of it, has evicted
+        sessions."""
         own, sessions = database.find(SESSION_PREFIX + session), database.sessions
         losses = [database.find(RESTORED)]
         if own is not None and own[VALUE] is not None:
@@ -203,12 +207,12 @@ class IdempotencyTable:
         return any(one is not None and stamp_milliseconds(one[STAMP]) >= since for one in losses)
 
     def find(self, database: Database, session: int | bytes) -> SavedAnswers | None:
-        """Return what is known of a session; None if it is not kept any more."""
+        """Return the saved answers of a session; None if it is not in the table."""
         value = database.value(_key(session))
         return None if value is None else _decode(value)
 
     def keep(self, database: Database, session: int | bytes, kept: SavedAnswers) -> None:
-        """Store what is known of a session, in the batch with the changes of its requests.
+        """Store the saved answers of a session, in the same batch as its requests' changes.
 
         :raise CommandError: if writes are refused.
         """
@@ -229,8 +233,8 @@ class IdempotencyTable:
 
 
 def _oldest_of_visitor(database: Database, session: bytes, least: int) -> LogEntry | None:
-    """Return the entry of the session that the visitor of another one has used longest ago; None if
-    it has fewer than ``least``."""
+    """Return the table entry of the least recently used session of the visitor who owns
+    ``session``; None if that visitor has fewer than ``least`` sessions."""
     keys = database.visitor_sessions.get(session.rpartition(b"/")[0], ())
     if len(keys) < least:
         return None

@@ -1,10 +1,10 @@
 """Sends the classic listing of a large database in slices, so that other sessions do not wait.
 
-While a long answer is being sent, nothing else is written to that session: replies and events wait
-in ``ready`` and follow it. The answer begins when all that was sent before it has left, and only
-then is the database read. So an event that was sent earlier tells of a change that the answer
-includes, and an event that comes later tells of a later change. All operations that the answer
-depends on must be visible before its first byte is sent.
+While a long answer is being sent, nothing else is written to that session: other answers and events
+wait in ``Session.ready``. The answer begins when all earlier output has been sent, and only then is
+the database read. So an event before the answer is about a change that the answer includes, and an
+event after it is about a later change. All log entries that the answer depends on must be visible
+before its first byte is sent.
 """
 
 from __future__ import annotations
@@ -62,7 +62,8 @@ class LongAnswers:
                     answer.append(UNCOMMITTED)
                     return
                 else:
-                    # A full sync drops the held output, so the listing can go on.
+                    # The wait fails if a full sync drops the held output; the listing can then
+                    # proceed.
                     yield journal.when_visible_or_stalled(needed).addErrback(lambda _: None)
             if session.closed:
                 return

@@ -1,11 +1,11 @@
-"""The pipeline: it takes the input of sessions, runs it in order, and lets it wait if it must.
+"""The pipeline: runs the input of each session in order, and queues what cannot run yet.
 
     input ──▶ fast path, or: parse ──▶ forward to the primary
                                    ├─▶ run alone, and wait    (blocking)
                                    └─▶ run at once            (dispatch) ──▶ batch ──▶ output
 
-Input that cannot run yet waits in the backlog of its session: while an earlier call of the session
-waits, while its client does not read, and when others go first (``scheduler``).
+Input waits in the backlog of its session while an earlier call of the session is blocked, while its
+client is not reading, and while the scheduler lets other sessions go first.
 """
 
 from __future__ import annotations
@@ -34,17 +34,17 @@ from nuntwist.sessions.subscriptions import Subscriptions
 from nuntwist.watches.send_changes import ChangeSender
 
 _SAMPLED: Final = 128
-"""One of this many reads is timed."""
+"""The latency of one in this many reads from sockets is measured."""
 
 
 class Pipeline:
-    """The parts of the engine, and the way of a session's input through them.
+    """Creates the parts of the pipeline, and routes each session's input through them.
 
     Transports give their input to :meth:`receive`. All other code is given the parts that it needs.
 
     :param call_at_end: as for the scheduler.
-    :ivar validated: the names of the databases whose writes plugins check; the empty name stands
-        for all.
+    :ivar validated: the names of the databases whose writes plugins validate; the empty name stands
+        for all databases.
     """
 
     def __init__(
@@ -102,10 +102,11 @@ class Pipeline:
     def receive(
         self, session: Session, chunk: tuple[Inputs, bool], is_admitted: bool = False
     ) -> None:
-        """Run input of a session, or queue it behind what the session still waits for.
+        """Run input of a session, or queue it behind the session's earlier input.
 
-        :param chunk: the items, and whether they are plain classic lines (see ``framing.Chunk``).
-        :param is_admitted: whether the scheduler has let the account of the session run now.
+        :param chunk: the requests, and whether the classic fast path may take them (see
+            :data:`nuntwist.protocol.framing.Chunk`).
+        :param is_admitted: whether the scheduler has already granted CPU time for this input.
         """
         if session.closed or session.ending:
             return
@@ -119,7 +120,7 @@ class Pipeline:
             return
         started = scheduler.seconds() if self._until_timed <= 1 else None
         is_ready = not (session.waiting or session.paused or session.backlog)
-        # A single get or set is run even if the turn is over: to queue it would cost more.
+        # A single get or set runs even if the turn's time is used up: queueing it would cost more.
         if not (
             is_ready
             and plain
@@ -131,7 +132,7 @@ class Pipeline:
                 session.backlog.append((lines, 0, plain))
                 self._postpone(session)
                 return
-            # The turn begins before the commands run, so that their time counts.
+            # Open the turn before the commands run, so that their time counts against it.
             scheduler.open_turn()
             self._run(session, lines, 0, plain)
         if started is None:
@@ -147,12 +148,12 @@ class Pipeline:
                 self.batches.commit()
 
     def time_next_read(self) -> None:
-        """Measure the latency of the next input, however few reads there were since the last."""
+        """Measure the latency of the next input, regardless of the sampling interval."""
         self._until_timed = 1
 
     def _resume(self, session: Session) -> None:
-        """Continue with a session's backlog; when it is empty, read from the connection again, or
-        end it."""
+        """Run a session's backlog. When it is empty, resume reading, or close a finished
+        session."""
         if session.forwards is not None:
             self._postpone(session)
             return
@@ -171,7 +172,7 @@ class Pipeline:
                 return
 
     def _postpone(self, session: Session) -> None:
-        """Leave the backlog of a session to the forwarder, or to a later turn."""
+        """Hand a session's backlog to the forwarder, or schedule it for a later turn."""
         if session.forwards is not None:
             self.journal.log.forwarder.pull(session)
             return
@@ -180,7 +181,7 @@ class Pipeline:
             self.scheduler.enqueue(session)
 
     def _run(self, session: Session, lines: Inputs, at: int, plain: bool) -> bool:
-        """Run lines until the turn is over, or the session waits or has used up its output for now.
+        """Run requests until the turn is over, a call blocks, or ``session.room`` is used up.
 
         :return: whether all were run.
         """
@@ -199,7 +200,7 @@ class Pipeline:
                 at += self._run_call(session, lines[at])
             if at == len(lines) or session.closed:
                 return True
-            # After a login, a visitor has to take its own place in the fair queue.
+            # A login may have changed the CPU account, which must then wait for its own turn.
             is_other = session.account is not account and session.account is not None
             if session.waiting or session.room < 0 or is_other or self.scheduler.turn_is_over():
                 session.backlog.appendleft((lines, at, plain))
@@ -207,7 +208,7 @@ class Pipeline:
                 return False
 
     def _run_call(self, session: Session, item: Input) -> bool:
-        """Run one item on the general path; return False if it is left to the forwarder."""
+        """Run one request on the general path; return False if the forwarder takes it over."""
         call, forwarder = self.dispatcher.parse(session, item), self.journal.log.forwarder
         operation = self.dispatcher.operations[call.operation]
         if operation.writes and forwarder.takes(session, call):
@@ -226,7 +227,7 @@ class Pipeline:
         """Measure how long some commands took to run, and until their answers may be sent."""
         self._until_timed = _SAMPLED
         self.counters.note_time((self.scheduler.seconds() - started) / count)
-        # The time of a command that waits says nothing about the speed of this node.
+        # The latency of a blocked command says nothing about the speed of this node.
         if not session.waiting:
             self.journal.when_visible(self.journal.index).addCallbacks(
                 lambda _: self.counters.latency.observe(self.scheduler.seconds() - started),
@@ -237,7 +238,7 @@ class Pipeline:
         self.batches.commit()
         if self.journal.log.forwarder.pending:
             self.journal.log.forwarder.start()
-        # The answers have gone first, so that a writer does not wait for a thousand pages.
+        # Answers were sent first, so that a writer does not wait for a fan-out to its watchers.
         has_passes = self.changes.run_passes()
         self.delivery.pump()
         return has_passes or self.delivery.busy

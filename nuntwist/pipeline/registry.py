@@ -1,4 +1,4 @@
-"""All that clients can ask of a node: its operations, and their commands and methods.
+"""The registry of everything a client can request: operations, commands and methods.
 
 Built-in parts and plugins are added in the same way. The dispatcher, ``help``, REST, the OpenAPI
 description and the reference (``make docs``) all read this one registry.
@@ -17,9 +17,9 @@ class Registry:
     """The operations of one node.
 
     :ivar operations: by name.
-    :ivar commands: the classic commands, by each of their words.
+    :ivar commands: the classic commands, by name and by alias.
     :ivar methods: the methods of the JSON dialect, by name.
-    :ivar write_kinds: the names of the kinds of writes.
+    :ivar write_kinds: the names of the kinds of writes, such as ``set`` and ``merge``.
     """
 
     def __init__(self) -> None:
@@ -29,8 +29,8 @@ class Registry:
         self.write_kinds: set[str] = set()
 
     def add(self, *subjects: object) -> None:
-        """Add the methods of objects that :func:`nuntwist.protocol.calls.call.operation` has
-        declared."""
+        """Register each method of these objects that has the decorator
+        :func:`nuntwist.protocol.calls.call.operation`."""
         for subject in subjects:
             for name, method in vars(type(subject)).items():
                 declared = getattr(method, "operation", None)

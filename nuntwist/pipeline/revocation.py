@@ -1,11 +1,11 @@
-"""Ends the access of sessions: when users, tokens or permissions change, and when a signed token
+"""Revokes the access of sessions when users, tokens or permissions change, or when a signed token
 expires. The rights themselves are decided in :mod:`nuntwist.access.policy`.
 
-A change of rights applies to existing sessions at once, and on each node of a set, when it applies
-the operation. A session whose permissions shrink loses the subscriptions that are no longer
-allowed, and is sent ``unwatched KEY`` for each. A session whose user was dropped or signed out is
-closed. Signing out is an operation of its own, on a key that begins with ``$$signed_out_``, because
-a new token alone leaves the sessions with the old one connected.
+A change of rights applies to existing sessions at once, on each node as it applies the log entry. A
+session whose permissions shrink loses the subscriptions that are no longer allowed, and is sent
+``unwatched KEY`` for each. A session whose user was dropped or signed out is closed. Signing out is
+a separate write, to a key that begins with ``$$signed_out_``, because changing a token does not by
+itself disconnect the sessions that used the old one.
 
 Whether a key may be read is decided once for all sessions of a user. So the cost of a change
 depends on the number of watched keys, not on the number of watchers, except for those that lose a
@@ -14,11 +14,11 @@ permissions of its user.
 
 A signed token belongs to a session and a database. It stays when the session selects another
 database and still watches keys of this one. Some time before it expires the client is sent
-``token-expiring SECONDS``. It can then send ``use-db DB jwt TOKEN`` with a new token; only
-subscriptions that the new one does not allow end. Otherwise, when the token expires, the
+``token-expiring SECONDS``. It can then send ``use-db DB jwt TOKEN`` with a new token; it loses only
+the subscriptions that the new token does not allow. Otherwise, when the token expires, the
 subscriptions end, the database is deselected, and the client is sent ``token-expired DB``. A
 request over HTTP gets no such messages. Expiry follows the wall clock, as the times in the token
-do. That clock may be set, so it is checked once a minute at least.
+do. That clock may jump, so it is checked at least once a minute.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ OTHER_USER: Final = Error(ErrorKind.UNAUTHORIZED, b"a session belongs to its use
 
 @dataclass(eq=False)
 class Access:
-    """Gives sessions access to databases, and ends what is no longer allowed."""
+    """Grants sessions access to databases, and revokes what is no longer allowed."""
 
     _catalogue: Catalogue
     _feed: Feed
@@ -83,10 +83,10 @@ class Access:
             self._feed.of_keys.append((prefix, self._apply_change))
 
     def select(self, session: Session, database: Database, principal: Principal) -> None:
-        """Select a database for a session whose credentials are right; an admin stays one.
+        """Select a database for a session that has authenticated; an admin stays an admin.
 
-        :raise CommandError: if the session has another user, and one of the two is a visitor. The
-            session ends then.
+        :raise CommandError: if a session that is logged in tries to change its user or its
+            database, and is or would become a visitor. The session is then closed.
         """
         before = session.principal
         if session.database is not None and (before.is_visitor or principal.is_visitor):
@@ -96,7 +96,7 @@ class Access:
                 self._connections.revoke(session)
                 raise CommandError(OTHER_USER)
         self._batches.commit()
-        # The operation that created the database may not be visible yet.
+        # The log entry that created the database (its index is the id) may not be visible yet.
         session.needed = max(session.needed, database.number)
         database.selected_at = self.clock.wall()
         if session.closed:
@@ -108,7 +108,8 @@ class Access:
             self._set_token(session, database, principal.expires)
         if session.speaks_json:
             self._update_read_scope(session)
-            # Keys may still wait to be sent for watches that have ended, as with an expired token.
+            # Other roles may show other keys. Also cancel the changes that are still queued for
+            # watches that have ended, for example with an expired token.
             may_differ = principal.roles != before.roles or (
                 principal.is_visitor and not before.is_visitor
             )
@@ -119,7 +120,7 @@ class Access:
         self._arbitration.review(session, database)
 
     def make_admin(self, session: Session) -> None:
-        """Give a session the rights of an admin, because it knows the credentials of the node."""
+        """Make a session an admin's, after it has presented the admin's credentials."""
         session.principal = structs.replace(session.principal, admin=True)
         self._connections.assign_account(session)
         for database, principal in session.watched_as.items():
@@ -131,8 +132,9 @@ class Access:
     # -- changed rights ----------------------------------------------------------------------
 
     def _update_read_scope(self, session: Session) -> None:
-        """End all watches of a session of the JSON dialect if its database or its rights have
-        changed. With more rights its picture would lack keys; with fewer it would keep old ones."""
+        """Update the read scope of a session of the JSON dialect, and end all its watches if the
+        scope has changed. With more rights the client's view would lack keys; with fewer it would
+        keep keys that it may no longer read."""
         before, database = session.read_scope, session.database
         if not session.speaks_json or database is None:
             return
@@ -150,7 +152,8 @@ class Access:
         session.read_scope = ReadScope(before.notify, fingerprint, policy)
 
     def _apply_change(self, database: Database, entry: LogEntry) -> None:
-        """An operation was applied: end the sessions and subscriptions that it no longer allows."""
+        """End the sessions and subscriptions that a change of users, permissions or rules
+        forbids."""
         key = entry[KEY]
         if key.startswith(PERMISSION_PREFIX):
             name = key[len(PERMISSION_PREFIX) :]
@@ -164,12 +167,13 @@ class Access:
             self._sign_out(database, key[len(SIGNED_OUT_PREFIX) :] or None)
 
     def _rules_changed(self, database: Database) -> None:
-        """Tell the visitors to log in again, because their roles may be others now. Until they do,
-        the dispatcher refuses their calls."""
+        """Notify the visitors that they must log in again, because the new rules may give them
+        other roles. Until they do, the dispatcher refuses their calls."""
         rules = rules_of(database)
         for session in all_watchers(database) | database.selected:
             principal = session.watched_as.get(database, session.principal)
-            # With rules, a signed token without a permission list is that of a visitor.
+            # In a database with rules, a signed token without a permission list makes a visitor, so
+            # a session that used one before there were rules must log in again.
             is_signed = principal.expires is not None and principal.rights is None
             if principal.is_visitor and (rules is None or rules.digest != principal.rules):
                 self._batches.send_notice(
@@ -183,9 +187,9 @@ class Access:
                 self._connections.revoke(session)
 
     def recheck_all(self) -> None:
-        """Check all sessions, after a full sync."""
+        """Check the rights of all sessions again, after a full sync has replaced the state."""
         for database in self._catalogue.by_id.values():
-            # The user of a signed token need not exist, and a visitor never does.
+            # Skip sessions that need no user record: those with a signed token, and visitors.
             signed = [
                 c for c in database.selected if database in c.tokens or c.principal.is_visitor
             ]
@@ -200,9 +204,9 @@ class Access:
         self._arbitration.send_again()
 
     def apply_missed_sign_outs(self, database: Database, before: Database) -> None:
-        """Close the sessions that were signed out by an operation which came inside a full sync.
+        """Close the sessions whose sign-out this node has missed, because a full sync skipped it.
 
-        :param before: the database before it.
+        :param before: the database as it was before the full sync.
         """
         users = {session.principal.user for session in database.selected}
         users |= {session.watched_as[database].user for session in all_watchers(database)}
@@ -213,13 +217,14 @@ class Access:
                 self._sign_out(database, user)
 
     def _end_watches(self, database: Database, user: bytes | None) -> None:
-        """End the subscriptions that a user (None: the database's own token) no longer allows."""
+        """End the subscriptions that a user's permissions no longer allow. The user None stands for
+        the database token."""
         listed = [one for one in database.selected if not one.principal.is_visitor]
         for session in [one for one in listed if one.principal.user == user]:
             before, watches = session.read_scope, session.watch_count
             self._update_read_scope(session)
             if session.read_scope is not before and not watches:
-                # A watch that was refused may be allowed now.
+                # Notify it even without watches: one that was refused earlier may be allowed now.
                 self._batches.send_notice(session, RightsChanged([]))
         for session in tuple(database.arbiters):
             if session.principal.user == user:
@@ -228,7 +233,7 @@ class Access:
         refused = [key for key in database.watchers if not policy.allows(Action.READ, key)]
         for key in refused:
             for session in [c for group in database.watchers[key].values() for c in group]:
-                # The rights of an admin, and those in a signed token, are not the user's.
+                # The user's permissions do not apply to an admin, or to a token with its own list.
                 watcher = session.watched_as[database]
                 is_affected = watcher.user == user and not watcher.admin and watcher.rights is None
                 if is_affected and not session.speaks_json:
@@ -261,7 +266,8 @@ class Access:
             )
 
     def _sign_out(self, database: Database, user: bytes | None) -> None:
-        """Close the sessions of a user, or those with a signed token, except for admins."""
+        """Close the sessions of a user, or all with a signed token if ``user`` is SIGNED. Admins
+        are exempt."""
         for session in tuple(database.selected):
             if not session.admin and _is_signed_out(
                 session, database, session.principal.user, user
@@ -269,7 +275,7 @@ class Access:
                 self._counters.signed_out += 1
                 self._connections.revoke(session)
         for session in all_watchers(database):
-            # The session has selected another database since, and keeps that.
+            # This session has since selected another database, so it loses only these watches.
             if not session.admin and _is_signed_out(
                 session, database, session.watched_as[database].user, user
             ):
@@ -279,7 +285,7 @@ class Access:
     # -- signed tokens -----------------------------------------------------------------------
 
     def _set_token(self, session: Session, database: Database, expires: float) -> None:
-        """Let the access of a session to a database end with its token."""
+        """Schedule the expiry of a session's signed token, and the warning before it."""
         signed = session.tokens[database] = SignedToken(expires)
         if session.encoding is not MARKED:
             left = expires - self.clock.wall()

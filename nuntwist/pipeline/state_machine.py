@@ -1,8 +1,8 @@
-"""Applies an operation on a running node.
+"""Applies log entries on a running node.
 
-Beside the data, it changes what depends on them: watchers are notified, sessions that lost their
-rights are ended, snapshots of dropped databases are removed. This is the same for an operation that
-this node decides and for one of the primary that it follows. Recovery calls
+Besides the data, it updates what depends on them: it notifies watchers, closes sessions that have
+lost their rights, and has the snapshots of dropped databases removed. This is the same for entries
+that this node creates and for entries replicated from the primary. Recovery calls
 :meth:`nuntwist.database.catalogue.Catalogue.apply` instead, because there are no sessions yet.
 """
 
@@ -47,13 +47,13 @@ from nuntwist.watches.send_changes import ChangeSender
 
 @dataclass(eq=False)
 class Feed:
-    """Those who act on applied operations, beside the watchers.
+    """The node's internal listeners for applied log entries.
 
-    :ivar of_keys: pairs of a prefix that begins with ``$``, and a listener that is called with the
-        database and the operation for each key that has it.
+    :ivar of_keys: pairs of a key prefix, which begins with ``$``, and a listener. The listener is
+        called with the database and the log entry for each change of a key with that prefix.
     :ivar of_drops: are called with the id of a database that was dropped or replaced.
-    :ivar of_checks: are called with the index of an operation CHECK_STATE, when the state has all
-        operations up to it and none after it.
+    :ivar of_checks: are called with the index of a CHECK_STATE entry (a consistency check), at the
+        moment when the state includes exactly the entries up to that index.
     """
 
     of_keys: list[tuple[bytes, Callable[[Database, LogEntry], None]]] = field(default_factory=list)
@@ -84,8 +84,8 @@ class StateMachine:
         value: bytes | None = None,
         version: int = 0,
     ) -> LogEntry:
-        """Add an operation on one key to the current batch, and apply it. It checks nothing: the
-        writes of clients come through :mod:`nuntwist.operations.writes.writer`.
+        """Add a log entry for one key to the current batch, and apply it. Nothing is validated
+        here: the writes of clients are checked by :mod:`nuntwist.operations.writes.writer`.
 
         :param kind: SET or REMOVE.
         :raise CommandError: if writes are refused.
@@ -97,7 +97,8 @@ class StateMachine:
     def set_lifetime(
         self, database: Database, changed: LogEntry, expires: int, owner: bytes
     ) -> None:
-        """Record when an entry ends that was just written; the arguments are those of Lifetime."""
+        """Store the expiry time and the ephemeral owner of the key that ``changed`` has just
+        written, or clear them if there are none. :class:`Lifetime` explains the arguments."""
         key = changed[KEY]
         if changed[VALUE] is not None and (expires or owner):
             lifetime = Lifetime(changed[VERSION], expires, owner)
@@ -113,17 +114,17 @@ class StateMachine:
             for prefix, listener in self.feed.of_keys:
                 if key.startswith(prefix):
                     listener(database, entry)
-        # A key that comes into conflict keeps its value until the conflict is decided.
+        # A key that enters a conflict keeps its value until that is resolved, so no event is sent.
         if entry[VERSION] != IN_RESOLUTION or version_of(old) == IN_RESOLUTION:
             self._batches.notify(database, entry)
 
     def decide(
         self, kind: int, database: int | None, name: bytes, value: bytes | None = None
     ) -> LogEntry:
-        """Decide an operation that changes no key, such as the creation of a database or a
-        message: add it to the current batch, and apply it.
+        """Add a log entry that changes no key, such as the creation of a database or a published
+        message, to the current batch, and apply it.
 
-        :param database: its id; None for a new one.
+        :param database: the id of the database; None for a new one.
         :raise CommandError: writes are refused.
         """
         entry = self._journal.add(kind, database, name, value)
@@ -132,7 +133,7 @@ class StateMachine:
         return entry
 
     def apply(self, entry: LogEntry) -> None:
-        """Apply an operation, and notify the sessions concerned."""
+        """Apply a log entry, and notify the sessions concerned."""
         kind, catalogue = entry[KIND], self._catalogue
         if kind == CREATE_DATABASE:
             catalogue.create(entry)
@@ -169,10 +170,10 @@ class StateMachine:
                 self._logger.info("dropped a database of an unfinished restore")
 
     def end_json_watches(self) -> None:
-        """Tell the sessions of the JSON dialect that this node gets no more changes.
+        """End the watches of the JSON dialect, because this node is cut off from the primary.
 
-        A named session without watches is told too, because its ephemeral keys end while its node
-        is cut off.
+        A named session without watches is notified too, because its ephemeral keys are removed
+        while its node is cut off.
         """
         self._batches.commit()
         for database in tuple(self._catalogue.by_id.values()):
@@ -180,14 +181,14 @@ class StateMachine:
                 if not session.speaks_json:
                     continue
                 if session.held:
-                    # Its output waits for a commit that may never come, and so would the message.
+                    # Its held output may never commit, and the notice would queue behind it.
                     session.revoked = True
                     session.connection.abort("no primary")
                 elif session.watch_count or session.name:
                     self._batches.cut_off(session)
 
     def _remove(self, gone: Database | None, replaced: bool) -> None:
-        """Release what belongs to a database that was dropped, or whose name another one has."""
+        """Release the sessions and the memory of a database that was dropped or replaced."""
         if gone is not None:
             self._connections.database_gone(gone, replaced)
             self._scheduler.work(gone.free())
@@ -195,7 +196,7 @@ class StateMachine:
                 listener(gone.number)
 
     def _notify_listed(self, log_entry: LogEntry) -> None:
-        """Notify the watchers of a database's key in ``$admin``."""
+        """Notify the watchers of the key in ``$admin`` that lists a created or dropped database."""
         name, admin = log_entry[KEY], self._catalogue.admin
         if name.startswith(STAGED):
             return
