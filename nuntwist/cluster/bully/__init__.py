@@ -1,4 +1,4 @@
-"""The default kind of set: the nodes elect their primary, and commit by a majority of themselves.
+"""The default kind of replica set: the nodes elect a primary, and a majority of them commits.
 
 Terms, beside those of :mod:`nuntwist.cluster`:
 
@@ -7,8 +7,8 @@ Terms, beside those of :mod:`nuntwist.cluster`:
   answered within the lease.
 - *member* and *learner*: a member votes and counts for a majority. A new node is a learner until it
   has the whole log.
-- A *reader* is neither. It connects to the members, which never connect to it, and follows the one
-  that says that it serves (``election/reader``).
+- A *reader* is neither. It opens its connections to the members itself, and follows the member that
+  announces itself as primary (``election/reader``).
 
 Life cycle of a node::
 
@@ -17,15 +17,14 @@ Life cycle of a node::
                      │                            │ logs diverge where that cannot be truncated
                      └──── primary lost ◀─────────┴──▶ full sync
 
-Read ``member`` first: it builds the parts, and tells them of each event. They share three objects:
-``BullyPeers`` (the members and the connections), ``Voter`` (the hard state and the election) and
-``Replica`` (the log and the state). Then the folders:
+Read ``member`` first: it builds the parts, and passes each event to them. The parts share three
+objects: ``BullyPeers`` (the members and the connections), ``Voter`` (the hard state and the
+election) and ``Replica`` (the log and the state). Then read the folders:
 
 1. ``replication/``: the log on its way from the primary to the secondaries, and the commit index.
 2. ``election/``: finds the primary.
 3. ``membership/``: which set a node belongs to, and how nodes join and leave.
 
-- ``hand_over``: a primary that stops, steps down or cannot write.
-- ``status``: answers the commands for operators; ``waiting_messages`` tells them in the log what a
-  node waits for.
+- ``hand_over``: a primary that stops, steps down or cannot write transfers its role.
+- ``status`` answers the commands of operators.
 """

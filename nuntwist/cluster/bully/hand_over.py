@@ -1,8 +1,8 @@
 """A primary that stops, steps down or cannot write lets another member become primary.
 
-It waits until the most complete member has all entries, so that no acknowledged write is only in
-its own log, and asks that one to stand for election. If no other member can be primary and write,
-it stays primary.
+The primary waits until the member with the longest log has all entries, so that no acknowledged
+write is lost, and then asks that member to stand for election. If no other member is eligible and
+able to write, the primary keeps its role.
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ from nuntwist.cluster.bully.replication.primary import Primary
 from nuntwist.cluster.replica import Replica
 
 HAND_OVER_SECONDS: Final = 3.0
-"""How long a stop waits for another primary."""
+"""Seconds that a stopping primary waits for another node to take over."""
 FAILOVER_SECONDS: Final = 1.0
 """How long a primary that cannot write waits for another member to have all entries."""
 CHECK_SECONDS: Final = 0.01
-"""How often the progress is checked."""
+"""Seconds between two checks of whether the hand-over has finished."""
 
 _logger = Logger()
 
 
 class HandOver:
-    """The hand-overs of one node."""
+    """Transfers the role of primary from this node to another member."""
 
     def __init__(self, voter: Voter, replica: Replica, primary: Primary) -> None:
         self._voter = voter
@@ -49,7 +49,7 @@ class HandOver:
         voter, peers, primary = self._voter, self._voter.peers, self._primary
         if primary.successor() is None:
             return
-        # This node has a complete log and may be the senior one, so it would win again.
+        # Lower this node's rank: with a complete log and the longest uptime it would win again.
         voter.reluctant |= for_good
         peers.set_in_sync_with(None)
         self._replica.pause()
@@ -71,7 +71,7 @@ class HandOver:
                 missing=missing,
             )
             if not for_good:
-                # It accepts writes again only in a new epoch.
+                # Writes were paused for the hand-over, and only a new epoch resumes them.
                 voter.election.step_down()
 
     def check_log(self) -> None:

@@ -1,4 +1,4 @@
-"""One node of a Bully set: its parts, and the order in which they are told of each event.
+"""Builds the parts of a node in a Bully set, and passes each event to them in a fixed order.
 
 ======================  ==========================================================================
 ``connected``              a connection is established: say ``Hello``
@@ -40,8 +40,8 @@ from nuntwist.cluster.services import Parts, Services
 from nuntwist.interfaces import IElectionKind
 
 _CHANCE_BITS: Final = 20
-"""Random bits of a run id, below the time of the start: two processes may start in the same
-millisecond."""
+"""The id of a process is its start time followed by this many random bits, because two processes
+may start in the same millisecond."""
 
 _logger = Logger()
 
@@ -52,10 +52,11 @@ class Member:
     :param identity: node id, epoch and votes on disk.
     :param kind: makes the elections.
     :param connector: makes the connections to other nodes.
-    :ivar run: the id of this process; of two with the same node id the lower one was started first.
-    :ivar status: the set, for the commands of operators.
+    :ivar run: the id of this process. If two processes have the same node id, the one with the
+        lower ``run`` was started first, and stays in the set.
+    :ivar status: reports the state of the set, and runs the commands of operators.
     :ivar running: whether the node takes part in its set.
-    :ivar withdrawn: whether it has closed its connections because another process has its id.
+    :ivar withdrawn: whether the node has left its set because another process has its node id.
     """
 
     def __init__(
@@ -170,7 +171,7 @@ class Member:
     # -- events ------------------------------------------------------------------------------
 
     def update(self) -> None:
-        """Act on what has changed."""
+        """Let each part react to the current state. This runs after each event and on a timer."""
         for step in (
             self._check_election,
             self.primary.change_members,
@@ -191,7 +192,7 @@ class Member:
         self.update()
         hard_state = self.voter.identity.hard_state
         if hard_state.own_data and not hard_state.formed:
-            # Its data exists nowhere else, so it is current even without a primary.
+            # This node's data exists nowhere else, so it cannot be stale even without a primary.
             self.services.staleness.caught_up()
         self.hand_over.check_log()
         self.state_check.tick()
@@ -248,7 +249,7 @@ class Member:
             return
         before = connections.get(peer.node)
         if before is not None:
-            # The old connection may report its end later; its state must not count until then.
+            # The old connection reports its end only later, so drop its state now.
             self._forget(peer.node)
             before.close()
         connections[peer.node] = connection
@@ -271,7 +272,8 @@ class Member:
             self._forget_stranger(node)
 
     def _forget_stranger(self, node: int) -> None:
-        """Keep nothing of a node that is no member: any number of readers may come and go."""
+        """Drop all state about a node that is not a member, so that short-lived readers leak no
+        memory."""
         if node not in self.peers.members:
             self.peers.progress.pop(node, None)
             self.discovery.forget(node)

@@ -1,4 +1,4 @@
-"""The state of the replica set, for the commands of operators, and the changes they ask for."""
+"""Reports the state of a Bully set, and runs the commands with which operators change the set."""
 
 from __future__ import annotations
 
@@ -27,17 +27,16 @@ from nuntwist.protocol.calls.results import ReplicaView, SetView
 
 ALONE: Final = b"this node is alone: start it with NUN_REPLICATE_ADDR to be in a set"
 MOST_SHOWN: Final = 100
-"""How many pending operations are listed."""
+"""The maximum number of unreplicated log entries that a report lists."""
 JOIN_SECONDS: Final = 5.0
-"""How long an operator waits for a node to join."""
+"""Seconds that the command ``join`` waits for the node to join."""
 CHECK_SECONDS: Final = 0.05
-"""How often the progress is checked."""
+"""Seconds between two checks of whether an invited node has joined."""
 
 
 @dataclass(eq=False)
 class ClusterStatus:
-    """The replica set of a member; :class:`nuntwist.commit.replica_set.ReplicaSet` describes the
-    methods."""
+    """Implements :class:`nuntwist.commit.replica_set.ReplicaSet`, which documents the methods."""
 
     voter: Voter
     replica: Replica
@@ -105,7 +104,7 @@ class ClusterStatus:
         )
         found = [mine, *map(self._other, {*peers.members, *peers.connections} - {peers.me})]
         if not hello.formed:
-            # A formed set lists its members only.
+            # Until the set has a second member, also list the configured addresses.
             known = {replica.address for replica in found}
             found += [
                 ReplicaView(address, "StartingUp", False, False, False)
@@ -158,7 +157,7 @@ class ClusterStatus:
         return max((stream.lag for stream in self._awaited().values()), default=0)
 
     def _awaited(self) -> dict[int, LogSender]:
-        """The streams without those to readers, for which no write waits."""
+        """Return the replication streams, except those to readers: no write waits for a reader."""
         readers = self.voter.peers.readers
         return {node: one for node, one in self.primary.streams.items() if node not in readers}
 
@@ -261,8 +260,8 @@ class ClusterStatus:
         if node is None:
             raise CommandError(b"no member has that address: " + address.encode())
         if node == self.voter.peers.me and len(changes.membership.members) > 1:
-            # If the others missed that entry, they might need the vote of a node that may no longer
-            # vote.
+            # If the other members missed the log entry of the removal, their next election could
+            # need the vote of this node, which may no longer vote.
             raise CommandError(
                 b"the primary cannot remove itself: send it set-secoundary, then repeat this"
                 b" command on the next primary"

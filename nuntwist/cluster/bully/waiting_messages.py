@@ -1,7 +1,7 @@
 """Logs what a node is waiting for while it has no primary or is not in sync.
 
-An election takes a second and needs no message. A longer wait is logged once, with what is missing
-and what to do, again every ten minutes, and once more when it is over.
+An election takes about a second, and is not reported. A longer wait is logged with its cause and a
+remedy, then every ten minutes, and once more when it is over.
 """
 
 from __future__ import annotations
@@ -16,7 +16,8 @@ from nuntwist.cluster.bully.membership.discovery import Discovery
 from nuntwist.cluster.bully.replication.secondary import Secondary
 
 DELAY: Final = 5.0
-"""How long a node may wait before a message is logged: in seconds, and in election timeouts."""
+"""Seconds that a node waits before it logs why. With an election timeout above one second, this is
+the number of election timeouts instead."""
 AGAIN_SECONDS: Final = 600.0
 """Seconds until the message is repeated."""
 

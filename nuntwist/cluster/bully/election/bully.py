@@ -16,11 +16,12 @@ and Ousterhout, 2014) adds what makes that safe when messages are lost: a node v
 epoch, and its vote is on disk; a majority of all members elects; no node votes for one whose log is
 shorter than its own; and no node votes while it hears from its primary.
 
-A round therefore has two phases. ``PreVote`` changes nothing on any node, and only a node that
+An election therefore has two phases. ``PreVote`` changes nothing on any node, and only a node that
 would win raises the epoch with ``RequestVote``: a node that was disconnected for a while does not
-depose a healthy primary. Between logs of the same length the senior node wins, as in Bully. A
-senior node may be alive but unable to win, because it reaches too few others; so a node that has
-yielded in vain *insists* the next time, and then only the log counts.
+depose a healthy primary. Between logs of the same length the *senior* node wins, which is the one
+with the longer uptime. A senior node may be alive but unable to win, because it reaches too few
+others; so a node that has yielded in vain *insists* the next time, and then only the logs are
+compared.
 
 The winner compares its log with that of each member it reaches before it serves. If another node
 has more entries, the winner steps down in its favour, once.
@@ -64,7 +65,7 @@ from nuntwist.cluster.peers.frames import Message
 from nuntwist.cluster.peers.table import Timing
 
 LEAST_SENIOR: Final = -(1 << 62)
-"""The seniority of a reluctant node."""
+"""The lowest rank by uptime. A node that is shutting down uses it in order to lose elections."""
 
 
 class Bully:
@@ -75,23 +76,23 @@ class Bully:
     :param position: where its log ends.
     :param started: when it was started, in milliseconds since 1970.
     :param chance: random numbers, so that two nodes rarely stand at the same time.
-    :param now: monotonic, in seconds, as in all calls.
+    :param now: the monotonic time in seconds, as in all methods.
     :param promised: the highest epoch it has voted in, from disk.
     :param promised_to: the node that got that vote.
     :param survives: whether a node that reaches no other becomes primary, without a majority
         (quorum ``none``, see docs/architecture.md).
-    :param at_once: whether it need not wait to hear of other nodes first.
+    :param at_once: whether to stand for election at once, without listening for a primary first.
     :param may_be_primary: tells whether a node, given by its id, may be primary.
     :ivar state: see the diagram above.
     :ivar number: the number of the epoch that it serves or follows; 0 if there was none.
     :ivar primary: the id of the primary, which may be this node; None if there is none.
     :ivar due: when :meth:`tick` must be called next.
     :ivar connected: the members with a connection.
-    :ivar learners: nodes that hear of the primary, but have no vote yet.
+    :ivar learners: the joining nodes, which get heartbeats but have no vote yet.
     :ivar incomplete: the members whose log may be incomplete. Their votes count only if all members
         vote.
-    :ivar reluctant: whether this node has the lowest seniority, because it stops.
-    :ivar can_write: whether its log takes new entries; if not, it votes but does not stand.
+    :ivar reluctant: whether this node takes the lowest seniority, because it is shutting down.
+    :ivar can_write: whether its log accepts entries; if not, the node votes but is no candidate.
     """
 
     def __init__(
@@ -154,7 +155,7 @@ class Bully:
         return len(self.members) // 2 + 1
 
     def lease(self) -> float:
-        """Until when this node may serve, if it is primary."""
+        """Return the monotonic time at which this node's lease as primary expires."""
         if self._survives:
             return float("inf")
         return self._lease.until(self._others(), self.majority - 1)
@@ -220,10 +221,11 @@ class Bully:
             self._compare(now)
 
     def set_incomplete(self, nodes: Collection[int], now: float) -> None:
-        """The members whose log may be incomplete have changed.
+        """Record which members may have lost entries that they acknowledged.
 
-        One that was restored may also have forgotten its vote for a later primary, so its answers
-        must not revive a lease that has ended. A primary without a lease is elected anew instead.
+        A member that was restored from a backup may also have forgotten its vote for a later
+        primary, so its replies must not renew an expired lease. A primary whose lease has expired
+        therefore steps down, and must be elected again.
         """
         before, self.incomplete = self.incomplete, set(nodes)
         if (self.incomplete - before) & self.members and now >= self.lease():
@@ -285,8 +287,8 @@ class Bully:
             self._fire(Event.VOTED, now, stand.rank)
 
     def _is_loyal(self, released: int, now: float) -> bool:
-        """Whether this node must not vote for another: it has a primary, or may have
-        forgotten one."""
+        """Whether this node must refuse its vote, because the lease of a primary may still be
+        valid. That also holds just after a restart, when the node does not remember its primary."""
         if self.me not in self.members:
             return True
         if self.state is State.PRIMARY:
@@ -345,7 +347,7 @@ class Bully:
         if stale.number > self.promised:
             self._fire(Event.OVERTAKEN, now)
         elif self.state is State.STANDING and stale.number == self.promised:
-            # It has voted for another node in the same epoch.
+            # The sender has voted for another node in the same epoch.
             self._count_refusal(sender, now)
 
     # -- having a primary --------------------------------------------------------------------
@@ -356,7 +358,7 @@ class Bully:
             self._send(sender, StaleEpoch(self.promised))
             return
         if self.state in (State.ELECTED, State.PRIMARY) and number == self.number:
-            # Only a bug could cause this.
+            # Two primaries in one epoch are impossible, so ignore the message.
             return
         if number > self.promised:
             self._promise(number, sender)
@@ -377,7 +379,8 @@ class Bully:
         the data."""
         if self.state is not State.FOLLOWING or (sender, number) != (self.primary, self.number):
             return
-        # Renew the promise each time, because the acknowledgement extends the primary's lease.
+        # Restart the period in which this node votes for no other, because its acknowledgement
+        # extends the primary's lease.
         self._loyal_until = now + self._timing.suspicion
         if self.due < self._loyal_until:
             self._extend_loyalty(now)
@@ -405,7 +408,7 @@ class Bully:
             self._released = max(self._released, release.number)
             self.primary = None
             if release.successor == self.me:
-                # Senior nodes were not asked, so only the log counts.
+                # The old primary has chosen this node, so seniority must not count in the election.
                 self._insists = True
                 self._call(release.number, now)
             elif release.successor:
@@ -509,15 +512,15 @@ class Bully:
 
 
 _ALONE: Final = {State.CHECKING: Event.AGREED, State.STANDING: Event.WON}
-"""What a timeout means for a node that may win without a majority."""
+"""With the quorum ``none``, a timeout in these states counts as this successful event."""
 
 _WAITS: Final = {
     Event.REFUSED: (0.05, 0.3),
     Event.OVERTAKEN: (0.05, 0.3),
     Event.OUTDONE: (1.0, 1.0),
 }
-"""How long to wait before the next round, as a fraction of a round. It is random, so that nodes do
-not begin together."""
+"""The bounds of the wait before the next election, as fractions of the election timeout. The wait
+is random, so that nodes do not stand at the same time."""
 
 _FROM_ANY: Final = frozenset((PreVote, RequestVote, Victory, Heartbeat, StepDown))
 """Messages that are accepted from nodes of the set that are not known as members."""

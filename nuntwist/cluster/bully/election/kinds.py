@@ -30,8 +30,8 @@ _ROLES: Final = frozenset((State.PRIMARY, State.FOLLOWING))
 class BullyElection:
     """Runs the state machine :class:`Bully` for a node.
 
-    It gives the machine what happens, and executes its effects in order. That order is a safety
-    rule: an epoch is on disk before a message is sent that relies on it.
+    This class passes messages and timeouts to the state machine, and executes its effects in order.
+    That order is a safety rule: an epoch is on disk before a message is sent that relies on it.
 
     :param may_be_primary: whether the node at an address may be primary.
     """
@@ -82,7 +82,7 @@ class BullyElection:
         self.machine.log_acknowledged(node, number, sent)
 
     def stop(self) -> None:
-        """Take part no longer."""
+        """Stop the timer, and fail the pending calls of :meth:`confirm`."""
         self._is_started = False
         self._set_timer(float("inf"))
         self._answer(float("inf"), False)
@@ -119,7 +119,8 @@ class BullyElection:
         self._run()
 
     def _refresh(self) -> None:
-        """Give the machine what has changed in the set."""
+        """Copy the current end of the log, the members and the connections into the state
+        machine."""
         voter, machine, now = self._voter, self.machine, self._peers.clock.seconds()
         machine.appended(voter.last)
         machine.reluctant, machine.can_write = voter.reluctant, voter.can_write
@@ -170,7 +171,7 @@ class BullyElection:
         return self._is_started
 
     def _describe(self, turned: StateChanged) -> str:
-        """A transition, with the ranks of this node and of the one that caused it."""
+        """Describe a transition, with the ranks of this node and of the node that caused it."""
         line = (
             f"{turned.before.name} -> {turned.after.name}, as {turned.event.value}; epoch"
             f" {turned.number}, {_words(self.machine.rank)}"
@@ -210,7 +211,7 @@ def _words(rank: Rank) -> str:
 
 @implementer(IElection)
 class Unopposed:
-    """The election of a node alone: it is primary at once."""
+    """The election of a single node, which becomes primary at once."""
 
     eligible = True
 
@@ -227,20 +228,20 @@ class Unopposed:
             self._voter.updated()
 
     def stop(self) -> None:
-        """There is nothing to release."""
+        """Do nothing, because this election has no timers."""
 
     def step_down(self, successor: int = 0) -> None:
-        """Begin the next epoch, because no other node could."""
+        """Begin the next epoch as primary again, because there is no other node to take over."""
         self.start()
 
     def confirm(self) -> Deferred[None]:
-        """Fires at once."""
+        """Confirm at once that this node is primary, because no other node can be."""
         return succeed(None)
 
 
 @implementer(IElectionKind)
 class BullyKind:
-    """Makes elections of the usual kind.
+    """Creates Bully elections.
 
     :param may_be_primary: whether the node at an address may be primary, given a voter.
     """
@@ -256,13 +257,13 @@ class BullyKind:
 
 
 BULLY: Final[IElectionKind] = BullyKind("bully", lambda voter, address: True)
-"""The default."""
+"""The default election, in which every member may become primary."""
 FIXED: Final[IElectionKind] = BullyKind(
     "fixed", lambda voter, address: address == voter.peers.options.fixed
 )
-"""Only the node that the operator has named may be primary. A majority still elects it, because
-nodes may be configured with different names. No node votes for one with a shorter log than its own,
-so the named node must have all entries."""
+"""The election in which only the node that NUN_ELECTION names may be primary. A majority must still
+elect it, because the nodes may be configured with different names. No node votes for a shorter log
+than its own, so the named node must have all entries."""
 _BUILT_IN: Final[dict[str, IElectionKind]] = {"bully": BULLY, "fixed": FIXED}
 
 

@@ -28,10 +28,10 @@ from nuntwist.cluster.peers.frames import Message
 class Rank(Struct, frozen=True, order=True, array_like=True):
     """How well a node is suited as primary, compared field by field.
 
-    :ivar position: where its log ends. The most complete log comes first.
-    :ivar seniority: among equal logs the node that runs longest comes first: its start, in
-        milliseconds *before* 1970, so a negative number. It is only a preference, so a wrong clock
-        does no harm.
+    :ivar position: the end of the node's log. The most complete log ranks highest.
+    :ivar seniority: the node's start time in milliseconds since 1970, negated, so that among equal
+        logs the longest uptime ranks highest. It is only a preference, so a wrong clock does no
+        harm.
     :ivar node: its id.
     """
 
@@ -43,10 +43,10 @@ class Rank(Struct, frozen=True, order=True, array_like=True):
 class PreVote(Message):
     """:ivar number: the epoch that the sender would stand for.
     :ivar rank: the rank of the sender.
-    :ivar insists: the sender has yielded to a senior node that did not win, so seniority does
-        not count in this round.
-    :ivar released: the highest epoch whose primary has stepped down. Its secondaries need not
-        wait for it.
+    :ivar insists: whether to compare only the logs and ignore seniority. The sender sets this after
+        it has yielded to a senior node that then did not win.
+    :ivar released: the highest epoch whose primary has stepped down. That primary's secondaries may
+        vote at once, without waiting for its lease to expire.
     """
 
     rank: Rank
@@ -61,14 +61,14 @@ class PreVoteReply(Message):
 
 
 class RequestVote(Message):
-    """Fields as in :class:`PreVote`."""
+    """A candidate asks for votes. The fields are those of :class:`PreVote`."""
 
     rank: Rank
     released: int
 
 
 class Vote(Message):
-    """The vote is on disk."""
+    """Grants the sender's vote for an epoch. The sender has stored the vote on disk."""
 
 
 class Alive(Message):
@@ -82,15 +82,13 @@ class StaleEpoch(Message):
 
 
 class Victory(Message):
-    """:ivar sent: when it was sent, in seconds of the sender's monotonic clock; returned in the
-    reply.
-    """
+    """:ivar sent: the send time, in seconds of the sender's monotonic clock. The reply echoes it."""
 
     sent: float
 
 
 class Heartbeat(Message):
-    """Fields as in :class:`Victory`."""
+    """The primary announces that it is alive. The field is that of :class:`Victory`."""
 
     sent: float
 

@@ -1,5 +1,4 @@
-"""The arithmetic of an election: the votes of a round, where the logs of the voters end, and the
-lease of the primary."""
+"""Counts the votes of an election, compares the voters' logs, and computes the primary's lease."""
 
 from __future__ import annotations
 
@@ -12,11 +11,11 @@ _NEVER: Final = float("-inf")
 
 
 class Tally:
-    """The votes of one round, that of the node itself included.
+    """The votes of one pre-vote or election, including the candidate's own.
 
     A candidate wins with the votes of a majority, not counting members whose log may be incomplete;
-    or with the votes of all members, because then no one else has more. It loses as soon as the
-    others can no longer form a majority.
+    or with the votes of all members, because then no member has a longer log. It loses as soon as
+    the remaining votes cannot form a majority.
 
     :param me: the id of the node, which votes for itself.
     :ivar agreed: the nodes that vote for the candidate.
@@ -37,16 +36,16 @@ class Tally:
         return len(self.agreed - incomplete) >= majority or self.agreed >= members
 
     def is_lost(self, members: Set[int], majority: int) -> bool:
-        """Whether too many voted against it."""
+        """Whether so many members have refused that the candidate cannot reach a majority."""
         return len(members) - len(self.refused) < majority
 
 
 class LogPositions:
-    """Where the logs of the other nodes end, as the winner hears before it serves.
+    """The ends of the other nodes' logs, which the winner of an election collects before it serves.
 
-    If another node has more, the winner steps down in its favour, so that those entries need not be
-    truncated. No majority has them, so this is a preference, not a promise: the same log stops a
-    winner only once, because that node may be unable to win.
+    If another node has a longer log, the winner steps down in its favour, so that the extra entries
+    need not be truncated. Those entries are not committed, so this is only an optimisation. The
+    winner steps down only once for the same log, because that node may be unable to win.
     """
 
     def __init__(self) -> None:
@@ -54,11 +53,11 @@ class LogPositions:
         self._gave_way: dict[int, Position] = {}
 
     def begin(self) -> None:
-        """A new election is won, and no node has answered yet."""
+        """Forget the reported positions, because this node has just won a new election."""
         self._heard = {}
 
     def hear(self, node: int, position: Position, mine: Position) -> bool:
-        """A node tells where its log ends.
+        """Record where the log of another node ends.
 
         :param mine: where the log of the winner ends.
         :return: whether the winner should step down in its favour.

@@ -39,7 +39,7 @@ class Observer:
     def update(self) -> None:
         """Choose the primary again, because a ``Hello`` or a connection may have changed."""
         voter, peers = self._voter, self._voter.peers
-        # The epochs in the log of another set say nothing about this one.
+        # Ignore the epoch of the local log if that log still belongs to another set.
         least = max(self.number, voter.last.epoch.number if peers.is_logged else 0)
         serving = [
             (hello.number, node)

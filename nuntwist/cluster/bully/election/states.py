@@ -70,13 +70,13 @@ TRANSITIONS: Final[dict[tuple[State, Event], State]] = {
     **{(state, E.HEARD): S.FOLLOWING for state in S},
     **{(state, E.VOTED): S.YIELDING for state in S},
 }
-"""An event without a row for the current state changes nothing."""
+"""The next state for each state and event. An event without a row changes nothing."""
 
 
 @dataclass(frozen=True, slots=True)
 class Persist:
-    """Write to disk, before the next effect is executed: the highest epoch voted in, and the node
-    that got the vote (0 for none)."""
+    """Store the highest epoch that this node has voted in, and the id of the node that got the vote
+    (0 for none). The write must be on disk before the next effect is executed."""
 
     number: int
     node: int
@@ -96,7 +96,7 @@ class StateChanged:
 
     :ivar number: the epoch that is served, followed or stood for.
     :ivar primary: the id of the primary, which may be this node; None if there is none.
-    :ivar other: the rank of the node that caused it, if another node did and sent its rank.
+    :ivar other: the rank of the node whose message caused the change; None if it is not known.
     """
 
     before: State

@@ -1,4 +1,4 @@
-"""A node as its election sees it: what the election may read, store and report."""
+"""The interface between an election and its node: what the election may read, store and report."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class Voter:
     """The argument of :meth:`nuntwist.interfaces.IElectionKind.make`.
 
     :ivar peers: the members, and the connections to them.
-    :ivar identity: the hard state.
+    :ivar identity: the node id, the epoch and the vote, which are stored on disk.
     :ivar started: when the node was started, in milliseconds since 1970.
     :ivar updated: lets the node act on a change. The election calls it when it has set ``number``
         and ``primary``.
@@ -52,7 +52,7 @@ class Voter:
 
     @property
     def events(self) -> IElectionEvents | None:
-        """The current election, if it wants to be told what happens in the set."""
+        """The current election if it implements ``IElectionEvents``, and otherwise None."""
         events: IElectionEvents | None = IElectionEvents(self.election, None)
         return events
 
@@ -88,7 +88,7 @@ class Voter:
     def save_epoch(self, epoch: Epoch) -> bool:
         """Write an epoch to disk, before it is used.
 
-        :return: whether it is there. If not, the node may neither vote nor lead.
+        :return: whether the write succeeded. If not, the node may neither vote nor become primary.
         """
         try:
             self.identity.raise_epoch(epoch, self.oplog.durable)

@@ -1,7 +1,7 @@
 """Which nodes belong to a replica set, and how nodes join and leave.
 
 The list of members is a key of ``$admin``, so it is replicated like any other value. The primary
-changes it by one node at a time. A node knows its set from its own state, or searches one when it
+changes it by one node at a time. A node finds its set in its own data, or searches for one when it
 starts.
 
 Reading order: ``members`` (the list, the messages, and which of two sets remains when they meet),

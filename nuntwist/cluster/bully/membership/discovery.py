@@ -13,9 +13,9 @@ node finds the primary, which adds it; meanwhile it follows the primary like any
 the set disappears before the node has taken over any of its state, the node returns to its own.
 
 Among several nodes without a set, the one with the most complete log creates it, then the one that
-was started first; the others join. None is created while a configured address accepts connections
-but has no connection with this node: that process hangs or refuses it, and may belong to a set. A
-member that has lost its log and snapshots waits for the set that it was in.
+was started first; the others join. No set is created while a configured address accepts connections
+but does not complete the handshake: that process hangs or refuses this node, and may belong to a
+set. A member that has lost its log and snapshots waits for its former set.
 
 A reader finds its set and the list of members in the same way, but is never added. Its ``Hello``
 has no part in the choice between sets.
@@ -48,13 +48,14 @@ ASK_SECONDS: Final = 0.5
 
 
 class Connector(Protocol):
-    """Makes the connections to other nodes, and knows what came of its attempts."""
+    """Opens the connections to other nodes, and reports the results of its attempts."""
 
     def connect(self) -> None:
         """Connect to :meth:`Discovery.addresses`, which may have changed."""
 
     def unconnected_peer(self) -> str | None:
-        """Name a node that accepts connections but is not connected, and say why; None for none."""
+        """Describe a node that accepts connections but fails the handshake; None if there is
+        none."""
 
     def is_alias(self, address: str) -> bool:
         """Whether an address is a second name of this node or of a connected one, as
@@ -64,7 +65,7 @@ class Connector(Protocol):
 class Discovery:
     """Finds the set of a node, and keeps the list of its members.
 
-    :param set_changed: called when the node begins anew in another set, or in none.
+    :param set_changed: called when the node changes to another set, or leaves its set.
     :ivar invited: addresses that an operator has asked to join.
     """
 
@@ -107,7 +108,7 @@ class Discovery:
         return sorted({*peers.options.others, *self.invited, *members} - {peers.options.address})
 
     def hello(self) -> Hello:
-        """What this node tells of itself."""
+        """Build the message with this node's set, role and log position."""
         options, last = self._peers.options, self._replica.last
         return Hello(*(*self._hello_fields(), last, options.plugins, options.is_reader))
 
@@ -141,8 +142,8 @@ class Discovery:
     # -- other nodes -------------------------------------------------------------------------
 
     def compare_plugins(self, node: int, hello: Hello) -> None:
-        """Log once that a node has other plugins. It is no error, because they differ for a while
-        when one is added."""
+        """Warn once if a node has other plugins. That is not an error, because the nodes differ for
+        a while during a rolling upgrade."""
         mine = self._peers.options.plugins
         if hello.plugins not in (mine, self._plugins.get(node)):
             self._logger.warn(
@@ -163,8 +164,8 @@ class Discovery:
         peers = self._peers
         if hello.reader or hello.set_id in (0, peers.set_id, self._voter.identity.hard_state.left):
             return
-        # Compare the best node of this set. A joining node ranks below both sets, and would switch
-        # back and forth between them.
+        # Compare with the highest-ranking node of this set, not with this node. A joining node
+        # ranks below both sets, and would switch back and forth between them.
         ours = [self.hello(), *(peers.hellos[other] for other in peers.connected - peers.readers)]
         is_given_up = gives_way(max(ours, key=standing), hello)
         formed = self._voter.identity.hard_state.formed
@@ -182,13 +183,14 @@ class Discovery:
             )
 
     def _keeps_its_data(self, node: int, hello: Hello) -> bool:
-        """Whether this node refuses a set, which would replace its databases. It does if it has
-        run alone, or has found a set empty: clients may soon create their databases there again."""
+        """Whether this node refuses to join a set, because joining would replace its databases. It
+        refuses if its data was written while it ran as a single node. It also refuses a set that it
+        has once found empty, even if clients have created databases there since."""
         if not self._replica.holds_data or self._peers.options.is_reader:
             return False
         if not hello.holds_data and (hello.formed or not self._voter.election.eligible):
             if not hello.serves:
-                # Only the primary speaks for the set: a secondary may not have its data yet.
+                # Only the primary's word that the set is empty counts: a secondary may be lagging.
                 return True
             self._voter.save(own_data=True)
         keeps = self._voter.identity.hard_state.own_data
@@ -229,7 +231,7 @@ class Discovery:
         self._change_set(Membership(hello.set_id), hello.since, False)
 
     def _invited(self, node: int, message: Invitation) -> None:
-        """An operator wants this node to join a set."""
+        """Join the sender's set, because an operator has run the command ``join`` there."""
         peers = self._peers
         if not peers.is_member and peers.set_id in (0, message.set_id):
             self._voter.save(left=0)
@@ -244,7 +246,8 @@ class Discovery:
         if changes is not None or peers.is_member:
             # The sender may know only this node, and needs the address of the primary.
             peers.send(node, MemberList(peers.number, peers.membership.encode()))
-        # A member that asks has lost its log, and with it the list of members.
+        # A request from an existing member means that it has lost its log, and with it the list of
+        # members. It needs no new place in the set.
         is_new = changes is not None and node not in changes.membership.members
         if is_new and node not in peers.readers and not peers.progress[node].learns:
             self._logger.info("the node at {address} is joining", address=peers.names(node))
@@ -265,19 +268,21 @@ class Discovery:
         return self._replica.members != self._seen_members
 
     def update(self) -> None:
-        """Act on a new list of members, and do what is due."""
+        """Apply a new list of members from the log, and create or ask to join a set when it is
+        time."""
         peers = self._peers
         if self.has_new_members:
             self._read_members()
         if 0 < self._changed_at <= self._replica.committed:
             self._committed()
-        # The loop that calls this may be a moment early.
+        # Allow a millisecond, because the periodic timer may fire slightly early.
         if peers.clock.seconds() + 0.001 >= self._due:
             self._settle()
 
     def _read_members(self) -> None:
         peers = self._peers
-        # An earlier list counts again if a failover has cut off the later one. That is no removal.
+        # A failover may truncate the latest list of members, so that an earlier list is valid
+        # again. A node that is missing from that list has not been removed.
         is_later = self._replica.members_index > self._seen_index
         self._seen_members, self._seen_index = self._replica.members, self._replica.members_index
         told, was_member = decode_members(self._seen_members), peers.is_member
@@ -294,7 +299,7 @@ class Discovery:
             self._voter.save(left=peers.set_id, formed=0)
 
     def _committed(self) -> None:
-        """The last change of the members is committed."""
+        """Store that this node belongs to a formed set, once the list of members is committed."""
         peers = self._peers
         belongs = peers.is_member or (peers.options.is_reader and peers.is_logged)
         if belongs and len(peers.members) > 1:
@@ -337,8 +342,8 @@ class Discovery:
 
     def _ask(self) -> None:
         peers = self._peers
-        # A member asks if there is a primary that does not know it: the last one was lost before it
-        # had logged this member.
+        # A member also asks to join if the current primary does not know it. That happens if the
+        # previous primary failed before the entry that added this member was replicated.
         is_served = any(peers.hellos[node].serves for node in peers.connected)
         if self._voter.identity.hard_state.left != peers.set_id and (
             is_served or not peers.is_member

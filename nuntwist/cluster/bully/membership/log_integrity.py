@@ -11,9 +11,9 @@ acknowledgements do not move the commit index (:mod:`nuntwist.cluster.bully.repl
       └── the primary says that it has all entries again, and they are on disk; ─────────┘
           or all members elect it, so no other node has more
 
-This is part of the hard state (:mod:`nuntwist.cluster.hard_state`), and so is the last
-index that was on disk here: it is written with each epoch, after a truncation, and at an orderly
-stop. A start compares it with the log.
+The flag is part of the hard state (:mod:`nuntwist.cluster.hard_state`). So is the last log index
+that was on disk, which is written with each epoch, after a truncation, and at a clean shutdown. At
+a start, a log that ends before that index has lost entries.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from nuntwist.cluster.replica import Replica
 class LogIntegrity:
     """Whether the log of one node is complete.
 
-    :param identity: stores the answer in the hard state.
+    :param identity: holds the hard state, in which the flag ``incomplete`` is stored.
     :param save: changes fields of the hard state. If they cannot be written, the node leaves its
         set.
     """
@@ -67,13 +67,14 @@ class LogIntegrity:
             self._identity.save(incomplete=True, reached=last)
 
     def mark_truncated(self) -> None:
-        """The log was truncated on purpose: the removed entries are not missing at the
-        next start."""
+        """Lower the stored last index after a deliberate truncation, so that the next start does
+        not take the removed entries for lost ones."""
         if self._replica.last.index < self._identity.hard_state.reached:
             self._save(reached=self._replica.durable)
 
     def shortened(self, position: Position) -> None:
-        """Another node remembers that this one has acknowledged more than its log has."""
+        """Mark the log as incomplete, if it ends before a position that another node says this node
+        has acknowledged."""
         last = self._replica.last
         if last >= position or self._identity.hard_state.incomplete:
             return
@@ -88,5 +89,5 @@ class LogIntegrity:
         self._save(incomplete=True)
 
     def recovered(self) -> None:
-        """The primary says that this node has all entries again."""
+        """Mark the log as complete, because the primary has sent all missing entries."""
         self._save(incomplete=False)

@@ -27,7 +27,7 @@ _logger = Logger()
 
 
 class MemberChanges:
-    """The changes of one epoch.
+    """Adds and removes members while this node is primary in one epoch.
 
     :param membership: the members, as the log has them.
     :param begins: the index of the first entry of the epoch.
@@ -45,7 +45,7 @@ class MemberChanges:
         self._configure = configure
 
     def leave(self, node: int) -> Deferred[None]:
-        """Remove a member, when it is its turn.
+        """Queue the removal of a member.
 
         :return: fires with None when the removal is committed; fails with CommandError if it is
             refused, or its outcome is unknown.
@@ -60,7 +60,7 @@ class MemberChanges:
         """Make the next change, if there is one and the last one is committed.
 
         :param ready: the addresses of the learners that have caught up, by id.
-        :param following: the nodes that get the log.
+        :param following: the ids of the nodes that currently replicate the log.
         """
         if committed < self.changed_at:
             return
@@ -85,7 +85,7 @@ class MemberChanges:
             if before is None and len(members.members) < MOST_MEMBERS:
                 return members.joined(node, address)
             if before is not None and before not in following:
-                # An earlier node had that address: it is removed first.
+                # A former member had the same address, and must be removed first.
                 return members.left(before)
         return None
 

@@ -45,7 +45,7 @@ _Address = Annotated[str, Meta(pattern=r"\A[!-~]{1,255}\Z")]
 
 
 class Hello(Message):
-    """What a node tells of itself.
+    """Announces a node's set, role and log position to another node.
 
     :ivar number: the epoch that it serves or follows; 0 for none.
     :ivar set_id: 0 for none.

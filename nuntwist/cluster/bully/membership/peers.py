@@ -54,7 +54,7 @@ class BullyPeers(Peers):
     def connected(self) -> set[int]:
         """The ids of the connected nodes of the set."""
         set_id = self.membership.set_id
-        # The set of a node alone has no id; only its workers can connect to it.
+        # A single node has the set id 0, and only its own workers can connect to it.
         return {
             node
             for node, hello in self.hellos.items()

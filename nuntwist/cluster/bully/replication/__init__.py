@@ -1,4 +1,4 @@
-"""The log on its way from the primary to the secondaries.
+"""Replicates the log from the primary to the secondaries.
 
 For each secondary the primary has a sender, and the secondary has a receiver::
 
@@ -12,7 +12,7 @@ A secondary that was away catches up in the same way. If the log of the primary 
 back far enough, it gets a full sync.
 
 Each ``Append`` carries the commit index of the primary. A secondary applies only committed entries,
-so it can truncate the others when another primary goes on without them.
+so it can truncate uncommitted ones if the next primary lacks them.
 
 Reading order: ``messages``, ``sender`` and ``receiver`` (one stream), then ``primary`` and
 ``secondary`` (the two roles). ``state_check`` compares the states of the nodes while they run.

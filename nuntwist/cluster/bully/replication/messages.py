@@ -18,8 +18,8 @@ from nuntwist.base.log_entry import Epoch, Position
 from nuntwist.cluster.peers.frames import Message
 
 MOST_EPOCHS: Final = 64
-"""How many epochs a ``LogSummary`` has at most. Each start and each election begins one. Where the
-logs diverge earlier, the secondary needs a full sync."""
+"""The maximum number of epochs in a ``LogSummary``. Each start and each election begins an epoch. A
+secondary whose log diverges from the primary's before these epochs needs a full sync."""
 
 
 class LogSummary(Message):
@@ -38,7 +38,7 @@ class Truncate(Message):
 
 
 class Append(Message):
-    """:ivar before: the position that the first record follows on.
+    """:ivar before: the position of the entry that precedes the first record.
     :ivar committed: the commit index.
     :ivar data: whole records as in the log; empty if only the commit index is new.
     """
@@ -50,7 +50,7 @@ class Append(Message):
 
 class AppendReply(Message):
     """:ivar index: where the log ends.
-    :ivar durable: up to where it is on disk, as far as that is known.
+    :ivar durable: the last index that the secondary knows to be on its disk.
     """
 
     index: int

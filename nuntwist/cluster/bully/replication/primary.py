@@ -31,11 +31,11 @@ _logger = Logger()
 
 
 def commit_index(durable: Collection[int], begins: int) -> int:
-    """The last index that a majority has on disk; 0 if that is of an earlier epoch.
+    """Return the last index that a majority has on disk; 0 if that entry is of an earlier epoch.
 
-    An entry of an earlier epoch is not safe by being counted: another node could still win the
-    election without it (Ongaro and Ousterhout, 2014, section 5.4.2). That is why each primary
-    begins with an entry of its own.
+    An entry of an earlier epoch is not committed just because a majority has it: a node without it
+    could still win an election (Ongaro and Ousterhout, 2014, section 5.4.2). That is why each
+    primary begins its epoch with an entry of its own.
 
     :param durable: for each member, the last index on its disk.
     :param begins: the index of the first entry of this epoch.
@@ -47,7 +47,7 @@ def commit_index(durable: Collection[int], begins: int) -> int:
 class Primary:
     """What one node does as the primary.
 
-    :param offer_full_sync: called with a node that needs one.
+    :param offer_full_sync: called with the id of a node that needs a full sync.
     :ivar changes: the changes of the members in this epoch; None while this node is not primary.
     :ivar committed: the commit index; 0 until an entry of this epoch is committed.
     :ivar replication_time: moving average of the time until an acknowledgement, in ms.
@@ -81,17 +81,19 @@ class Primary:
     def begin(self) -> None:
         """This node is elected: log the first entry of the epoch, and start the streams."""
         peers, replica = self._peers, self._replica
-        # If its log was incomplete, all members have voted for it, so no other has more.
+        # A node with an incomplete log wins only with the votes of all members, so no member has a
+        # longer log.
         self._voter.save(incomplete=False)
         if peers.failed is not None:
             return
         try:
             epoch = Epoch(peers.number, self._voter.chance.getrandbits(64))
-            # Workers have caught up when they have a committed entry, so there must be one.
+            # A worker counts as current only after it has applied a committed entry, so an empty
+            # log needs a first entry.
             needs_entry = peers.is_followed and not replica.last.index
             self._begins = replica.lead(epoch, peers.is_alone and not needs_entry)
         except StorageUnavailable as error:
-            # The others would wait for this primary, so another one must be elected.
+            # Step down, because the other nodes would wait for a primary that cannot write.
             _logger.error("this node cannot lead: {error}", error=str(error))
             replica.stand_by(None)
             self._voter.election.step_down()
@@ -225,15 +227,15 @@ class Primary:
     # -- nodes come and go -------------------------------------------------------------------
 
     def disconnected(self, node: int) -> None:
-        """A node is disconnected, or has left the set."""
+        """End the stream to a node that is disconnected, or has left the set."""
         progress = self._peers.progress[node]
         self._end_stream(progress)
         progress.summary, progress.incomplete = None, False
         self.count()
 
     def hello_received(self, node: int, hello: Hello) -> None:
-        """Decide whether a node's log is complete, from its ``Hello`` and from what it has
-        acknowledged to this node. A node that does not know that it lost entries is told."""
+        """Decide whether a node's log is complete, by comparing its ``Hello`` with what it has
+        acknowledged earlier. If it has lost entries without noticing, send it ``LogShortened``."""
         if hello.reader:
             return
         peers, progress = self._peers, self._peers.progress[node]
@@ -249,7 +251,7 @@ class Primary:
                 had=had.index,
             )
             peers.send(node, LogShortened(peers.number, had))
-        # It may have caught up already, and no further acknowledgement may come.
+        # Check now, because a node that has caught up already sends no further acknowledgement.
         self._tell_recovered(node)
         self.count()
 

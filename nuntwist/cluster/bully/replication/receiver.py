@@ -1,8 +1,9 @@
 """Receives the log of the primary on a secondary.
 
-The secondary sends a ``LogSummary`` and appends the records that follow on its log, byte for byte.
-It skips entries it has already, and answers records that leave a gap with a new summary. On
-``Truncate`` it removes its own last entries, but never committed ones: that would break a promise.
+The secondary sends a ``LogSummary``, and appends the records that continue its log, byte for byte.
+It skips entries that it has already, and answers records that leave a gap with a new summary. On
+``Truncate`` it removes its last entries, but never committed ones, because clients may have seen
+those.
 
 Records are acknowledged when they are in the log, and again when they are on disk; once if both
 happen together.
@@ -28,7 +29,7 @@ class LogReceiver:
     """The stream from one primary over one connection.
 
     :param replica: the log and the state of this node.
-    :param number: the number of its epoch.
+    :param number: the number of the primary's epoch.
     :param send: sends a message to the primary.
     :ivar in_sync: whether the log here is a prefix of the log of the primary.
     """
@@ -41,7 +42,7 @@ class LogReceiver:
         self._acknowledged = 0
 
     def begin(self) -> None:
-        """Tell the primary what the log here has."""
+        """Send the primary a summary of the local log, from which it finds where to start."""
         self.in_sync = False
         self._acknowledged = 0
         replica = self._replica
@@ -50,7 +51,7 @@ class LogReceiver:
         )
 
     def records(self, message: Append) -> None:
-        """Append the records that follow on the log here.
+        """Append the records that continue the local log, and acknowledge them.
 
         :raise CorruptData: if these are not whole records, so the connection must be closed.
         :raise StorageUnavailable: if the log takes nothing new now.
@@ -74,8 +75,7 @@ class LogReceiver:
             self._replica.commit(min(message.committed, end))
 
     def flushed(self, durable: int) -> None:
-        """Acknowledge that more of the log is on disk. It may include entries of an earlier
-        primary."""
+        """Acknowledge entries that have reached the disk, including those of an earlier primary."""
         if self.in_sync and durable > self._acknowledged:
             self._acknowledged = durable
             self._send(AppendReply(self._number, durable, durable))

@@ -1,8 +1,8 @@
 """What a node does as a secondary: it follows the log of its primary, or gets a full sync.
 
 Each connection to a primary has one receiver (:mod:`nuntwist.cluster.bully.replication.receiver`).
-If the log here refuses records, as on a full disk, a new one is tried every second. The node stops
-following if committed entries would be lost, or if its data directory is gone.
+If the local log refuses records, as on a full disk, replication is retried every second. The node
+stops following if committed entries would be lost, or if its data directory is gone.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class Secondary:
     :param caught_up: called when this node has applied all entries that the primary has reported as
         committed.
     :ivar stream: receives the log; None while this node follows no primary.
-    :ivar full_sync: receives the state.
+    :ivar full_sync: receives the primary's whole state when the log cannot be continued.
     :ivar integrity: whether the log here has all that this node has acknowledged.
     :ivar promised: the highest commit index that the primary has sent.
     :ivar trouble: why the log here does not take the records of the primary; None if it does.
@@ -106,7 +106,7 @@ class Secondary:
         return self._voter.oplog.refusal if self._peers.primary is None else self.trouble
 
     def order_full_sync(self) -> None:
-        """Request a full sync for an operator."""
+        """Request a full sync, because an operator has run the command ``full-sync``."""
         self._pause(_NEVER)
         self._request_full_sync(self._replica.last.index, "requested by the command full-sync")
 
@@ -146,7 +146,8 @@ class Secondary:
     def _append(self, message: Append) -> None:
         self.promised = max(self.promised, message.committed)
         stream = self.stream
-        # The state in a full sync must not be older than what clients have seen here.
+        # Apply nothing while a full sync is pending. Otherwise clients could see newer data than
+        # the state that is about to be installed.
         if stream is None or self.full_sync.is_wanted:
             return
         stream.records(message)

@@ -9,10 +9,10 @@ where the logs diverge (:func:`common_index`)::
                    this log begins after that point ─▶ it needs a full sync
 
 While streaming, records are sent as they are written, byte for byte, as long as the unacknowledged
-ones fit the window. The rest is read from the log again when there is room, so a slow secondary
-costs no memory beyond the window.
+bytes stay within the flow-control limit. The remaining records are read from the log later, so a
+slow secondary costs no more memory than that limit.
 
-Heartbeats share the connection and wait behind those records. So the window shrinks when
+Heartbeats share the connection and wait behind those records. So the limit shrinks when
 acknowledgements are slow, and grows when they are fast.
 """
 
@@ -33,13 +33,13 @@ from nuntwist.storage.oplog.record import records
 FLOW_LIMIT: Final = 4 << 20
 """Bytes of records in flight to one secondary, at most."""
 LEAST_FLOW_LIMIT: Final = 1 << 17
-"""The window never shrinks below this."""
+"""The least value, in bytes, to which the flow-control limit of a slow secondary shrinks."""
 QUICK: Final = 0.1
-"""Records should be acknowledged within this many seconds; on a slow network, within twice its
-delay."""
+"""The flow-control limit grows while records are acknowledged within this many seconds, or within
+twice the fastest round trip if that is longer. Otherwise it shrinks."""
 PIECE: Final = 1 << 16
-"""Bytes read from the log at once for a secondary that is behind. The clients of the secondary wait
-while it appends them."""
+"""Bytes that are read from the log at once for a lagging secondary. The size is small because the
+secondary serves no client while it appends them."""
 
 
 def common_index(log: IOplog, summary: LogSummary) -> int | None:
@@ -77,14 +77,14 @@ class LogSender:
     :param number: the number of the epoch.
     :param send: sends a message to the secondary.
     :param needs_full_sync: called when the secondary needs a full sync.
-    :ivar is_streaming: whether the log of the secondary is a prefix of this one, which reaches back
-        to its end.
+    :ivar is_streaming: whether records are being sent. That requires the secondary's log to be a
+        prefix of this one, and this one to still contain the entries that follow.
     :ivar answered: the send time of the last acknowledged records, in seconds.
     :ivar took: how long their acknowledgement took, in seconds.
     :ivar appended: where the log of the secondary ends.
-    :ivar durable: up to where it is on disk there.
-    :ivar target: where the log ended here when the secondary connected. A learner or an incomplete
-        member counts when it has that.
+    :ivar durable: the last index that the secondary has on disk.
+    :ivar target: the last index of this log when the secondary connected. A learner or an
+        incomplete member has caught up when it reaches that index.
     """
 
     def __init__(
@@ -123,7 +123,7 @@ class LogSender:
     # -- what the secondary says -------------------------------------------------------------
 
     def start_from(self, summary: LogSummary) -> None:
-        """Start again from what the secondary has; earlier records in flight no longer count."""
+        """Restart the stream at the point where the secondary's log ends or diverges."""
         self._in_flight.clear()
         self._bytes = 0
         common = common_index(self._log, summary)
@@ -140,7 +140,7 @@ class LogSender:
                 self._send_commit_index()
 
     def acknowledged(self, reply: AppendReply) -> None:
-        """The secondary acknowledged records."""
+        """Record an acknowledgement, and send further records if the flow-control limit allows."""
         if not self.is_streaming or reply.index > self._sent:
             return
         self.appended = max(self.appended, reply.index)
@@ -153,7 +153,7 @@ class LogSender:
         self.flow()
 
     def _adapt(self, size: int) -> None:
-        """Adapt the window to the time that an acknowledgement took."""
+        """Adapt the flow-control limit to the time that an acknowledgement took."""
         self._fastest = min(self._fastest, self.took)
         if self.took <= max(QUICK, 2 * self._fastest):
             self._flow_limit = min(self._largest_flow_limit, self._flow_limit + size)
@@ -164,7 +164,7 @@ class LogSender:
     # -- what happens here -------------------------------------------------------------------
 
     def written(self, first: int, last: int, data: bytes) -> None:
-        """Records were written to the log here."""
+        """Send the records that were just written to the local log, as flow control allows."""
         if not self.is_streaming:
             return
         if self._sent == first - 1 and self._fits(len(data)):
@@ -179,7 +179,7 @@ class LogSender:
             self._send_commit_index()
 
     def flow(self) -> None:
-        """Send what the log has and the secondary lacks, while there is room in the window."""
+        """Send the entries that the secondary lacks, up to the flow-control limit."""
         while (
             self.is_streaming
             and self._sent < self._log.last.index
@@ -244,11 +244,11 @@ class Progress:
 
     @property
     def counted(self) -> int:
-        """The index up to which it counts for the commit index."""
+        """The last index that this secondary contributes to the commit index; 0 if it may not."""
         return 0 if self.stream is None or self.incomplete else self.stream.durable
 
     @property
     def has_caught_up(self) -> bool:
-        """Whether it has, on disk, all entries that existed when its stream began."""
+        """Whether the secondary has, on disk, all entries that existed when its stream began."""
         stream = self.stream
         return stream is not None and stream.is_streaming and stream.durable >= stream.target

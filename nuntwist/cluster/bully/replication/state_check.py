@@ -1,12 +1,12 @@
 """Compares the states of the nodes of a set, and raises an alarm where one differs.
 
-Every hour the primary logs an operation CHECK_STATE. Each node computes the checksum of its state
-at that place in the log (:mod:`nuntwist.database.view`), in slices beside its clients. A
-secondary sends it to the primary (``StateChecksum``), which compares it with its own. Both have
-applied the same log up to there, so a difference means damaged memory, a damaged disk or an error
-in the software. It cannot be told which side is wrong, so nothing is repaired: the difference is
-logged and counted, and an operator decides. The command ``full-sync`` replaces the state of a
-secondary by that of its primary.
+Every hour the primary logs a CHECK_STATE entry. Each node computes the checksum of its state at
+that index (:mod:`nuntwist.database.view`), in slices so that clients are not delayed. A secondary
+sends its checksum to the primary (``StateChecksum``), which compares it with its own. Both have
+applied the same log, so a difference means damaged memory, a damaged disk or a bug. The nodes
+cannot tell which side is wrong, so nothing is repaired: the difference is logged and counted, and
+an operator decides. The command ``full-sync`` replaces the state of a secondary with that of its
+primary.
 """
 
 from __future__ import annotations
@@ -26,10 +26,10 @@ _logger = Logger()
 
 
 class StateChecksum(Message):
-    """Secondary to primary: the checksum of the state after an operation CHECK_STATE.
+    """A secondary reports the checksum of its state at a CHECK_STATE entry.
 
-    :ivar number: of the epoch that the primary serves.
-    :ivar index: of that operation.
+    :ivar number: the number of the primary's epoch.
+    :ivar index: the log index of that entry.
     """
 
     index: int
@@ -37,7 +37,7 @@ class StateChecksum(Message):
 
 
 class StateCheck:
-    """The checks of one node, as the primary and as a secondary."""
+    """Computes this node's checksums, and on the primary compares them with the secondaries'."""
 
     def __init__(self, peers: BullyPeers, replica: Replica, scheduler: Scheduler) -> None:
         self._scheduler = scheduler
@@ -51,7 +51,8 @@ class StateCheck:
         peers.handlers[StateChecksum] = self._received
 
     def tick(self) -> None:
-        """Log a check when it is due, if this node takes writes and anything has changed."""
+        """Append a CHECK_STATE entry when one is due, if this node is primary and data has
+        changed."""
         now, journal = self._peers.clock.seconds(), self._replica.journal
         if now >= self._due:
             self._due = now + self._peers.options.check_every
@@ -59,21 +60,21 @@ class StateCheck:
                 self._replica.state.decide(CHECK_STATE, ADMIN_ID, b"")
 
     def forget(self, node: int) -> None:
-        """A node has done a full sync."""
+        """Discard the results of earlier checks of a node, because it has done a full sync."""
         progress = self._peers.progress[node]
         progress.agreed, progress.differs = None, False
 
     def _state_replaced(self) -> None:
-        """Drop the last check, because the new log may have another operation at its index."""
+        """Drop the last check, because the new log may have another entry at its index."""
         self._index, self._checksum = 0, None
 
     def _begin(self, index: int) -> None:
-        """The state has all operations up to an index, and none after it: compute its checksum."""
+        """Start computing the checksum of the state, which is exactly at a CHECK_STATE entry."""
         self._index, self._checksum = index, None
         for progress in self._peers.progress.values():
             progress.checksum = None
         steps = checksum_steps(self._replica.catalogue, index)
-        # The first step opens the views, so it must be now.
+        # Run the first step now: it opens the consistent views, before later entries are applied.
         self._scheduler.work(self._compute(index, next(steps), steps))
 
     def _compute(self, index: int, total: int, steps: Iterator[int]) -> Iterator[None]:
