@@ -27,4 +27,5 @@ election) and ``Replica`` (the log and the state). Then read the folders:
 
 - ``hand_over``: a primary that stops, steps down or cannot write transfers its role.
 - ``status`` answers the commands of operators.
+- ``waiting_messages`` reports in the server log what a node is waiting for.
 """

@@ -65,7 +65,7 @@ class HandOver:
         if primary.leads:
             _, missing = primary.successor() or (0, voter.last.index)
             _logger.warn(
-                "no other node became primary within {seconds:g} s; the last {missing} operations"
+                "no other node became primary within {seconds:g} s; the last {missing} entries"
                 " are only on this node until it is started again",
                 seconds=HAND_OVER_SECONDS,
                 missing=missing,
@@ -86,7 +86,7 @@ class HandOver:
         if found is not None and (not found[1] or now >= self._refused_since + FAILOVER_SECONDS):
             _logger.error(
                 "the log refuses writes, so the node at {address} is asked to become primary; the"
-                " last {missing} operations are only on this node",
+                " last {missing} entries are only on this node",
                 address=peers.names(found[0]),
                 missing=found[1],
             )

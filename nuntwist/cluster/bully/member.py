@@ -1,9 +1,9 @@
 """Builds the parts of a node in a Bully set, and passes each event to them in a fixed order.
 
 ======================  ==========================================================================
-``connected``              a connection is established: say ``Hello``
+``connected``           a connection is established: say ``Hello``
 ``received``            a message goes to the part that has registered its class
-``disconnected``            a connection is lost, with all that was in flight
+``disconnected``        a connection is lost, with all that was in flight
 ``_check_election``     the election names another primary: end one role, begin the next
 ``_change_set``         the node joins another set
 ``update``              after each of these, and on a timer: each part does what is due

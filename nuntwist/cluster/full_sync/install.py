@@ -96,7 +96,7 @@ class Installer:
             counters.tails_cut += 1
             counters.operations_cut += lost
         _logger.info(
-            "full sync installed, up to operation {index}; {told} watched keys had another value"
+            "full sync installed, up to log entry {index}; {told} watched keys had another value"
             " before",
             index=position.index,
             told=told,
@@ -124,7 +124,7 @@ class Installer:
                 reason = str(error)
                 continue
             _logger.warn(
-                "the full sync replaces {count} operations after {index} that other nodes may not"
+                "the full sync replaces {count} entries after {index} that other nodes may not"
                 " have; nun-db oplog dump {file}, in the data directory, shows them, and nun-db"
                 " oplog replay {file} writes them again",
                 count=count,

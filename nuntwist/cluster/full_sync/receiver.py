@@ -136,7 +136,7 @@ class SyncReceiver:
             self._forget()
             self._staged = self._installer.stage(message)
             self._logger.info(
-                "full sync from the primary has started, up to operation {index}",
+                "full sync from the primary has started, up to log entry {index}",
                 index=message.position.index,
             )
 

@@ -119,7 +119,7 @@ def test_the_primary_is_cut_off(nodes: FarNodes) -> None:
     (tail,) = tails(nodes, before) - kept
     held = tail.read_bytes()
     assert [key for key in lone if key.encode() not in held] == []
-    assert f"{len(lone)} operations after" in nodes.processes[before].log
+    assert f"{len(lone)} entries after" in nodes.processes[before].log
 
 
 def others_of(*places: int) -> int:

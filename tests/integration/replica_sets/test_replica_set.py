@@ -109,7 +109,7 @@ def test_a_primary_that_is_cut_off_loses_its_tail_and_says_so(nodes: Nodes) -> N
     nodes.wait_until_equal()
     assert nodes.admin(primary, "use-db d t").ask("get k") == [b"value kept\n", b"ok \n"]
     log = nodes.processes[primary].log
-    assert "operations after 6 that other nodes may not have" in log
+    assert "entries after 6 that other nodes may not have" in log
     kept = [p.name for p in nodes.processes[primary].data.iterdir() if "divergent" in p.name]
     assert len(kept) == 1
 

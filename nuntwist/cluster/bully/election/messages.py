@@ -72,17 +72,17 @@ class Vote(Message):
 
 
 class Alive(Message):
-    """:ivar rank: the rank of the sender."""
+    """Refuses a vote, because the sender has a higher rank and stands for election itself."""
 
     rank: Rank
 
 
 class StaleEpoch(Message):
-    """:ivar number: the highest epoch in which the sender has voted."""
+    """Rejects a message of an old epoch. ``number`` is the sender's highest epoch."""
 
 
 class Victory(Message):
-    """:ivar sent: the send time, in seconds of the sender's monotonic clock. The reply echoes it."""
+    """:ivar sent: the send time, in seconds by the sender's monotonic clock. Replies echo it."""
 
     sent: float
 

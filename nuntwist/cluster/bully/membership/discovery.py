@@ -3,7 +3,7 @@
 A node knows its set from its state (:mod:`nuntwist.cluster.bully.membership.members`), or has none
 yet::
 
-    no set ──none found within a round──▶ creates one ──another member joins──▶ formed
+    no set ──none found in a timeout ──▶ creates one ──another member joins──▶ formed
       │                                     │
       └──────finds a set──────────┴──finds one that remains──▶ joining ──▶ member of that set
 

@@ -77,7 +77,7 @@ class Hello(Message):
 
 
 class JoinRequest(Message):
-    """:ivar set_id: the id of the set."""
+    """The sender asks to become a member of the set with this id."""
 
     set_id: int
 
@@ -89,23 +89,23 @@ class MemberList(Message):
 
 
 class LogRecovered(Message):
-    """:ivar number: the number of the epoch that the primary serves."""
+    """The primary tells a member that had lost log entries that it has all of them again."""
 
 
 class LogShortened(Message):
-    """:ivar position: up to where the receiver has acknowledged the log."""
+    """Tells a member that its log ends before a position that it has acknowledged earlier."""
 
     position: Position
 
 
 class Invitation(Message):
-    """:ivar set_id: the id of the set."""
+    """The primary asks a node to join the set with this id, on behalf of an operator."""
 
     set_id: int
 
 
 class _Stored(Struct):
-    """The value of the key."""
+    """The list of members as it is stored in its key of ``$admin``."""
 
     set: _Id
     members: Annotated[dict[_Id, _Address], Meta(max_length=MOST_MEMBERS)]
@@ -123,7 +123,7 @@ class Membership:
     members: Mapping[int, str] = field(default_factory=dict)
 
     def encode(self) -> bytes:
-        """The value of the key."""
+        """Encode the list for its key in ``$admin``."""
         members = {f"{node:016x}": address for node, address in sorted(self.members.items())}
         return json.encode(_Stored(f"{self.set_id:016x}", members))
 
@@ -141,7 +141,7 @@ class Membership:
 
 
 def decode_members(value: bytes | None) -> Membership:
-    """Decode the value of the key. A missing or invalid value means that there is no set."""
+    """Decode a stored list of members. A missing or invalid value means that there is no set."""
     try:
         kept = json.decode(value or b"", type=_Stored)
     except (MsgspecError, RecursionError):

@@ -106,7 +106,7 @@ class StateCheck:
             self._replica.counters.states_differed += 1
             _logger.critical(
                 "the state of the node at {address} differs from that of this primary: its checksum"
-                " after operation {index} is {theirs:016x}, not {mine:016x}; they were equal at"
+                " after log entry {index} is {theirs:016x}, not {mine:016x}; they were equal at"
                 " {agreed}. Check memory and disks of both machines, and compare the data with a"
                 " backup. If the secondary is wrong, send it the command full-sync; if this primary"
                 " is wrong, make another node primary with set-secoundary, then send full-sync to"

@@ -70,7 +70,7 @@ def test_what_only_the_old_primary_had_is_replaced_there() -> None:
     file = f"divergent-1-{parted.common + 1}.op"
     told = [formatEvent(event) for event in logged if file in formatEvent(event)]
     assert told == [
-        f"the full sync replaces 6 operations after {parted.common} that other nodes may not have;"
+        f"the full sync replaces 6 entries after {parted.common} that other nodes may not have;"
         f" nun-db oplog dump {file}, in the data directory, shows them, and nun-db oplog replay"
         f" {file} writes them again",
     ]
