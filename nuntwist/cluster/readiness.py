@@ -111,8 +111,7 @@ class Readiness:
     def _check(self) -> None:
         obstacle = self._as_primary()
         if obstacle is not None or self._reported is not None:
-            for connection in tuple(self._peers.connections.values()):
-                connection.send(PrimaryTrouble(self._peers.number, obstacle))
+            self._peers.send_to_all(PrimaryTrouble(self._peers.number, obstacle))
             self._set_reported(obstacle)
 
     def _received(self, node: int, message: PrimaryTrouble) -> None:

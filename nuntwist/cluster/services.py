@@ -12,6 +12,7 @@ from nuntwist.cluster.arbiters import ArbitersOfSet
 from nuntwist.cluster.forwarding.service import ForwardingService
 from nuntwist.cluster.full_sync.install import Installer
 from nuntwist.cluster.full_sync.messages import SyncAck, SyncRequest
+from nuntwist.cluster.full_sync.receiver import SyncReceiver
 from nuntwist.cluster.full_sync.sender import SyncSender
 from nuntwist.cluster.log import SetLog
 from nuntwist.cluster.peers.table import Peers
@@ -46,6 +47,9 @@ class Consensus(Protocol):
     def acknowledge(self) -> None:
         """The log here has grown, or more of it is on the disk."""
 
+    def state_installed(self) -> None:
+        """Resume following the log, because the state of this node was replaced."""
+
     def trouble(self) -> str | None:
         """Why the log here takes nothing new; None if it does."""
 
@@ -71,11 +75,8 @@ class Services:
         syncs_committed: bool = False,
         answered: Callable[[], Deferred[int]] | None = None,
     ) -> None:
-        pipeline, catalogue, journal = (
-            parts.pipeline,
-            parts.replica.catalogue,
-            parts.replica.journal,
-        )
+        pipeline, replica = parts.pipeline, parts.replica
+        catalogue, journal = replica.catalogue, replica.journal
         self._peers, self._journal, self._stalls = peers, journal, pipeline.batches.stalls
         self._stalls.election_timeout = peers.options.timing.election_timeout
         self.sync_sender = sender = SyncSender(
@@ -91,7 +92,14 @@ class Services:
             syncs_committed,
         )
         peers.handlers |= {SyncRequest: sender.requested, SyncAck: sender.acknowledged}
-        self.staleness = StalenessTracker(peers, parts.replica)
+        self.sync_receiver = SyncReceiver(
+            pipeline.scheduler,
+            parts.installer,
+            peers.send_to_primary,
+            consensus.state_installed,
+            peers.clock,
+        )
+        self.staleness = StalenessTracker(peers, replica)
         self.forwarding = ForwardingService(peers, pipeline, catalogue, consensus.trouble)
         self.readiness = Readiness(
             peers, journal, self._stalls, self.forwarding, consensus.log_obstacle

@@ -17,13 +17,14 @@ from nuntwist.cluster.bully.member import Member
 from nuntwist.cluster.full_sync.exchange import StateSwap
 from nuntwist.cluster.full_sync.install import Installer
 from nuntwist.cluster.hard_state import Identity
-from nuntwist.cluster.peers.connection import PeerHandler, PeerProtocol
+from nuntwist.cluster.peers.connection import PeerProtocol
 from nuntwist.cluster.peers.connection_manager import ConnectionManager, peer_endpoint
 from nuntwist.cluster.peers.handshake import Peer, peer_key
-from nuntwist.cluster.peers.table import CHECK_SECONDS, Peers, SetOptions, Timing
+from nuntwist.cluster.peers.table import CHECK_SECONDS, SetOptions, Timing
 from nuntwist.cluster.replica import Replica
 from nuntwist.cluster.services import Parts
-from nuntwist.cluster.shared_log.member import WRITE_SECONDS, SharedLogMember
+from nuntwist.cluster.shared_log.engine_health import WRITE_SECONDS
+from nuntwist.cluster.shared_log.member import SharedLogMember
 from nuntwist.cluster.shared_log.secret import SetSecret
 from nuntwist.cluster.shared_log.status import SharedLogStatus
 from nuntwist.config import NodeConfig
@@ -128,6 +129,7 @@ class Replicas(ABC):
     """
 
     _logger = Logger()
+    member: Member | SharedLogMember
     _manager: ConnectionManager
     accept_peer: Callable[[], PeerProtocol | None] | None = None
     accept_worker: Callable[[], PeerProtocol | None] | None = None
@@ -145,17 +147,17 @@ class Replicas(ABC):
         self._parts = parts_of(node, files, world.in_thread)
         self.expelled: Deferred[str] = Deferred()
 
-    def _make_connections(self, handler: PeerHandler, peers: Peers, run: int) -> None:
+    def _make_connections(self, run: int) -> None:
         """Prepare the connections to other nodes.
 
         :param run: tells two processes with the same node id apart.
         """
+        peers = self.member.peers
         options, clock = peers.options, peers.clock
-        self._peers = peers
         self._manager = ConnectionManager(
             Peer(peers.me, options.address, run),
             options.key,
-            handler,
+            self.member,
             peers.connections,
             self._world.endpoint,
             clock,
@@ -172,14 +174,14 @@ class Replicas(ABC):
     @property
     def has_left(self) -> bool:
         """Whether an error has made this process leave its set for good."""
-        return self._peers.failed is not None
+        return self.member.peers.failed is not None
 
-    @abstractmethod
     def start(self) -> None:
         """Take part in the set. Call this before the node listens.
 
         :raise StartError: if its epoch cannot be written.
         """
+        self.member.start()
 
     @abstractmethod
     def connect(self) -> None:
@@ -189,9 +191,10 @@ class Replicas(ABC):
     def hand_over(self) -> Deferred[None]:
         """Let another node become primary; fires with None when this node may stop."""
 
-    @abstractmethod
     def stop(self) -> Deferred[None]:
         """Stop taking part; fires with None when the connections to other nodes are closed."""
+        self.member.stop()
+        return self._manager.stop()
 
     def flush(self) -> Deferred[None]:
         """Commit what this node can commit by itself, for the last snapshot; fires with None."""
@@ -216,6 +219,8 @@ class BullyReplicas(Replicas):
 
     :raise StartError: if the data directory belongs to a set on a shared log.
     """
+
+    member: Member
 
     def __init__(
         self,
@@ -250,10 +255,10 @@ class BullyReplicas(Replicas):
             self,
         )
         node.replica_set = member.status
-        self._make_connections(member, member.peers, member.run)
+        self._make_connections(member.run)
 
     def start(self) -> None:
-        self.member.start()
+        super().start()
         if self.member.peers.failed is not None:
             raise StartError(f"The epoch cannot be kept: {self.member.peers.failed}.")
 
@@ -272,10 +277,6 @@ class BullyReplicas(Replicas):
     def hand_over(self) -> Deferred[None]:
         return self.member.hand_over.run()
 
-    def stop(self) -> Deferred[None]:
-        self.member.stop()
-        return self._manager.stop()
-
 
 class SharedLogReplicas(Replicas):
     """A node of a set whose log an engine keeps.
@@ -283,6 +284,8 @@ class SharedLogReplicas(Replicas):
     :param engine: open; its owner closes it after the stop.
     :raise StartError: if the data directory belongs to a node alone or to a Bully set.
     """
+
+    member: SharedLogMember
 
     def __init__(
         self,
@@ -316,17 +319,14 @@ class SharedLogReplicas(Replicas):
         node.replica_set = SharedLogStatus(member)
         self.expelled = member.expelled
         # Each process has an id of its own, so none needs to be told from another.
-        self._make_connections(member, member.peers, run=1)
-
-    def start(self) -> None:
-        self.member.start()
+        self._make_connections(run=1)
 
     def connect(self) -> None:
         """Do nothing: the node learns the address of the primary from the engine."""
 
     def hand_over(self) -> Deferred[None]:
         member = self.member
-        if member.appender is not None and not member.has_successor:
+        if member.appender is not None and not member.standings.has_successor:
             # No other node would take the writes that its clients and its workers have begun.
             return succeed(None)
         return member.hand_over(for_good=True)
@@ -334,10 +334,6 @@ class SharedLogReplicas(Replicas):
     def flush(self) -> Deferred[None]:
         flush = super().flush
         return self.member.hand_over(for_good=True).addCallback(lambda _: flush())
-
-    def stop(self) -> Deferred[None]:
-        self.member.stop()
-        return self._manager.stop()
 
 
 def _set_options(config: NodeConfig, node: Node, world: World, is_alone: bool) -> SetOptions:

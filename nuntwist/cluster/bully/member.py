@@ -84,7 +84,7 @@ class Member:
         self.services = services = Services(parts, peers, self, self.state_check.forget)
         self.primary = primary = Primary(voter, replica, services.sync_sender.offer)
         self.secondary = secondary = Secondary(
-            voter, replica, scheduler, parts.installer, services.staleness.caught_up
+            voter, replica, services.sync_receiver, services.staleness.caught_up
         )
         self.discovery = Discovery(voter, replica, primary, connector, self._change_set)
         self.hand_over = HandOver(voter, replica, primary)
@@ -111,6 +111,9 @@ class Member:
         if self.running and self.discovery.has_new_members:
             # Update in a later reactor turn, because an update may append to the log.
             self.peers.clock.callLater(0.0, self.update)
+
+    def state_installed(self) -> None:
+        self.secondary.state_installed()
 
     def trouble(self) -> str | None:
         return self.secondary.refusal()
@@ -244,17 +247,11 @@ class Member:
                 self._withdraw(peer)
             else:
                 connections.refuse(peer, self.peers.options.address)
-        if self.withdrawn or peer.node == me or connections.stays(peer.node, connection):
+        if self.withdrawn or peer.node == me:
             connection.close()
-            return
-        before = connections.get(peer.node)
-        if before is not None:
-            # The old connection reports its end only later, so drop its state now.
-            self._forget(peer.node)
-            before.close()
-        connections[peer.node] = connection
-        connection.send(self.discovery.hello())
-        self.update()
+        elif connections.add(connection, lambda _: self._forget(peer.node)):
+            connection.send(self.discovery.hello())
+            self.update()
 
     def disconnected(self, connection: PeerConnection) -> None:
         """A connection is closed."""

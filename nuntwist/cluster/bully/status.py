@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from itertools import chain, islice
 from typing import Final
 
@@ -20,8 +19,7 @@ from nuntwist.cluster.bully.replication.secondary import Secondary
 from nuntwist.cluster.bully.replication.sender import LogSender
 from nuntwist.cluster.readiness import Readiness
 from nuntwist.cluster.replica import Replica
-from nuntwist.commit.journal import Staleness
-from nuntwist.commit.replica_set import Obstacle
+from nuntwist.cluster.status import SetStatus
 from nuntwist.errors import NO_PRIMARY, CommandError, Error, ErrorKind
 from nuntwist.protocol.calls.results import ReplicaView, SetView
 
@@ -34,55 +32,41 @@ CHECK_SECONDS: Final = 0.05
 """Seconds between two checks of whether an invited node has joined."""
 
 
-@dataclass(eq=False)
-class ClusterStatus:
-    """Implements :class:`nuntwist.commit.replica_set.ReplicaSet`, which documents the methods."""
+class ClusterStatus(SetStatus):
+    """The status of a Bully set, as one member sees it."""
 
-    voter: Voter
-    replica: Replica
-    primary: Primary
-    secondary: Secondary
-    discovery: Discovery
-    hand_over: HandOver
-    readiness: Readiness
+    def __init__(
+        self,
+        voter: Voter,
+        replica: Replica,
+        primary: Primary,
+        secondary: Secondary,
+        discovery: Discovery,
+        hand_over: HandOver,
+        readiness: Readiness,
+    ) -> None:
+        super().__init__(voter.peers, replica, readiness)
+        self.voter, self.primary, self.secondary = voter, primary, secondary
+        self.discovery, self.hand_over = discovery, hand_over
 
     # -- what is shown -----------------------------------------------------------------------
 
     def view(self) -> SetView:
-        peers = self.voter.peers
-        state = "starting" if peers.primary is None else "following"
-        return SetView(
-            f"{peers.set_id:016x}",
-            self.discovery.hello().formed,
-            peers.number,
-            None if peers.primary is None else peers.address_of(peers.primary),
-            "primary" if self.primary.leads else state,
-            self.replica.journal.committed,
-            self.replica.last.index,
-            peers.failed or self.secondary.trouble,
-            sorted(self._replicas(), key=lambda replica: replica.address),
-        )
+        set_id, is_formed = self.voter.peers.set_id, self.discovery.hello().formed
+        return self._view(set_id, is_formed, self.secondary.trouble, self._replicas())
 
-    def not_serving(self) -> str | None:
+    def _is_primary(self) -> bool:
+        return self.primary.leads
+
+    def _why_not_following(self) -> str | None:
         peers = self.voter.peers
-        if peers.failed is not None:
-            return "this node has left its replica set because of an error; see its log"
         if peers.primary is None:
             return "no primary is known"
         if self.secondary.full_sync.is_wanted:
             return "a full sync from the primary is under way"
         if peers.in_sync_with is None and not self.primary.leads:
             return "this node is not in sync with its primary"
-        if self.replica.journal.staleness is not Staleness.CURRENT:
-            return "this node has not caught up with its primary"
         return None
-
-    def obstacle(self) -> Obstacle | None:
-        stale = self.not_serving()
-        return self.readiness.obstacle(None if stale is None else Obstacle(stale))
-
-    def impose(self, obstacle: Obstacle | None) -> None:
-        self.readiness.impose(obstacle)
 
     def behind(self) -> int | None:
         if self.voter.peers.primary is None or self.primary.leads:
@@ -91,17 +75,7 @@ class ClusterStatus:
 
     def _replicas(self) -> list[ReplicaView]:
         peers, hello = self.voter.peers, self.discovery.hello()
-        mine = ReplicaView(
-            peers.options.address,
-            _role(hello),
-            is_self=True,
-            connected=True,
-            member=peers.is_member,
-            index=hello.position.index,
-            durable=self.replica.durable,
-            epoch=hello.position.epoch.number,
-            plugins=hello.plugins,
-        )
+        mine = self._own_view(_role(hello), peers.is_member)
         found = [mine, *map(self._other, {*peers.members, *peers.connections} - {peers.me})]
         if not hello.formed:
             # Until the set has a second member, also list the configured addresses.
@@ -203,10 +177,7 @@ class ClusterStatus:
 
     def full_sync(self) -> None:
         self._check_not_alone()
-        if self.primary.leads:
-            raise CommandError(b"this node is the primary: send full-sync to a secondary")
-        if self.voter.peers.in_sync_with is None:
-            raise CommandError(b"this node follows no primary")
+        self._check_full_sync_allowed()
         self.secondary.order_full_sync()
 
     def join(self, address: str) -> Deferred[None]:

@@ -61,6 +61,24 @@ class ConnectionTable(dict[int, PeerConnection]):
         # The last refused process of each node id, and since when it is refused.
         self._refused: dict[int, tuple[int, float]] = {}
 
+    def add(self, connection: PeerConnection, forget: Callable[[PeerConnection], None]) -> bool:
+        """Add a new connection. If the node has one already, close one of the two.
+
+        :param forget: is called with a replaced connection before that is closed, because the
+            connection itself may report its loss only later.
+        :return: whether the new connection was kept.
+        """
+        assert connection.peer is not None
+        node = connection.peer.node
+        if self.stays(node, connection):
+            connection.close()
+            return False
+        if (before := self.get(node)) is not None:
+            forget(before)
+            before.close()
+        self[node] = connection
+        return True
+
     def stays(self, node: int, connection: PeerConnection) -> bool:
         """Whether the existing connection to a node remains, and a new one must be closed."""
         before = self.get(node)
@@ -202,6 +220,16 @@ class Peers:
         """Send a message to a node; it is dropped if there is no connection."""
         connection = self.connections.get(node)
         if connection is not None:
+            connection.send(message)
+
+    def send_to_primary(self, message: Any) -> None:
+        """Send a message to the primary; it is dropped if there is none."""
+        if self.primary is not None:
+            self.send(self.primary, message)
+
+    def send_to_all(self, message: Any) -> None:
+        """Send a message to all connected nodes."""
+        for connection in tuple(self.connections.values()):
             connection.send(message)
 
     def address_of(self, node: int) -> str:

@@ -15,6 +15,8 @@ from nuntwist.base.metrics import Counters
 from nuntwist.cluster.shared_log.appender import REFUSED
 from nuntwist.commit.replica_set import Obstacle
 
+WRITE_SECONDS: Final = 10.0
+"""How long a write waits for the engine. A failover of JetStream takes up to seven seconds."""
 MOST_REASONS: Final = 16
 """How many different reasons are logged during one outage."""
 _logger = Logger()
@@ -35,12 +37,14 @@ class EngineHealth:
         self._refusal: Obstacle | None = None
         self._refused_after = 0
 
-    def obstacle(self, patience: float) -> Obstacle | None:
-        """Return why this node cannot take writes; None if the engine is no reason.
+    def obstacle(self) -> Obstacle | None:
+        """Return why the engine keeps this node from accepting writes; None if it does not.
 
-        :param patience: for how many seconds the engine may be away, as in its own failover.
+        An outage shorter than ``WRITE_SECONDS``, such as a failover of the engine, is tolerated.
         """
-        is_gone = self.away is not None and self._clock.seconds() >= self._away_since + patience
+        is_gone = (
+            self.away is not None and self._clock.seconds() >= self._away_since + WRITE_SECONDS
+        )
         return self.away if is_gone else self._refusal
 
     def fails(self, why: str) -> None:

@@ -29,6 +29,8 @@ from nuntwist.storage.oplog.record import split
 
 READ_ENTRIES: Final = 256
 """Entries that are read at once."""
+POLL_SECONDS: Final = 0.5
+"""How often an idle node reads the engine, in case a notification of a new entry was lost."""
 HOLE_READS: Final = 3
 """Reads that must lack an entry before it counts as a hole; another replica may have it."""
 _logger = Logger()

@@ -29,37 +29,29 @@ from twisted.python.failure import Failure
 from nuntwist.base.addresses import in_short, node_address
 from nuntwist.base.clock import IClock
 from nuntwist.base.log_entry import Epoch, stamp_milliseconds
-from nuntwist.cluster.full_sync.messages import SyncBegin, SyncData, SyncNeeded
-from nuntwist.cluster.full_sync.receiver import SyncReceiver
 from nuntwist.cluster.hard_state import Identity
 from nuntwist.cluster.peers.frames import Message
 from nuntwist.cluster.peers.table import PeerConnection, Peers, SetOptions
 from nuntwist.cluster.services import Parts, Services
 from nuntwist.cluster.shared_log.appender import Appender
+from nuntwist.cluster.shared_log.catch_up import CatchUp
 from nuntwist.cluster.shared_log.checkpoints import Checkpoints
-from nuntwist.cluster.shared_log.engine_health import EngineHealth
+from nuntwist.cluster.shared_log.engine_health import WRITE_SECONDS, EngineHealth
 from nuntwist.cluster.shared_log.entries import Claimant, Contradiction, TimedLog, encode
-from nuntwist.cluster.shared_log.follower import Follower
+from nuntwist.cluster.shared_log.follower import POLL_SECONDS, Follower
 from nuntwist.cluster.shared_log.partitions import SILENT_TIMEOUTS, Heartbeats, Takeover
 from nuntwist.cluster.shared_log.secret import OtherSecret, SetSecret
-from nuntwist.commit.journal import Staleness
+from nuntwist.cluster.shared_log.standings import Standing, Standings
 from nuntwist.commit.replica_set import Obstacle
 from nuntwist.errors import (
     NO_PRIMARY,
     CommandError,
-    CorruptData,
     EngineRefuses,
     EngineUnavailable,
     StorageUnavailable,
 )
 from nuntwist.interfaces import Engine
-from nuntwist.sessions.session import FULL_SYNC
-from nuntwist.sessions.subscriptions import all_watchers
 
-WRITE_SECONDS: Final = 10.0
-"""How long a write waits for the engine. A failover of JetStream takes up to seven seconds."""
-POLL_SECONDS: Final = 0.5
-"""How often an idle node reads the engine, in case that has not told of an entry."""
 RETRY_SECONDS: Final = 0.1
 """The pause after a call of the engine has failed."""
 REFUSED_SECONDS: Final = 0.5
@@ -68,28 +60,10 @@ TROUBLE_SECONDS: Final = 5.0
 """The pause after a checkpoint, or the disk of this node, has failed."""
 DRAIN_SECONDS: Final = 3.0
 """How long a primary that stops waits for its last appends, and for another node to claim."""
-LAG_TIMEOUTS: Final = 3.0
-"""For how many election timeouts a follower may be behind the engine, and still be in sync."""
 IN_FLIGHT_MS: Final = 500
 """How long a new session of a worker waits for the appends that are under way."""
 TRANSITIONS: Final = 100
 _logger = Logger()
-
-
-class Standing(Message):
-    """What a node tells over each connection, when it changes and once an election timeout.
-
-    :ivar number: the epoch that it serves; 0 if it is not the primary.
-    :ivar index: the last one that it knows to be committed.
-    :ivar may_lead: whether it would claim; ``is_reader`` says that it never will.
-    :ivar resigned: the last epoch that it has given up on purpose, so that nobody need wait.
-    """
-
-    index: int
-    may_lead: bool
-    is_reader: bool
-    resigned: int
-    plugins: tuple[str, ...]
 
 
 class SharedLogMember:
@@ -100,8 +74,6 @@ class SharedLogMember:
     :ivar peers: its ``me`` is the id of this process; ``primary`` is set only while the primary is
         connected and serves.
     :ivar appender: None unless this node is the primary.
-    :ivar standings: the last one of each connected node.
-    :ivar lags: by how many operations each of them was behind this node when that came.
     :ivar engine_health: what the last calls of the engine have shown.
     :ivar expelled: fires with a sentence for the operator if the set has another secret.
     :ivar transitions: the last changes of role, for ``debug elections``.
@@ -121,7 +93,7 @@ class SharedLogMember:
     ) -> None:
         self._is_refused = is_refused
         self.identity, self.replica, self.is_reader = identity, parts.replica, options.is_reader
-        self._parts, self._engine, self._dial = parts, engine, dial
+        self._engine, self._dial = engine, dial
         self._clock, self._chance, self._election_timeout = (
             clock,
             chance,
@@ -136,17 +108,9 @@ class SharedLogMember:
         self.services = Services(
             parts, peers, self, syncs_committed=True, answered=self._answered_index
         )
-        self.full_sync = SyncReceiver(
-            parts.pipeline.scheduler,
-            parts.installer,
-            self._to_primary,
-            self._synced,
-            clock,
-        )
-        peers.handlers |= dict.fromkeys((SyncNeeded, SyncBegin, SyncData), self._sync_received)
+        self._catch_up = CatchUp(peers, parts, self.services, follower, self._checkpoints)
         self.appender: Appender | None = None
-        self.standings: dict[int, Standing] = {}
-        self.lags: dict[int, int] = {}
+        self.standings = Standings(peers, parts.replica.journal)
         peers.handlers[Standing] = self._standing_received
         self.engine_health = EngineHealth(engine.description, self.replica.counters, clock)
         self.transitions: deque[str] = deque(maxlen=TRANSITIONS)
@@ -155,13 +119,12 @@ class SharedLogMember:
         self._sleep: Deferred[None] | None = None
         self._disk_trouble: str | None = None
         self._addresses: set[str] = set()
-        self._told = Standing(0, 0, False, self.is_reader, 0, options.plugins)
         self._resigned = self._heard_number = self._last_followed = 0
         self._has_claimed = self._has_twin = False
         self._takeover = Takeover(self._election_timeout, clock, chance)
         self._heartbeats = Heartbeats(self._election_timeout, clock)
-        self._told_at = self._not_before = clock.seconds()
-        self._at_end_at = self._polled_at = -math.inf
+        self._not_before = clock.seconds()
+        self._polled_at = -math.inf
         self._ticks = LoopingCall(self._tick)
         self._ticks.clock = clock
 
@@ -172,7 +135,7 @@ class SharedLogMember:
         self.running = True
         self.services.staleness.start()
         self.replica.stand_by(None)
-        self._engine.entries.follow(self._told_of)
+        self._engine.entries.follow(self._entry_announced)
         self._ticks.start(self._election_timeout / 10, now=False)
         for work in (self._run(), self._write_checkpoints()):
             self._tasks.append(Deferred.fromCoroutine(work).addErrback(self._crashed))
@@ -186,7 +149,7 @@ class SharedLogMember:
         self._end_epoch("it stops")
         self.peers.set_in_sync_with(None)
         self.peers.primary = None
-        self.full_sync.end()
+        self.services.sync_receiver.end()
         self.services.stop()
         for task in self._tasks:
             task.cancel()
@@ -197,7 +160,7 @@ class SharedLogMember:
         self.stop()
         self.replica.stand_by(None)
         self.services.staleness.cut_off()
-        self._tell_standing()
+        self._send_standing(force=True)
 
     def _crashed(self, failure: Failure) -> None:
         if self.running:
@@ -227,14 +190,9 @@ class SharedLogMember:
         if self.appender is appender:
             self._resign("it hands over")
         # The writes that wait here go to the next primary.
-        successors = self.has_successor
+        successors = self.standings.has_successor
         while successors and self.peers.in_sync_with is None and self._clock.seconds() < until:
             await deferLater(self._clock, 0.01)
-
-    @property
-    def has_successor(self) -> bool:
-        """Whether a connected node would claim."""
-        return any(standing.may_lead for standing in self.standings.values())
 
     # -- for the services; ``Consensus`` describes these methods -------------------------------
 
@@ -259,11 +217,17 @@ class SharedLogMember:
         if self.appender is not None and self.appender.has_work:
             self._wake()
 
+    def state_installed(self) -> None:
+        # A checkpoint, like the state that the primary sends, holds only committed writes.
+        self.replica.commit(self.replica.last.index)
+        self.follower.start_again()
+        self._clock.callLater(0.0, self._wake)
+
     def trouble(self) -> str | None:
         return self._disk_trouble
 
     def log_obstacle(self) -> Obstacle | None:
-        return self.engine_health.obstacle(WRITE_SECONDS)
+        return self.engine_health.obstacle()
 
     def _in_sync_changed(self) -> None:
         self.services.in_sync_changed()
@@ -318,7 +282,8 @@ class SharedLogMember:
         self._disk_trouble = None if follower.is_at_end else self._disk_trouble
         self._update()
         if follower.lacks is not None:
-            await self._get_state()
+            if await self._catch_up.replace_state(self._is_primary_gone):
+                self.state_installed()
         elif self._is_due_to_claim():
             await self._claim()
 
@@ -335,14 +300,14 @@ class SharedLogMember:
         if sleep is not None and self.running:
             sleep.callback(None)
 
-    def _told_of(self, number: int, data: bytes | None) -> None:
+    def _entry_announced(self, number: int, data: bytes | None) -> None:
         self.follower.told(number, data if self.appender is None else None)
         if self._sleep is not None and self._has_work():
             self._wake()
 
     def _engine_answers(self) -> None:
         if self.follower.is_at_end:
-            self._at_end_at = self._clock.seconds()
+            self._catch_up.at_end_at = self._clock.seconds()
         self.engine_health.answers(self.follower.number)
 
     def _engine_fails(self, why: str) -> None:
@@ -423,7 +388,9 @@ class SharedLogMember:
 
     def _resign(self, why: str) -> None:
         self._resigned = self.own_epoch() or 0
-        self._not_before = self._clock.seconds() + self._election_timeout * self.has_successor
+        self._not_before = (
+            self._clock.seconds() + self._election_timeout * self.standings.has_successor
+        )
         self._end_epoch(why)
         self._update()
 
@@ -466,67 +433,13 @@ class SharedLogMember:
                     self._clock, TROUBLE_SECONDS if has_failed else self._election_timeout
                 )
 
-    # -- getting another state -----------------------------------------------------------------
-
-    async def _get_state(self) -> None:
-        """Load a checkpoint at the start, or if there is no primary; else sync from the primary."""
-        if self.full_sync.is_wanted:
-            return
-        # The state here must not give way to that of another history.
-        self.follower.doubt()
-        await self.follower.verify()
-        await self._checkpoints.compare()
-        peers, staleness = self.peers, self.services.staleness
-        is_starting = self.replica.journal.staleness is Staleness.STARTING
-        is_alone = peers.primary is None and self._is_primary_gone()
-        if (is_starting or is_alone) and self._checkpoints.can_help:
-            _logger.info("this node loads a checkpoint: {why}", why=self.follower.lacks)
-            # The checkpoint may be older than what clients have seen.
-            staleness.start()
-            self._close_watchers()
-            await self._checkpoints.load()
-            self._synced()
-        elif peers.primary is not None:
-            _logger.warn("this node needs a full sync: {why}", why=self.follower.lacks)
-            self.full_sync.follow(peers.number)
-            self.full_sync.wanted(self.follower.common)
-        elif is_alone:
-            # Only the engine can help now: another of its replicas may have the missing entry.
-            await deferLater(self._clock, POLL_SECONDS)
-            self.follower.start_again()
-
-    def _close_watchers(self) -> None:
-        connections = self._parts.pipeline.connections
-        for database in tuple(self.replica.catalogue.by_id.values()):
-            for session in all_watchers(database):
-                session.close_reason = FULL_SYNC
-                connections.revoke(session)
-
-    def _synced(self) -> None:
-        # Both a checkpoint and the state of the primary are committed.
-        self.replica.commit(self.replica.last.index)
-        self.follower.start_again()
-        self._clock.callLater(0.0, self._wake)
-
-    def _to_primary(self, message: Message) -> None:
-        if self.peers.primary is not None:
-            self.peers.send(self.peers.primary, message)
-
-    def _sync_received(self, node: int, message: SyncNeeded | SyncBegin | SyncData) -> None:
-        if node == self.peers.primary and self.full_sync.is_wanted:
-            try:
-                self.full_sync.received(message)
-            except CorruptData as error:
-                _logger.error("damaged data from the primary: {error}", error=str(error))
-                self.peers.connections[node].close()
-
     # -- the primary, as this node knows it ----------------------------------------------------
 
     def _tick(self) -> None:
         appender, oplog = self.appender, self.replica.journal.oplog
         if appender is not None and self._clock.seconds() > appender.heard_at + WRITE_SECONDS:
             self._end_epoch(f"the engine has not answered for {WRITE_SECONDS:g} s")
-        elif appender and oplog.refusal and self.has_successor and not appender.has_work:
+        elif appender and oplog.refusal and self.standings.has_successor and not appender.has_work:
             self._resign(f"its log refuses writes: {oplog.refusal}")
         elif appender is not None:
             self._report_reach(appender)
@@ -569,11 +482,11 @@ class SharedLogMember:
         """Act on what has changed."""
         if not self.running:
             return
-        newest, now = self.follower.newest, self._clock.seconds()
+        newest = self.follower.newest
         self._update_primary()
         if self.appender is None:
             self._observe_primary()
-            self._update_in_sync()
+            self._catch_up.update_in_sync(self.standings.of_primary)
         is_other = newest is not None and not self._is_own(newest.claimant)
         if newest is not None and not is_other:
             self._check_for_twin(newest.claimant)
@@ -583,8 +496,7 @@ class SharedLogMember:
         if addresses != self._addresses:
             self._addresses = addresses
             self._dial(sorted(addresses))
-        if self._standing_differs() or now >= self._told_at + self._election_timeout:
-            self._tell_standing()
+        self._send_standing()
 
     def _check_for_twin(self, claimant: Claimant) -> None:
         """A claim with this node's address is of an earlier process, unless it follows one of this
@@ -609,7 +521,7 @@ class SharedLogMember:
             return
         peers.set_in_sync_with(None)
         peers.number, peers.primary = number, primary
-        self.full_sync.end()
+        self.services.sync_receiver.end()
         self.services.primary_changed()
         if primary != peers.me:
             self.replica.stand_by(None if primary is None else peers.address_of(primary))
@@ -617,88 +529,30 @@ class SharedLogMember:
             self._last_followed = primary or 0
             self._record(f"this node follows {peers.names(primary or 0)} in epoch {number}")
 
-    def _update_in_sync(self) -> None:
-        """A follower is in sync if it has the first entry of its primary, and keeps up."""
-        peers, follower = self.peers, self.follower
-        keeps_up = self._clock.seconds() < self._at_end_at + LAG_TIMEOUTS * self._election_timeout
-        # During a failover of the engine nothing is committed, so no node is behind.
-        standing = self.standings.get(peers.primary or 0)
-        keeps_up |= standing is not None and standing.index <= follower.end.index
-        has_epoch = follower.lacks is None and follower.end.epoch.number == peers.number
-        is_in_sync = peers.primary is not None and keeps_up and has_epoch
-        # A node that has been away is current again only when it has reached the end.
-        if is_in_sync and (peers.in_sync_with is not None or follower.is_at_end):
-            peers.set_in_sync_with(peers.primary)
-            self.services.staleness.caught_up()
-            return
-        peers.set_in_sync_with(None)
-        if self._is_current_by_engine():
-            self.services.staleness.caught_up()
-        else:
-            self.services.staleness.primary_lost()
-
-    def _is_current_by_engine(self) -> bool:
-        """Whether reading the engine keeps this node current, without a primary. A node becomes
-        current when it has read the log to its end. It stays current for ``WRITE_SECONDS`` after it
-        last did so, which is longer than a failover of the engine takes."""
-        follower, last = self.follower, self.replica.last.index
-        # An empty log says nothing, and records beyond the engine's may never be committed.
-        if follower.lacks is not None or not 0 < last <= follower.end.index:
-            return False
-        if self.replica.journal.staleness is Staleness.CURRENT:
-            return bool(self._clock.seconds() < self._at_end_at + WRITE_SECONDS)
-        return follower.is_at_end and self._clock.seconds() < self._at_end_at + POLL_SECONDS
-
     # -- connections ---------------------------------------------------------------------------
 
-    def _standing_differs(self) -> bool:
-        told = self._told
-        now = self.own_epoch() or 0, self._may_lead, self._resigned
-        return now != (told.number, told.may_lead, told.resigned)
-
-    def _tell_standing(self) -> None:
-        number, index, plugins = (
-            self.own_epoch() or 0,
-            self.replica.journal.committed,
-            self._told.plugins,
-        )
-        self._told = Standing(
-            number, index, self._may_lead, self.is_reader, self._resigned, plugins
-        )
-        self._told_at = self._clock.seconds()
-        for connection in tuple(self.peers.connections.values()):
-            connection.send(self._told)
+    def _send_standing(self, force: bool = False) -> None:
+        self.standings.send(self.own_epoch() or 0, self._may_lead, self._resigned, force)
 
     def _standing_received(self, node: int, standing: Standing) -> None:
-        self.standings[node] = standing
+        self.standings.record(node, standing)
         if not standing.is_reader:
             self._heartbeats.note_candidate(self.peers.address_of(node))
-        self.lags[node] = max(0, self.replica.journal.committed - standing.index)
 
     def connected(self, connection: PeerConnection) -> None:
         """A connection to another node is established."""
-        connections = self.peers.connections
-        assert connection.peer is not None
-        if connections.stays(connection.peer.node, connection):
-            connection.close()
-            return
-        before = connections.get(connection.peer.node)
-        if before is not None:
-            self.disconnected(before)
-            before.close()
-        connections[connection.peer.node] = connection
-        connection.send(self._told)
+        if self.peers.connections.add(connection, self.disconnected):
+            connection.send(self.standings.own)
 
     def disconnected(self, connection: PeerConnection) -> None:
         """A connection is closed."""
         node = self.peers.connections.node_of(connection)
         if node is None:
             return
-        standing, newest = self.standings.pop(node, None), self.follower.newest
+        standing, newest = self.standings.forget(node), self.follower.newest
         if standing is not None and newest is not None and standing.resigned == newest.epoch:
             self._takeover.stop_waiting()
         del self.peers.connections[node]
-        self.lags.pop(node, None)
         self.services.lost(node)
         self._update()
 

@@ -7,13 +7,13 @@ primary.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Final
 
 from twisted.internet.defer import Deferred
 
-from nuntwist.cluster.shared_log.member import SharedLogMember, Standing
-from nuntwist.commit.journal import Staleness
+from nuntwist.cluster.shared_log.member import SharedLogMember
+from nuntwist.cluster.shared_log.standings import Standing
+from nuntwist.cluster.status import SetStatus
 from nuntwist.commit.replica_set import Obstacle
 from nuntwist.errors import CommandError
 from nuntwist.protocol.calls.results import ReplicaView, SetView
@@ -21,39 +21,23 @@ from nuntwist.protocol.calls.results import ReplicaView, SetView
 NO_MEMBERS: Final = b"a set on an engine has no list of members: start or stop that node"
 
 
-@dataclass(eq=False)
-class SharedLogStatus:
-    """:class:`nuntwist.commit.replica_set.ReplicaSet` describes the methods."""
+class SharedLogStatus(SetStatus):
+    """The status of a set on a shared log, as one node sees it."""
 
-    member: SharedLogMember
+    def __init__(self, member: SharedLogMember) -> None:
+        super().__init__(member.peers, member.replica, member.services.readiness)
+        self.member = member
 
     def view(self) -> SetView:
-        member, peers, replica = self.member, self.member.peers, self.member.replica
-        leads, set_id = member.appender is not None, member.identity.hard_state.shared
-        is_following = peers.primary is not None
-        mine = ReplicaView(
-            peers.options.address,
-            "Primary" if leads else _role(member.is_reader, is_following),
-            is_self=True,
-            connected=True,
-            member=not member.is_reader,
-            index=replica.last.index,
-            durable=replica.durable,
-            epoch=replica.last.epoch.number,
-            plugins=peers.options.plugins,
-        )
+        member, set_id = self.member, self.member.identity.hard_state.shared
+        role = _role(member.is_reader, is_following=member.peers.primary is not None)
+        mine = self._own_view("Primary" if self._is_primary() else role, not member.is_reader)
         others = [self._other(*one) for one in member.standings.items()]
-        return SetView(
-            f"{set_id:016x}",
-            bool(set_id),
-            peers.number,
-            None if peers.primary is None else peers.address_of(peers.primary),
-            "primary" if leads else "following" if is_following else "starting",
-            replica.journal.committed,
-            replica.last.index,
-            peers.failed or member.trouble() or self._engine_trouble(),
-            sorted([mine, *others], key=lambda one: one.address),
-        )
+        trouble = member.trouble() or self._engine_trouble()
+        return self._view(set_id, bool(set_id), trouble, [mine, *others])
+
+    def _is_primary(self) -> bool:
+        return self.member.appender is not None
 
     def _engine_trouble(self) -> str | None:
         away = self.member.engine_health.away
@@ -69,24 +53,20 @@ class SharedLogStatus:
             connected=True,
             member=not standing.is_reader,
             index=standing.index,
-            lag=self.member.lags[node] if leads else None,
+            lag=self.member.standings.lags[node] if leads else None,
             heard=peers.clock.seconds() - peers.connections[node].heard,
             epoch=None if epoch is None else epoch.number,
             plugins=standing.plugins,
         )
 
-    def not_serving(self) -> str | None:
+    def _why_not_following(self) -> str | None:
         member, peers = self.member, self.member.peers
-        if peers.failed is not None:
-            return "this node has left its replica set because of an error; see its log"
         if member.follower.lacks is not None:
             return "this node needs a full sync"
         if peers.primary is None:
             return self._engine_trouble() or "no primary is known"
         if peers.in_sync_with is None and member.appender is None:
             return self._engine_trouble() or "this node is behind the engine"
-        if member.replica.journal.staleness is not Staleness.CURRENT:
-            return "this node has not caught up with its primary"
         return None
 
     def obstacle(self) -> Obstacle | None:
@@ -95,14 +75,11 @@ class SharedLogStatus:
         if why == self._engine_trouble():
             # The engine's own words are for admins, so they must stay apart from the reason.
             stale = member.engine_health.away
-        return member.services.readiness.obstacle(stale)
-
-    def impose(self, obstacle: Obstacle | None) -> None:
-        self.member.services.readiness.impose(obstacle)
+        return self._readiness.obstacle(stale)
 
     def behind(self) -> int | None:
         member = self.member
-        standing = member.standings.get(member.peers.primary or 0)
+        standing = member.standings.of_primary
         return None if standing is None else max(0, standing.index - member.replica.last.index)
 
     def elections(self) -> Sequence[str]:
@@ -127,17 +104,13 @@ class SharedLogStatus:
         self.member.hand_over(for_good=False)
 
     def step_down(self) -> Deferred[None]:
-        if self.member.appender is not None and not self.member.has_successor:
+        if self.member.appender is not None and not self.member.standings.has_successor:
             raise CommandError(b"no other node that may lead follows this one")
         return self.member.hand_over(for_good=False)
 
     def full_sync(self) -> None:
-        member = self.member
-        if member.appender is not None:
-            raise CommandError(b"this node is the primary: send full-sync to a secondary")
-        if member.peers.in_sync_with is None:
-            raise CommandError(b"this node follows no primary")
-        member.follower.lacks = "requested by the command full-sync"
+        self._check_full_sync_allowed()
+        self.member.follower.lacks = "requested by the command full-sync"
 
     def join(self, address: str) -> Deferred[None]:
         raise CommandError(NO_MEMBERS)

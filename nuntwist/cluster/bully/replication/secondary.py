@@ -17,12 +17,10 @@ from nuntwist.cluster.bully.membership.log_integrity import LogIntegrity
 from nuntwist.cluster.bully.membership.members import LogRecovered, LogShortened
 from nuntwist.cluster.bully.replication.messages import Append, Truncate
 from nuntwist.cluster.bully.replication.receiver import LogReceiver
-from nuntwist.cluster.full_sync.install import Installer
 from nuntwist.cluster.full_sync.messages import SyncBegin, SyncData, SyncNeeded
 from nuntwist.cluster.full_sync.receiver import SyncReceiver
 from nuntwist.cluster.peers.frames import Message
 from nuntwist.cluster.replica import Replica
-from nuntwist.commit.scheduler import Scheduler
 from nuntwist.errors import (
     CorruptData,
     NeedsFullSync,
@@ -39,7 +37,6 @@ _logger = Logger()
 class Secondary:
     """What one node does as a secondary.
 
-    :param installer: installs a full sync.
     :param caught_up: called when this node has applied all entries that the primary has reported as
         committed.
     :ivar stream: receives the log; None while this node follows no primary.
@@ -50,12 +47,7 @@ class Secondary:
     """
 
     def __init__(
-        self,
-        voter: Voter,
-        replica: Replica,
-        scheduler: Scheduler,
-        installer: Installer,
-        caught_up: Callable[[], None],
+        self, voter: Voter, replica: Replica, full_sync: SyncReceiver, caught_up: Callable[[], None]
     ) -> None:
         self._caught_up = caught_up
         self._voter = voter
@@ -68,9 +60,7 @@ class Secondary:
         self.integrity = integrity = LogIntegrity(voter.identity, replica, voter.save)
         if not peers.options.is_reader:
             integrity.check_log()
-        self.full_sync = SyncReceiver(
-            scheduler, installer, self._send, self._installed, peers.clock
-        )
+        self.full_sync = full_sync
         peers.handlers[LogShortened] = lambda _, message: integrity.shortened(message.position)
         for kind in (Append, Truncate, LogRecovered, SyncNeeded, SyncBegin, SyncData):
             peers.handlers[kind] = self._received
@@ -98,7 +88,7 @@ class Secondary:
             self._follow_at = _NEVER
             self.full_sync.follow(peers.number)
             if not self.full_sync.is_wanted:
-                self.stream = LogReceiver(self._replica, peers.number, self._send)
+                self.stream = LogReceiver(self._replica, peers.number, peers.send_to_primary)
                 self.stream.begin()
 
     def refusal(self) -> str | None:
@@ -114,14 +104,11 @@ class Secondary:
         _logger.warn("this node needs a full sync: {why}", why=why)
         self.full_sync.wanted(common)
 
-    def _installed(self) -> None:
+    def state_installed(self) -> None:
+        """Follow the log of the primary again after a full sync."""
         self.integrity.mark_truncated()
         self._pause(0.0)
         self._voter.updated()
-
-    def _send(self, message: object) -> None:
-        if self._peers.primary is not None:
-            self._peers.send(self._peers.primary, message)
 
     def _received(self, node: int, message: Message) -> None:
         if (node, message.number) != (self._peers.primary, self._peers.number):

@@ -13,7 +13,7 @@ from nuntwist.base.addresses import worker_address
 from nuntwist.client.connection import Settings
 from nuntwist.client.requests import Kind
 from nuntwist.client.requests import Request as Call
-from nuntwist.cluster.shared_log.member import WRITE_SECONDS
+from nuntwist.cluster.shared_log.engine_health import WRITE_SECONDS
 from nuntwist.commit.journal import Staleness
 from nuntwist.testing import PASSWORD, USER
 from nuntwist.testing.clock import Process

@@ -8,8 +8,8 @@ import pytest
 
 from nuntwist.base.log_entry import INDEX
 from nuntwist.cluster.shared_log import appender
+from nuntwist.cluster.shared_log.engine_health import WRITE_SECONDS
 from nuntwist.cluster.shared_log.entries import PIECE, Entry, decode
-from nuntwist.cluster.shared_log.member import WRITE_SECONDS
 from nuntwist.errors import StartError
 from nuntwist.storage.oplog.record import split
 from nuntwist.testing import PASSWORD, USER

@@ -1,0 +1,138 @@
+"""Decides whether a follower is up to date, and replaces its state if it cannot continue its log.
+
+A follower cannot continue its log if the engine has trimmed or lost the next entry, or if the node
+has applied writes that were never committed. It then loads a checkpoint from the engine, or
+requests a full sync from the primary.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import Final
+
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+
+from nuntwist.cluster.full_sync.messages import SyncBegin, SyncData, SyncNeeded
+from nuntwist.cluster.peers.table import Peers
+from nuntwist.cluster.services import Parts, Services
+from nuntwist.cluster.shared_log.checkpoints import Checkpoints
+from nuntwist.cluster.shared_log.engine_health import WRITE_SECONDS
+from nuntwist.cluster.shared_log.follower import POLL_SECONDS, Follower
+from nuntwist.cluster.shared_log.standings import Standing
+from nuntwist.commit.journal import Staleness
+from nuntwist.errors import CorruptData
+from nuntwist.sessions.session import FULL_SYNC
+from nuntwist.sessions.subscriptions import all_watchers
+
+LAG_TIMEOUTS: Final = 3.0
+"""For how many election timeouts a follower may lag behind the engine and still be in sync."""
+_logger = Logger()
+
+
+class CatchUp:
+    """The progress of one follower.
+
+    :ivar at_end_at: when the follower had last read the engine's log to its end.
+    """
+
+    def __init__(
+        self,
+        peers: Peers,
+        parts: Parts,
+        services: Services,
+        follower: Follower,
+        checkpoints: Checkpoints,
+    ) -> None:
+        self._peers, self._parts, self._replica = peers, parts, parts.replica
+        self._staleness, self._full_sync = services.staleness, services.sync_receiver
+        self._follower, self._checkpoints = follower, checkpoints
+        self.at_end_at = -math.inf
+        peers.handlers |= dict.fromkeys((SyncNeeded, SyncBegin, SyncData), self._sync_received)
+
+    def update_in_sync(self, of_primary: Standing | None) -> None:
+        """Update ``Peers.in_sync_with`` and the staleness of this node.
+
+        A follower is in sync if its log has reached the primary's epoch and it does not lag.
+        """
+        peers, follower = self._peers, self._follower
+        keeps_up = self._was_at_end_within(LAG_TIMEOUTS * peers.options.timing.election_timeout)
+        # During a failover of the engine nothing is committed, so a follower that has reached the
+        # primary's commit index does not lag.
+        keeps_up |= of_primary is not None and of_primary.index <= follower.end.index
+        has_epoch = follower.lacks is None and follower.end.epoch.number == peers.number
+        is_in_sync = peers.primary is not None and keeps_up and has_epoch
+        # A follower that was out of sync must first read the engine's log to its end.
+        if is_in_sync and (peers.in_sync_with is not None or follower.is_at_end):
+            peers.set_in_sync_with(peers.primary)
+            self._staleness.caught_up()
+            return
+        peers.set_in_sync_with(None)
+        if self._is_current_by_engine():
+            self._staleness.caught_up()
+        else:
+            self._staleness.primary_lost()
+
+    def _is_current_by_engine(self) -> bool:
+        """Whether reading the engine keeps this node current, although it has no primary.
+
+        A node becomes current when it has read the engine's log to its end. It stays current for
+        ``WRITE_SECONDS`` after that, which is longer than a failover of the engine takes.
+        """
+        follower, last = self._follower, self._replica.last.index
+        # An empty local log proves nothing, and records that the engine lacks may never commit.
+        if follower.lacks is not None or not 0 < last <= follower.end.index:
+            return False
+        if self._replica.journal.staleness is Staleness.CURRENT:
+            return self._was_at_end_within(WRITE_SECONDS)
+        return follower.is_at_end and self._was_at_end_within(POLL_SECONDS)
+
+    def _was_at_end_within(self, seconds: float) -> bool:
+        return bool(self._peers.clock.seconds() < self.at_end_at + seconds)
+
+    async def replace_state(self, is_primary_gone: Callable[[], bool]) -> bool:
+        """Load a checkpoint at startup or if there is no primary; otherwise request a full sync.
+
+        :return: whether a checkpoint was installed.
+        """
+        peers, follower = self._peers, self._follower
+        if self._full_sync.is_wanted:
+            return False
+        # Before the local state is discarded, check that the engine still has the same history.
+        follower.doubt()
+        await follower.verify()
+        await self._checkpoints.compare()
+        is_starting = self._replica.journal.staleness is Staleness.STARTING
+        is_alone = peers.primary is None and is_primary_gone()
+        if (is_starting or is_alone) and self._checkpoints.can_help:
+            _logger.info("this node loads a checkpoint: {why}", why=follower.lacks)
+            # Stop serving clients: the checkpoint may be older than what they have already read.
+            self._staleness.start()
+            self._close_watchers()
+            await self._checkpoints.load()
+            return True
+        if peers.primary is not None:
+            _logger.warn("this node needs a full sync: {why}", why=follower.lacks)
+            self._full_sync.follow(peers.number)
+            self._full_sync.wanted(follower.common)
+        elif is_alone:
+            # Read the engine again, because another of its replicas may have the missing entry.
+            await deferLater(peers.clock, POLL_SECONDS)
+            follower.start_again()
+        return False
+
+    def _close_watchers(self) -> None:
+        connections = self._parts.pipeline.connections
+        for database in tuple(self._replica.catalogue.by_id.values()):
+            for session in all_watchers(database):
+                session.close_reason = FULL_SYNC
+                connections.revoke(session)
+
+    def _sync_received(self, node: int, message: SyncNeeded | SyncBegin | SyncData) -> None:
+        if node == self._peers.primary and self._full_sync.is_wanted:
+            try:
+                self._full_sync.received(message)
+            except CorruptData as error:
+                _logger.error("damaged data from the primary: {error}", error=str(error))
+                self._peers.connections[node].close()

@@ -1,0 +1,74 @@
+"""The status message that the nodes of a set on a shared log send each other."""
+
+from __future__ import annotations
+
+from nuntwist.cluster.peers.frames import Message
+from nuntwist.cluster.peers.table import Peers
+from nuntwist.commit.journal import Journal
+
+
+class Standing(Message):
+    """The status of a node. It is sent to all peers when it changes, and once per election timeout.
+
+    :ivar number: the epoch in which the sender is primary; 0 if it is not the primary.
+    :ivar index: the sender's commit index.
+    :ivar may_lead: whether the sender is able to become primary now.
+    :ivar is_reader: whether the sender is configured never to become primary.
+    :ivar resigned: the last epoch in which the sender resigned as primary. Its followers then claim
+        the role without waiting for a timeout.
+    """
+
+    index: int
+    may_lead: bool
+    is_reader: bool
+    resigned: int
+    plugins: tuple[str, ...]
+
+
+class Standings(dict[int, Standing]):
+    """The latest status of each connected peer, by node id.
+
+    :ivar own: the status that this node sent last.
+    :ivar lags: for each peer, how far its commit index was below this node's when its status
+        arrived.
+    """
+
+    def __init__(self, peers: Peers, journal: Journal) -> None:
+        super().__init__()
+        self._peers, self._journal = peers, journal
+        self.own = Standing(0, 0, False, peers.options.is_reader, 0, peers.options.plugins)
+        self.lags: dict[int, int] = {}
+        self._sent_at = peers.clock.seconds()
+
+    @property
+    def has_successor(self) -> bool:
+        """Whether a connected peer is able to become primary."""
+        return any(standing.may_lead for standing in self.values())
+
+    @property
+    def of_primary(self) -> Standing | None:
+        """The status of the primary; None if no other node is known to be primary."""
+        return self.get(self._peers.primary or 0)
+
+    def record(self, node: int, standing: Standing) -> None:
+        """Store a status that a peer has sent."""
+        self[node] = standing
+        self.lags[node] = max(0, self._journal.committed - standing.index)
+
+    def forget(self, node: int) -> Standing | None:
+        """Remove and return the status of a peer that has disconnected."""
+        self.lags.pop(node, None)
+        return self.pop(node, None)
+
+    def send(self, epoch: int, may_lead: bool, resigned: int, force: bool) -> None:
+        """Send this node's status to all peers if it has changed or an election timeout has passed.
+
+        :param force: whether to send it in any case.
+        """
+        own, peers, now = self.own, self._peers, self._peers.clock.seconds()
+        has_changed = (epoch, may_lead, resigned) != (own.number, own.may_lead, own.resigned)
+        if force or has_changed or now >= self._sent_at + peers.options.timing.election_timeout:
+            index = self._journal.committed
+            self.own = Standing(epoch, index, may_lead, own.is_reader, resigned, own.plugins)
+            self._sent_at = now
+            peers.send_to_all(self.own)

@@ -1,0 +1,78 @@
+"""The part of the status of a set that is the same for Bully sets and for sets on a shared log."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+
+from nuntwist.cluster.peers.table import Peers
+from nuntwist.cluster.readiness import Readiness
+from nuntwist.cluster.replica import Replica
+from nuntwist.commit.journal import Staleness
+from nuntwist.commit.replica_set import Obstacle
+from nuntwist.errors import CommandError
+from nuntwist.protocol.calls.results import ReplicaView, SetView
+
+
+class SetStatus(ABC):
+    """Base class of the implementations of :class:`nuntwist.commit.replica_set.ReplicaSet`."""
+
+    def __init__(self, peers: Peers, replica: Replica, readiness: Readiness) -> None:
+        self._peers, self.replica, self._readiness = peers, replica, readiness
+
+    @abstractmethod
+    def _is_primary(self) -> bool: ...
+
+    @abstractmethod
+    def _why_not_following(self) -> str | None:
+        """Why this node neither is the primary nor is in sync with one; else None."""
+
+    def _view(
+        self, set_id: int, is_formed: bool, trouble: str | None, replicas: list[ReplicaView]
+    ) -> SetView:
+        peers = self._peers
+        state = "starting" if peers.primary is None else "following"
+        return SetView(
+            f"{set_id:016x}",
+            is_formed,
+            peers.number,
+            None if peers.primary is None else peers.address_of(peers.primary),
+            "primary" if self._is_primary() else state,
+            self.replica.journal.committed,
+            self.replica.last.index,
+            peers.failed or trouble,
+            sorted(replicas, key=lambda replica: replica.address),
+        )
+
+    def _own_view(self, role: str, is_member: bool) -> ReplicaView:
+        return ReplicaView(
+            self._peers.options.address,
+            role,
+            is_self=True,
+            connected=True,
+            member=is_member,
+            index=self.replica.last.index,
+            durable=self.replica.durable,
+            epoch=self.replica.last.epoch.number,
+            plugins=self._peers.options.plugins,
+        )
+
+    def not_serving(self) -> str | None:
+        if self._peers.failed is not None:
+            return "this node has left its replica set because of an error; see its log"
+        why = self._why_not_following()
+        if why is None and self.replica.journal.staleness is not Staleness.CURRENT:
+            return "this node has not caught up with its primary"
+        return why
+
+    def obstacle(self) -> Obstacle | None:
+        why = self.not_serving()
+        return self._readiness.obstacle(None if why is None else Obstacle(why))
+
+    def impose(self, obstacle: Obstacle | None) -> None:
+        self._readiness.impose(obstacle)
+
+    def _check_full_sync_allowed(self) -> None:
+        if self._is_primary():
+            raise CommandError(b"this node is the primary: send full-sync to a secondary")
+        if self._peers.in_sync_with is None:
+            raise CommandError(b"this node follows no primary")
