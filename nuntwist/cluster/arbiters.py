@@ -1,9 +1,9 @@
 """Tells the primary which databases have an arbiter, on any node of the set.
 
-A write that conflicts is refused if its database has no arbiter, and the primary decides that. An
-arbiter may be connected to any node, so each secondary sends the primary the list of its databases
-with an arbiter: when the list changes, and when it follows a new primary. The answer of an arbiter
-is forwarded like any other write.
+The primary refuses a conflicting write if its database has no arbiter (a client that resolves
+conflicts). An arbiter may be connected to any node, so each secondary sends the primary the list of
+its databases with an arbiter: when the list changes, and when it follows a new primary. An
+arbiter's decision is forwarded to the primary like any other write.
 
 A new primary does not have these lists yet. Until all members have sent theirs, or for
 ``WAIT_SECONDS``, it assumes an arbiter for every database: conflicts are kept, and sent to the next
@@ -19,17 +19,17 @@ from nuntwist.cluster.peers.table import Peers
 from nuntwist.pipeline.arbitration import Arbitration
 
 WAIT_SECONDS: Final = 1.0
-"""How long a new primary waits for the lists of its members."""
+"""How long a new primary waits for the other nodes to report their arbiters."""
 
 
 class Arbiters(Message):
-    """:ivar databases: the ids of those for which the sender has an arbiter, ascending."""
+    """:ivar databases: the ascending ids of the databases that have an arbiter on the sender."""
 
     databases: tuple[int, ...]
 
 
 class ArbitersOfSet:
-    """The arbiters of one node, and on the primary those of all nodes."""
+    """Reports this node's arbiters to the primary, which collects the reports of all nodes."""
 
     def __init__(self, peers: Peers, arbitration: Arbitration) -> None:
         self._peers = peers
@@ -40,7 +40,7 @@ class ArbitersOfSet:
         peers.handlers[Arbiters] = self._received
 
     def follow(self) -> None:
-        """This node is in sync with another primary, is the primary, or is not in sync."""
+        """Discard the collected reports and report again, because ``in_sync_with`` has changed."""
         peers, self._sent = self._peers, None
         self._assume_until = peers.clock.seconds() + WAIT_SECONDS
         self._told.clear()
@@ -49,7 +49,7 @@ class ArbitersOfSet:
             self._arbitration.send_again()
 
     def has_arbiter(self, database: int) -> bool:
-        """Whether another node has an arbiter of the database with an id."""
+        """Whether another node has, or may have, an arbiter for the database with this id."""
         peers = self._peers
         if peers.clock.seconds() < self._assume_until:
             expected = peers.expected()
@@ -58,7 +58,7 @@ class ArbitersOfSet:
         return any(database in databases for databases in self._told.values())
 
     def lost(self, node: int) -> None:
-        """A node is disconnected, and so are its arbiters."""
+        """Forget the arbiters of a node that has disconnected."""
         self._told.pop(node, None)
         if node in (self._peers.expected() or ()):
             self._told[node] = ()
@@ -68,13 +68,13 @@ class ArbitersOfSet:
             self._told[sender] = message.databases
 
     def changed(self) -> None:
-        """Arbiters have connected to this node, or have disconnected."""
+        """Report to the primary that an arbiter has connected to this node or disconnected."""
         if self._peers.in_sync_with is not None:
             self._tell()
 
     def _tell(self) -> None:
         peers = self._peers
-        # A node that is not in sync, as in a full sync, sends its arbiters nothing.
+        # A node that is out of sync cannot deliver conflicts to its arbiters, so it reports none.
         databases = () if peers.in_sync_with is None else sorted(self._arbitration.databases)
         message = Arbiters(peers.number, tuple(databases))
         if peers.primary is not None and message != self._sent:

@@ -1,13 +1,13 @@
-"""The hard state of a node, on disk in its data directory: its id, and the highest epoch it has
-voted in.
+"""The hard state of a node (Raft's term for what must survive a restart), in ``node.json``.
 
-The id is random and created once; addresses are only ways to reach a node. An epoch is on disk
-before it is used or sent, and never decreases. The same file has what the node must know of its set
-after a restart (:class:`HardState`).
+The file holds the node id, the highest epoch in which the node has voted, and :class:`HardState`.
+The id is random and is created once, so a node may change its address. An epoch is written to disk
+before it is used or sent, and never decreases.
 
-The file has its own creation time, too. A copy has a later one, so a start detects a data directory
-that was copied or restored from a backup: its log may lack entries that the node acknowledged
-since. (A snapshot of the whole disk keeps the creation time.)
+The file also records its own creation time. A copy of the file is created later, so the node
+detects at startup that its data directory was copied or restored from a backup. The log in such a
+directory may lack entries that the node has acknowledged. A block-level snapshot of the disk
+preserves the creation time and is not detected.
 """
 
 from __future__ import annotations
@@ -26,17 +26,18 @@ FILE_NAME = "node.json"
 
 
 class HardState(Struct, frozen=True):
-    """What is kept beside the id and the epoch.
+    """What a node must remember about its set across restarts.
 
-    :ivar formed: the set that is known to be formed; 0 for none.
-    :ivar left: the set that the node was removed from; 0 for none.
+    :ivar formed: the id of this node's Bully set, once a second member has joined that set; else 0.
+    :ivar left: the id of the set from which the node was removed; 0 for none.
     :ivar incomplete: whether the log may lack acknowledged entries
         (:mod:`nuntwist.cluster.bully.membership.log_integrity`).
     :ivar boot: boot id of the machine at the last start; empty if it is not known.
-    :ivar clean: whether the node was stopped in an orderly way since.
-    :ivar reached: an index up to which the log was once on disk, and that was not truncated since.
+    :ivar clean: whether the node has shut down cleanly since its last start.
+    :ivar reached: an index up to which the log is known to have been on disk. A log that ends
+        before this index has lost entries.
     :ivar own_data: whether the databases here exist nowhere else, so that no set may replace them.
-    :ivar shared: the set on a shared log that the data here belongs to; 0 for none.
+    :ivar shared: the id of the set on a shared log to which this node's data belongs; 0 for none.
     :ivar reader: whether the directory belongs to a reader of a Bully set.
     """
 
@@ -74,9 +75,9 @@ class Identity:
     :param chance: random numbers, for a new id.
     :raise StartError: if the file cannot be read or written.
     :ivar node_id: 64 random bits.
-    :ivar epoch: the highest epoch the node has voted in.
+    :ivar epoch: the highest epoch in which the node has voted.
     :ivar hard_state: see :class:`HardState`.
-    :ivar copied: whether the data directory was copied since the node ran last.
+    :ivar copied: whether the data directory is a copy of the one that the node last used.
     """
 
     def __init__(self, files: Files, chance: random.Random) -> None:
@@ -104,20 +105,20 @@ class Identity:
             ) from None
 
     def new_id(self) -> int:
-        """64 random bits, not all 0."""
+        """Return a random nonzero 64-bit id."""
         return self._chance.getrandbits(64) or 1
 
     def raise_epoch(self, epoch: Epoch, reached: int = 0) -> None:
-        """Write a higher epoch; it is on disk on return.
+        """Write an epoch durably to disk, if it is higher than the stored one.
 
-        :param reached: up to where the log is on disk; 0 if that is not known.
-        :raise OSError: if it could not be written, and must not be used.
+        :param reached: the last log index that is on disk; 0 if it is unknown.
+        :raise OSError: if the write has failed. The caller must not use the epoch then.
         """
         if epoch > self.epoch:
             self._change(epoch, self._changed(reached=reached) if reached else self.hard_state)
 
     def save(self, **changes: int | bool | str) -> None:
-        """Change fields of the hard state; they are on disk on return.
+        """Change fields of the hard state, and write them durably to disk.
 
         :raise OSError: if they could not be written.
         """
@@ -139,10 +140,10 @@ class Identity:
             raise
 
     def record_role(self, is_reader: bool) -> None:
-        """Record the role of the node in a Bully set, which its first start fixes.
+        """Record whether the node is a reader or a voting member. The role can never change.
 
-        :raise StartError: if the directory has the other role. The set counts on the votes and the
-            log of a member, and the copy of a reader may be of any age.
+        :raise StartError: if the data directory was used in the other role. The set relies on a
+            member's votes and log, whereas a reader's log may be arbitrarily old.
         :raise OSError: if it could not be written.
         """
         if self.hard_state.reader and not is_reader:
@@ -163,9 +164,9 @@ class Identity:
         """Record a start, and mark the log as incomplete if the machine may have lost writes.
 
         :param boot: boot id of the machine. If it is empty, as on macOS, a crash of the process
-            cannot be told from a loss of power, and counts as one.
-        :param flushed: whether the log is flushed before the node answers.
-        :param is_alone: whether it runs without other nodes.
+            cannot be distinguished from a power failure, and is treated as one.
+        :param flushed: whether the node flushes its log to disk before it acknowledges a write.
+        :param is_alone: whether the node runs without other nodes.
         :raise OSError: if it could not be written.
         """
         hard_state = self.hard_state
@@ -191,17 +192,17 @@ class Identity:
             self.hard_state = self._changed(incomplete=True)
 
     def write(self) -> None:
-        """Write the file.
+        """Replace ``node.json`` atomically.
 
-        :raise OSError: if it could not be written; the old one stays.
+        :raise OSError: if the write has failed. The previous file is then unchanged.
         """
-        # A node must start, and vote, on a full disk too.
+        # Use the reserved disk block, so that a node can start and vote on a full disk.
         with self._files.spare_block():
             write_durably(self._files, FILE_NAME, self._content())
 
     def _content(self) -> Iterator[bytes]:
-        """Yield the content of the file. It is made lazily, because it holds the file's creation
-        time."""
+        """Yield the content of the file. This is a generator because the content includes the
+        creation time of the new file, which must therefore exist first."""
         made = self._files.born(FILE_NAME + NEW)
         kept = json.encode(_Stored(self.node_id, self.epoch, made, self.hard_state))
         yield json.encode(_File(crc32(kept), Raw(kept))) + b"\n"

@@ -1,7 +1,7 @@
-"""The log of a set, as the state machine of one member uses it.
+"""The interface through which the state machine of a node uses the log of its set.
 
-This is the only way from :mod:`nuntwist.pipeline` into the cluster. The way back is
-:class:`nuntwist.cluster.replica.Replica`.
+All calls from :mod:`nuntwist.pipeline` into the cluster pass through this module. Calls in the
+other direction pass through :class:`nuntwist.cluster.replica.Replica`.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from nuntwist.interfaces import IOplog
 
 @dataclass(eq=False)
 class SetLog:
-    """:class:`nuntwist.commit.replica_set.ReplicatedLog` describes the methods."""
+    """Implements :class:`nuntwist.commit.replica_set.ReplicatedLog`."""
 
     oplog: IOplog
     peers: Peers
@@ -37,7 +37,7 @@ class SetLog:
     def append(self, epoch: Epoch, entries: Sequence[LogEntry], committed: int) -> int:
         if not self.peers.is_followed:
             # On a node alone, a record is committed as soon as it is written. Counting
-            # acknowledgements would make a set 3 to 7 % slower.
+            # acknowledgements here would slow the command ``set`` by 3 to 7 %.
             self.oplog.append(epoch, entries, entries[-1][INDEX])
             committed = self.oplog.durable
         else:

@@ -1,12 +1,13 @@
 """Linearizable reads: a node asks the primary for the index that a read must wait for.
 
-A linearizable read returns nothing older than any client was told before it. The primary answers
-with the last index of its log, but only when it is confirmed that no other node became
-primary before the request came (Ongaro, 2014, section 6.4).
+A linearizable read reflects every write that was acknowledged before the read began. The primary
+replies with the last index of its log, but only after it has confirmed that it was still the
+primary when the request arrived (ReadIndex; Ongaro, 2014, section 6.4).
 
-A secondary asks its primary (``ReadIndexRequest``), waits until it has that index, and reads its
-own state. A new session of a node with workers asks for an index that is not confirmed, because on
-an engine each confirmation costs an append.
+A secondary asks its primary (``ReadIndexRequest``), waits until it has applied that index, and
+reads its own state. On a node with workers, a new session also requests an index, so that it reads
+the writes made through the other processes. That request skips the confirmation, which costs an
+append on an engine.
 """
 
 from __future__ import annotations
@@ -24,29 +25,30 @@ from nuntwist.interfaces import IOplog
 
 TOO_MANY: Final = Error(ErrorKind.RATE_LIMITED, b"too many linearizable reads wait")
 MOST_WAITING: Final = 10_000
-"""Requests that may wait on one node."""
+"""The maximum number of pending requests on one node."""
 
 
 class ReadIndexRequest(Message):
-    """:ivar question: the number of the request, returned in the reply."""
+    """:ivar question: the id of the request, which the reply repeats."""
 
     question: int
     is_confirmed: bool = True
 
 
 class ReadIndexReply(Message):
-    """:ivar index: what the reader must wait for; 0 if the sender is no longer primary."""
+    """:ivar index: the index that the read must wait for; 0 if the sender is no longer primary."""
 
     question: int
     index: int
 
 
 class ReadIndex:
-    """The requests of one node, and its answers as the primary.
+    """Sends this node's requests for a read index, and answers such requests on the primary.
 
-    :param confirm: fires when it is sure that this node was still the primary after the call, and
-        fails otherwise.
-    :param answered: fires with the index up to which this primary may have answered writes.
+    :param confirm: returns a Deferred that fires when this node has confirmed that it is still the
+        primary, and fails otherwise.
+    :param answered: returns a Deferred that fires with the highest index of a write that this
+        primary may have acknowledged to a client.
     """
 
     def __init__(

@@ -1,9 +1,10 @@
 """Decides whether a node can take writes. ``/readyz``, ``nun-db status`` and the metric
 ``nuntwist_takes_writes`` all show this one answer.
 
-A node cannot take writes if its own state or log is in trouble, if it has no primary, or if its
-primary cannot take writes. Only the primary knows the last case, so it sends ``PrimaryTrouble`` to
-all connected nodes for as long as that lasts. A healthy set sends no such message.
+A node cannot take writes if its state is stale, if it cannot write its log, if it has no primary,
+or if its primary cannot take writes. Only the primary knows the last case, so it sends
+``PrimaryTrouble`` to all connected nodes for as long as it cannot take writes. A healthy set sends
+no such message.
 """
 
 from __future__ import annotations
@@ -36,9 +37,9 @@ class PrimaryTrouble(Message):
 
 
 class Readiness:
-    """Whether one node can take writes.
+    """Combines the obstacles of this node with those that its primary reports.
 
-    :param of_log: gives the reason why the log of the set takes no entries from this node.
+    :param of_log: returns why the log of the set rejects entries from this node, or None.
     """
 
     def __init__(
@@ -60,7 +61,7 @@ class Readiness:
     def obstacle(self, stale: Obstacle | None) -> Obstacle | None:
         """Return why this node cannot take writes; None if it can.
 
-        :param stale: why its data is not kept up to date, if so.
+        :param stale: why the data of this node is stale; None if it is current.
         """
         peers, refusal = self._peers, self._journal.oplog.refusal
         if found := self._imposed or self._of_log() or stale:
@@ -72,23 +73,25 @@ class Readiness:
         return self._reported or (None if refusal is None else Obstacle(OWN_DISK, refusal))
 
     def impose(self, obstacle: Obstacle | None) -> None:
-        """As :meth:`nuntwist.commit.replica_set.ReplicaSet.impose`."""
+        """Set an obstacle from outside the set, such as a shutdown; None removes it."""
         self._imposed = obstacle
         self._hold_writes()
         if obstacle is not None and obstacle.is_stalled:
-            # Reads and new sessions wait for a connected primary, and not for a missing one.
+            # Disconnect the peers. Their reads and new sessions would wait for a stalled primary
+            # that is connected, but do not wait for one that is missing.
             for connection in tuple(self._peers.connections.values()):
                 connection.close()
 
     def primary_changed(self) -> None:
-        """Forget what the last primary has reported, and report if this node is the next one."""
+        """Forget the previous primary's report. If this node is the new primary, start
+        reporting."""
         self.stop()
         self._set_reported(None)
         if self._peers.primary == self._peers.me and self._peers.is_followed:
             self._checks.start(CHECK_SECONDS, now=False)
 
     def lost(self, node: int) -> None:
-        """A node is disconnected. If it is the primary, the end of its trouble may be missed."""
+        """Forget the report of a primary that has disconnected, because it cannot withdraw it."""
         if node == self._peers.primary:
             self._set_reported(None)
 
@@ -102,7 +105,7 @@ class Readiness:
         if found := self._of_log():
             return found
         if journal.oplog.refusal is not None:
-            # No other node could serve the reads and watches of a node alone.
+            # A node alone still reports ready, because no other node could serve its clients.
             return Obstacle(DISK, journal.oplog.refusal, is_ready=self._peers.is_alone)
         if self._stalls.is_overdue:
             return NOT_COMMITTED

@@ -1,9 +1,9 @@
 """The log and the state of a node, as the cluster uses them.
 
 A secondary appends the records of the primary to its log as they come, and applies them when they
-are committed. So its state never has to go back: where the set goes on without the last entries of
-a log, these are cut off, and were never applied. Only a primary applies what is not committed yet.
-If it loses its place, and the set goes on without some of that, it needs a full sync.
+are committed. So its state never has to be rolled back: if a new primary lacks the last entries of
+the secondary's log, they were never applied and are simply truncated. Only a primary applies
+uncommitted entries. If it is deposed and the new primary lacks some of them, it needs a full sync.
 """
 
 from __future__ import annotations
@@ -47,15 +47,15 @@ from nuntwist.pipeline.batches import Batches
 from nuntwist.pipeline.state_machine import StateMachine
 
 KEPT: Final = 20_000
-"""Entries that are kept in memory until they are committed. If more wait, they are read from the
-log again."""
+"""The maximum number of uncommitted entries that are kept in memory. Any others are read from the
+log when they are committed."""
 
 
 class Replica:
     """The log and the state of a node.
 
-    :param info: of the node; its role is set.
-    :param on_lead: called with a new epoch in which this node is primary.
+    :param info: describes the node; this class keeps its ``role`` up to date.
+    :param on_lead: is called with the new epoch when this node becomes primary.
     :ivar committed: the highest commit index that this process has seen in its set.
     """
 
@@ -79,7 +79,7 @@ class Replica:
         self.info = info
         self._on_lead = on_lead
         self._waiting: deque[LogEntry] = deque()
-        # Lists of members in the log that are not applied yet.
+        # The log entries that change the membership and are not applied yet.
         self._members: list[LogEntry] = []
         self.committed = 0
         self.journal.reset_listeners.append(self._forget)
@@ -93,19 +93,19 @@ class Replica:
         self._members = known + new
 
     def _forget(self) -> None:
-        """Another log was loaded."""
+        """Drop the cached entries, because the log was replaced."""
         self._waiting.clear()
         self._members.clear()
 
     @property
     def last(self) -> Position:
-        """Where the log ends."""
+        """The position of the last entry of the log."""
         last: Position = self.journal.oplog.last
         return last
 
     @property
     def durable(self) -> int:
-        """The last index that is on disk here."""
+        """The last index that is on this node's disk."""
         return self.journal.durable
 
     def latest_epochs(self, count: int) -> Sequence[tuple[Epoch, int]]:
@@ -119,9 +119,9 @@ class Replica:
         """Become primary: apply the whole log, log the first entry of the epoch, then accept
         writes.
 
-        :param is_alone: whether no other node can be elected. Then that entry is not needed, so
-            the node also starts on a full disk.
-        :return: the index of that entry; 0 for none.
+        :param is_alone: whether no other node can be elected. The first entry of the epoch is then
+            omitted, so that the node can start on a full disk.
+        :return: the index of the first entry of the epoch; 0 if it was omitted.
         :raise StorageUnavailable: the log takes nothing new now.
         """
         journal = self.journal
@@ -132,7 +132,8 @@ class Replica:
         self._apply(self.last.index)
         if journal.index != self.last.index:
             raise StorageUnavailable("the log is not written to the disk yet")
-        # The first entry must be logged even if much of the last epoch waits to be committed.
+        # Lift the backpressure: the epoch's first entry must be logged even if many entries of the
+        # previous epoch are uncommitted.
         journal.congestion = None
         journal.refuse(None)
         self._on_lead(epoch)
@@ -141,8 +142,8 @@ class Replica:
         return index
 
     def stand_by(self, primary: str | None) -> None:
-        """Stop accepting writes of clients. If this node was primary, writers that wait for an
-        answer are told that the outcome is unknown.
+        """Stop executing writes. If this node was primary, the pending writes fail with an error
+        that says that their outcome is unknown.
 
         :param primary: the address of the primary; None if there is none.
         """
@@ -163,15 +164,15 @@ class Replica:
     def members(self) -> bytes | None:
         """The latest list of members in the log, encoded; None if there is none.
 
-        It counts before it is committed. Otherwise two nodes could be elected in one epoch, by
-        majorities of different lists (Ongaro, 2014, section 4.1).
+        The list takes effect before it is committed. Otherwise two nodes could be elected in one
+        epoch, by majorities of different lists (Ongaro, 2014, section 4.1).
         """
         entry = self._members_entry()
         return None if entry is None else entry[VALUE]
 
     @property
     def members_index(self) -> int:
-        """The index of that list; 0 if there is none."""
+        """The index of the entry with the latest list of members; 0 if there is none."""
         entry = self._members_entry()
         return 0 if entry is None else entry[INDEX]
 
@@ -195,7 +196,8 @@ class Replica:
         admin = self.catalogue.admin
         entry = admin.find(MEMBERS_KEY)
         version = 0 if entry is None else entry[VERSION] + 1
-        # The members may have to change while clients may not write: that may end the refusal.
+        # Log the change even while writes of clients are refused, because a change of membership
+        # may remove the cause of the refusal.
         journal.refusal = None
         index = self.state.change(admin, SET, MEMBERS_KEY, members, version)[INDEX]
         self.batches.commit()
@@ -206,7 +208,7 @@ class Replica:
     def follow(self, records: Sequence[Received]) -> None:
         """Append records of the primary.
 
-        :param records: they follow on the last entry of the log.
+        :param records: must continue the log without a gap.
         :raise StorageUnavailable: the log takes nothing new now.
         """
         self.batches.commit()
@@ -216,16 +218,16 @@ class Replica:
         entries = list(chain.from_iterable(record.ops for record in records))
         oplog.append_records(records)
         self._foreign_stamps.observe(entries[-1][STAMP], entries)
-        # A search of the bytes costs much less than one of the operations.
+        # Search the raw bytes first, which is much faster than examining each entry.
         if any(MEMBERS_KEY in record.data for record in records):
             self._find_members(entries)
         if len(self._waiting) + len(entries) > KEPT:
-            # They are read from the log again.
+            # Bound the memory: the dropped entries are read from the log when they are committed.
             self._waiting.clear()
         self._waiting.extend(entries)
 
     def commit(self, index: int) -> None:
-        """The commit index has advanced: apply the entries up to it."""
+        """Advance the commit index, and apply the entries up to it."""
         journal = self.journal
         self.committed = max(self.committed, index)
         journal.committed = max(journal.committed, index)
@@ -243,13 +245,13 @@ class Replica:
             if waiting and waiting[0][INDEX] <= journal.index + 1:
                 self._apply_one(waiting.popleft())
             elif not self._apply_from_log(last):
-                # The rest is not written yet.
+                # The remaining entries have not been written to the log file yet.
                 return
 
     def _apply_from_log(self, last: int) -> bool:
-        """Apply entries that are not in memory, after a start or when many waited.
+        """Read entries from the log file and apply them, as after a restart or a long backlog.
 
-        :return: whether there were any.
+        :return: whether any entry was applied.
         """
         before = self.journal.index
         for entry in chain.from_iterable(self.journal.oplog.read(before)):
@@ -270,7 +272,7 @@ class Replica:
     def cut(self, index: int) -> None:
         """Truncate the log after an index, and keep the removed entries in a file.
 
-        :raise NeedsFullSync: some of them were applied. Nothing has changed.
+        :raise NeedsFullSync: some of the entries were already applied. Nothing has changed.
         :raise StorageUnavailable: the log cannot be changed now. Nothing has changed.
         :raise ValueError: no record ends at that index. Nothing has changed.
         :raise CorruptData: the log is damaged. Nothing has changed.

@@ -1,4 +1,4 @@
-"""What a node does for clients and for other nodes, whatever kind of set it is in."""
+"""Builds the services that both kinds of set use, and notifies them of changes in the set."""
 
 from __future__ import annotations
 
@@ -42,28 +42,28 @@ class Consensus(Protocol):
         """The number of the epoch in which this node is primary; None if it is not."""
 
     def confirm(self) -> Deferred[None]:
-        """Fire when it is sure that this node was still the primary after this call; else fail."""
+        """Fire when this node has confirmed that it is still the primary; fail if it is not."""
 
     def acknowledge(self) -> None:
-        """The log here has grown, or more of it is on the disk."""
+        """Continue replication, because this node's log has grown or was flushed to disk."""
 
     def state_installed(self) -> None:
         """Resume following the log, because the state of this node was replaced."""
 
     def trouble(self) -> str | None:
-        """Why the log here takes nothing new; None if it does."""
+        """Why this node's log rejects new entries; None if it accepts them."""
 
     def log_obstacle(self) -> Obstacle | None:
-        """Why the log of the set is known to take no entries from this node; else None."""
+        """Why the engine rejects entries from this node; None if it does not, or there is none."""
 
 
 class Services:
-    """Forwarding, linearizable reads, arbiters, the sending of full syncs and the currency.
+    """Write forwarding, linearizable reads, arbiters, full syncs, staleness and readiness.
 
-    :param on_synced: is called with a node that has received the whole state.
-    :param syncs_committed: as ``is_committed`` of the sender of full syncs.
-    :param answered: as that of :class:`nuntwist.cluster.read_index.ReadIndex`; None for the end
-        of the log.
+    :param on_synced: is called with the id of a node that has received a full sync.
+    :param syncs_committed: whether a full sync may contain only committed writes.
+    :param answered: returns a Deferred that fires with the highest index of a write that this
+        primary may have acknowledged; None to use the end of the log.
     """
 
     def __init__(
@@ -121,8 +121,9 @@ class Services:
         )
 
     def _answered_index(self) -> Deferred[int]:
-        """Return the end of the log. Under ``majority`` wait until it is committed, so that another
-        process is not told to wait for a write that has stalled."""
+        """Return the last index of the log. With the write concern ``majority``, wait until that
+        index is committed or has stalled, and return the last visible index, so that the requesting
+        process never waits for a stalled write."""
         journal = self._journal
         last: int = journal.oplog.last.index
         if not journal.majority:
@@ -130,7 +131,7 @@ class Services:
         return journal.when_visible_or_stalled(last).addBoth(lambda _: journal.visible)
 
     def in_sync_changed(self) -> None:
-        """This node is in sync with another primary, is the primary, or is not in sync."""
+        """Notify the services that ``Peers.in_sync_with`` has changed."""
         if self._peers.in_sync_with == self._peers.me:
             self.staleness.caught_up()
         elif self._peers.in_sync_with is None:
@@ -139,13 +140,13 @@ class Services:
         self._arbiters.follow()
 
     def primary_changed(self) -> None:
-        """End what was begun with the last primary, or as the primary."""
+        """Abort the outgoing full syncs and the pending reads that depend on the old primary."""
         self.sync_sender.end_all()
         self.readiness.primary_changed()
         self._read_index.fail_all()
 
     def lost(self, node: int) -> None:
-        """A node is disconnected, or no longer belongs to this set."""
+        """Notify the services that a node has disconnected or has left this set."""
         self.sync_sender.end(node)
         self._arbiters.lost(node)
         self.readiness.lost(node)
@@ -153,7 +154,7 @@ class Services:
             self._read_index.fail_all()
 
     def stop(self) -> None:
-        """The node takes part in its set no longer."""
+        """Stop all services, because this node no longer takes part in its set."""
         self.staleness.stop()
         self._stalls.stop()
         self.readiness.stop()

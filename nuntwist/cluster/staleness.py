@@ -1,4 +1,4 @@
-"""Decides whether the state of this node is current, so that clients are not misled by an old one.
+"""Decides whether the state of this node is current, so that clients do not rely on stale data.
 
 ::
 
@@ -29,7 +29,7 @@ _logger = Logger()
 
 
 class StalenessTracker:
-    """Keeps ``Journal.staleness`` of one node."""
+    """Updates ``Journal.staleness`` as the node loses its primary and catches up again."""
 
     def __init__(self, peers: Peers, replica: Replica) -> None:
         self._peers = peers
@@ -38,7 +38,7 @@ class StalenessTracker:
         self._timer: IDelayedCall | None = None
 
     def start(self) -> None:
-        """The node starts or joins another set, so its state may be of any age."""
+        """Mark the state as arbitrarily old, because the node starts or joins another set."""
         self.stop()
         self._journal.staleness = Staleness.STARTING
         self._replica.state.end_json_watches()
@@ -50,20 +50,20 @@ class StalenessTracker:
         self._timer = None
 
     def caught_up(self) -> None:
-        """The state has all that the set is known to have committed."""
+        """Mark the state as current, because it has every entry that is known to be committed."""
         self.stop()
         if self._journal.staleness is Staleness.CUT_OFF:
             _logger.info("this node has caught up with its set, and takes watches again")
         self._journal.staleness = Staleness.CURRENT
 
     def primary_lost(self) -> None:
-        """The node follows no primary; it is cut off unless it catches up again soon."""
+        """Start a timer that marks the node as cut off unless it catches up in time."""
         if self._timer is None and self._journal.staleness is Staleness.CURRENT:
             seconds = CUT_OFF_TIMEOUTS * self._peers.options.timing.election_timeout
             self._timer = self._peers.clock.callLater(seconds, self.cut_off)
 
     def cut_off(self) -> None:
-        """The node gets no more changes: end the watches of the JSON dialect."""
+        """Mark the node as cut off, and close the JSON watches so that their clients move on."""
         self.stop()
         if self._journal.staleness is Staleness.CURRENT:
             self._journal.staleness = Staleness.CUT_OFF

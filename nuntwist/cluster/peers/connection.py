@@ -1,16 +1,18 @@
 """A connection to another node of the replica set.
 
-Its life::
+The states of a connection::
 
     connected ──▶ handshake, in lines ──▶ linked: messages in frames, both ways ──▶ closed
                     │ refused, malformed or too slow: closed, with the reason in the log
 
-While it is linked, each side sends something at least every heartbeat, ``Idle`` if there is nothing
-else: a partition that drops all packets causes no socket error, only silence. A connection that is
-silent for too long is closed, so that the next one begins with fresh timers of TCP.
+On an established connection each side sends at least one message per heartbeat interval, ``Idle``
+if it has no other, because a partition that drops all packets causes no socket error. A connection
+that is silent for too long is closed, so that its replacement starts without TCP's retransmission
+backoff.
 
-Messages go to the transport at once. A stream has a window, and votes are small and few. The system
-closes a connection to a node that reads nothing (``VANISHED_MS``), so they cannot pile up for it.
+Messages are written to the transport without backpressure. The buffer stays bounded because
+replication and full syncs have their own flow control, and other messages are small and rare. If
+the peer stops reading, the operating system closes the connection (``VANISHED_MS``).
 
 :mod:`nuntwist.cluster.peers.connection_manager` makes and accepts these connections.
 """
@@ -45,20 +47,20 @@ from nuntwist.net.tls import error_text
 HANDSHAKE_SECONDS: Final = 5.0
 """The timeout of a handshake."""
 QUIET_SHARE: Final = 2.0
-"""How long the other side may be silent in a handshake that this side has begun, as a share of the
-silence that ends a link. A proxy or a firewall may have accepted the connection."""
+"""How long the peer may be silent during an outgoing handshake, as a multiple of the silence
+timeout. The connection may have reached only a proxy or a firewall."""
 CLOSING_SECONDS: Final = 1.0
 """How long a connection may take to close, before it is aborted."""
 VANISHED_MS: Final = 2000
-"""Milliseconds until unacknowledged data closes a link. Clients get a minute, but a network
-partition must be noticed sooner."""
+"""The TCP user timeout: how long sent data may stay unacknowledged. Clients get a minute, but a
+network partition must be noticed sooner."""
 GREETING: Final = b"ok "
-"""The first line of every TCP connection, for clients."""
+"""The line with which a node greets every TCP client. A connecting peer skips it."""
 TOO_MANY_FAILURES: Final = (
     "too many proofs from this address were wrong: the next one is checked in a while"
 )
 SILENT: Final = "it does not answer"
-"""Why a connection was closed over which nothing came."""
+"""The reason given when the other side has sent nothing during the handshake."""
 CLOSED: Final = "the connection was closed"
 """The reason given when the other side has closed the connection."""
 _IDLE = encode(Idle())
@@ -66,35 +68,35 @@ _logger = Logger()
 
 
 class PeerHandler(Interface):
-    """Uses the connections to other nodes."""
+    """Receives the events of the connections to other nodes."""
 
     def connected(self, connection: PeerProtocol) -> None:
         """A handshake has succeeded; ``connection.peer`` is the other node."""
 
     def received(self, connection: PeerProtocol, message: Message) -> None:
-        """A message has come."""
+        """A message has arrived."""
 
     def disconnected(self, connection: PeerProtocol) -> None:
-        """A link is gone."""
+        """An established connection was closed."""
 
 
 @dataclass(eq=False)
 class PeerProtocol(Protocol):
-    """One connection.
+    """One connection to another node, incoming or outgoing.
 
     :ivar handshake: this side's handshake, which has not begun yet.
-    :ivar handler: is told of the link and its messages.
-    :ivar beat: seconds between two heartbeats on an idle link.
-    :ivar silence: seconds of silence after which the link is closed.
-    :ivar settled: is called once, with this object: with None when the handshake has succeeded, or
-        with the reason why it has not, which it may log.
-    :ivar gone: is called with this object when the connection is gone.
-    :ivar secrets: limits how often an address may try the secret of the set; None for no limit.
-    :ivar peer: the other node, while there is a link.
+    :ivar handler: is notified when the connection is established or closed, and of each message.
+    :ivar beat: seconds between two heartbeats on an idle connection.
+    :ivar silence: seconds of silence after which the connection is closed.
+    :ivar settled: is called once when the handshake is over, with this object and the reason for
+        the failure (None on success).
+    :ivar gone: is called with this object when the transport is closed.
+    :ivar secrets: throttles wrong proofs of the cluster secret by IP address; None for no limit.
+    :ivar peer: the other node, while the connection is established.
     :ivar connecting: whether this side has made the connection.
-    :ivar heard: when something came last, in seconds of the clock.
-    :ivar accepted: False once the connection was closed before anything came. A proxy does so in
-        front of a node that is down.
+    :ivar heard: the clock time at which data last arrived.
+    :ivar accepted: False if the other side closed the connection without sending anything, as a
+        proxy does when the node behind it is down.
     """
 
     handshake: Handshake
@@ -145,7 +147,7 @@ class PeerProtocol(Protocol):
         self._clear_timer()
         if not self._is_settled:
             self.accepted = self._has_answered or not reason.check(ConnectionDone, ConnectionLost)
-            # A failure of TLS is known from the reason alone.
+            # Include the reason, because nothing else reveals a TLS failure.
             more = "" if reason.check(ConnectionDone) else f" ({error_text(reason)})"
             self._settle(f"{CLOSED}{more}")
         if self.peer is not None:
@@ -203,7 +205,7 @@ class PeerProtocol(Protocol):
     # -- messages ----------------------------------------------------------------------------
 
     def send(self, message: Message) -> None:
-        """Send a message; ignored if the link is gone."""
+        """Send a message; it is dropped unless the connection is established."""
         if self.peer is not None and not self._has_ended:
             self._sent_at = self.clock.seconds()
             self.transport.write(encode(message))
@@ -223,7 +225,7 @@ class PeerProtocol(Protocol):
     # -- timeouts, and the end ---------------------------------------------------------------
 
     def _check(self) -> None:
-        """Send a heartbeat, and check that the other node sends and reads."""
+        """Drop the connection if it has timed out; otherwise send a heartbeat if one is due."""
         now = self.clock.seconds()
         why = self._overdue(now)
         if why is not None:

@@ -1,18 +1,19 @@
 """The connections between this node and the others of its replica set.
 
 Every node connects to all others, and accepts their connections on its TCP port
-(:mod:`nuntwist.net.tcp`). Of two connections between the same nodes the member closes one
-(:mod:`nuntwist.cluster.bully.member`). So that it is not made again, an address is left alone while
-its node is linked, whichever side has made that connection.
+(:mod:`nuntwist.net.tcp`). If two nodes have two connections, one is closed
+(:mod:`nuntwist.cluster.peers.table`). So that the duplicate is not opened again, an address is not
+dialled while its node is connected in either direction.
 
-When a stable link is lost, the node reconnects at once, because detecting the loss has taken time
-already. Otherwise it retries with exponential backoff and jitter. The duration of an unanswered
-attempt counts towards the delay. So behind a firewall that drops all packets, the attempts follow
-each other without a pause, and the end of a partition is noticed quickly.
+When a long-lived connection is lost, the node reconnects at once, because detecting the loss has
+taken time already. Otherwise it retries with exponential backoff and jitter. The duration of an
+unanswered attempt counts towards the delay. So behind a firewall that drops all packets, the
+attempts follow each other without a pause, and the end of a partition is noticed quickly.
 
-Any client can begin the handshake of a node, so the number of open ones is limited. Wrong secrets
-are throttled by address as wrong logins are (:mod:`nuntwist.access.tokens.login_throttle`), but
-separately: without ``NUN_CLUSTER_SECRET`` the secret is the password of the administrator.
+Any client can begin a peer handshake, so the number of unfinished handshakes is limited. Wrong
+secrets are throttled by address as wrong logins are (:mod:`nuntwist.access.tokens.login_throttle`),
+but with separate counters. This matters because without ``NUN_CLUSTER_SECRET`` the secret is the
+administrator's password.
 """
 
 from __future__ import annotations
@@ -56,20 +57,20 @@ from nuntwist.net.tls import ENDPOINT_ERRORS, VERIFY_FAILED, error_text
 _logger = Logger()
 
 FIRST_DELAY: Final = 0.1
-"""Seconds until a failed connection is tried again, the first time."""
+"""The first delay of the exponential backoff, in seconds."""
 GROWTH: Final = 1.5
 LONGEST_DELAY: Final = 2.0
-"""The longest delay: a node that is back may go unnoticed for this time."""
+"""The longest delay of the backoff, and so the longest time until a restarted node is noticed."""
 LONGEST_REFUSED: Final = 10.0
 """The longest delay if one of the two nodes refuses the other."""
 LASTING_SECONDS: Final = 1.0
-"""A link that has lasted this many seconds is reconnected without a delay."""
+"""A connection that has lasted this many seconds is reopened without a delay when it is lost."""
 CHECK_SECONDS: Final = 0.1
-"""How often it is checked which addresses have to be connected to."""
+"""How often the manager looks for addresses that are due to be dialled."""
 MAX_HANDSHAKES: Final = 64
-"""Handshakes that other nodes may have begun at once."""
+"""The maximum number of unfinished incoming handshakes."""
 MOST_REASONS: Final = 8
-"""Reasons that are logged for one address, until its node is reached."""
+"""How many different failures are logged for one address until a connection succeeds."""
 REMEDIES: Final = {
     SILENT: "check whether that process hangs",
     "the connection was refused": "check that the node runs and listens there",
@@ -91,18 +92,18 @@ REMEDIES: Final = {
     ),
     "wrong version number": "that port may not speak TLS: leave out tls: in the address",
 }
-"""What an operator can do, by a part of the reason."""
+"""Advice for the operator, keyed by a substring of the reason why a connection has failed."""
 
 
 def remedy_for(reason: str) -> str:
-    """What an operator can do about a missing link; empty if that is not known."""
+    """Return advice to append to the reason for a failed connection; empty if there is none."""
     return next((f": {remedy}" for part, remedy in REMEDIES.items() if part in reason), "")
 
 
 def peer_endpoint(reactor: Any, address: str, seconds: int) -> IStreamClientEndpoint:
     """The endpoint that connects to the address of a node.
 
-    It has the certificates that the files of the address hold now.
+    The certificate files that the address names are read on each call, so renewals take effect.
 
     :param address: see :func:`nuntwist.base.addresses.client_endpoint`.
     :param seconds: how long an attempt may take.
@@ -121,12 +122,12 @@ class _Address:
     """An address to connect to.
 
     :ivar node: the id of the node that answered there last.
-    :ivar attempt: fires when the connection is made; None when none is being made.
+    :ivar attempt: the pending attempt to connect; None if there is none.
     :ivar connection: the connection; None if there is none.
-    :ivar why_not_connected: why there is no link, while the address accepts connections; only a
-        failed attempt to connect shows that it accepts none.
+    :ivar why_not_connected: why no connection is established although the address accepts TCP
+        connections. It is None after an attempt that shows that nothing listens there.
     :ivar refusal: why one of the two nodes has refused the other in the last attempt.
-    :ivar logged: the reasons that were logged since the node was reached last.
+    :ivar logged: the failures that were logged since the last successful connection.
     """
 
     name: str
@@ -158,16 +159,16 @@ def _log_refused(count: int, peer: str, why: str) -> None:
 
 @dataclass(eq=False)
 class ConnectionManager:
-    """All connections to other nodes.
+    """Dials the other nodes, accepts their connections, and reconnects after failures.
 
     :ivar me: describes this node for the handshake.
     :ivar key: see :func:`nuntwist.cluster.peers.handshake.peer_key`.
-    :ivar handler: is told of links and their messages.
-    :ivar connections: the nodes that are linked.
+    :ivar handler: receives the events of all established connections.
+    :ivar connections: the established connections, by node id.
     :ivar endpoint_for: gives an IStreamClientEndpoint for an address, or raises ValueError.
     :ivar chance: random numbers for nonces and delays; a real node takes them from the system.
-    :ivar beat: as for :class:`~nuntwist.cluster.peers.connection.PeerProtocol`; so are ``silence``
-        and ``secrets``.
+    :ivar beat: is passed to each :class:`~nuntwist.cluster.peers.connection.PeerProtocol`, as are
+        ``silence`` and ``secrets``.
     """
 
     me: Peer
@@ -212,7 +213,7 @@ class ConnectionManager:
     def stop(self) -> Deferred[None]:
         """Accept no more connections, make none, and close all.
 
-        :return: fires with None when they are gone.
+        :return: fires with None when all connections are closed.
         """
         stopped: Deferred[None] = Deferred()
         self._stopped.append(stopped)
@@ -235,7 +236,7 @@ class ConnectionManager:
     # -- connections that other nodes make ---------------------------------------------------
 
     def accept(self) -> PeerProtocol | None:
-        """Make the protocol for the connection of another node; None once it is stopped."""
+        """Return the protocol for an incoming connection; None after :meth:`stop`."""
         if self._is_stopped:
             return None
         if len(self._handshakes) >= MAX_HANDSHAKES:
@@ -247,7 +248,7 @@ class ConnectionManager:
     def _accepted(self, connection: PeerProtocol, why: str | None) -> None:
         del self._handshakes[connection]
         if why is not None and not why.startswith(CLOSED) and connection.refusal != ITSELF:
-            # Throttle these lines, because any client can cause them.
+            # Throttle these warnings, because any client can cause them.
             self._throttle.add(peer_name(connection.transport), why)
 
     def _gone(self, connection: PeerProtocol) -> None:
@@ -271,8 +272,8 @@ class ConnectionManager:
             self._check()
 
     def is_listed(self, name: str) -> bool:
-        """Whether an address was found to be another one of a node that is linked, or of this node
-        itself."""
+        """Whether an address is known to lead to this node, or to a node that is already
+        connected."""
         address = self._addresses.get(name)
         return address is not None and (address.is_own or self._is_connected(address))
 
@@ -283,9 +284,9 @@ class ConnectionManager:
         return address is not None and address.refusal is not None and not address.is_own
 
     def unconnected_peer(self) -> str | None:
-        """An address that accepts connections although there is no link with its node.
+        """Find an address that accepts TCP connections although its node is not connected.
 
-        :return: a sentence for the log that names one such address and the reason; None if there
+        :return: text for the server log that names one such address and the reason; None if there
             is no such address.
         """
         for name, address in sorted(self._addresses.items()):
@@ -300,7 +301,7 @@ class ConnectionManager:
         return address.node is not None and address.node in self.connections
 
     def _check(self) -> None:
-        """Connect to the addresses that have no link, and are due."""
+        """Dial each address whose node is not connected and whose backoff has expired."""
         self._next_check = self.clock.callLater(CHECK_SECONDS, self._check)
         now = self.clock.seconds()
         for address in tuple(self._addresses.values()):
@@ -318,7 +319,8 @@ class ConnectionManager:
         try:
             endpoint = self.endpoint_for(address.name)
         except ValueError as reason:
-            # Addresses also come from other nodes, and a wrong one must not stop the others.
+            # Addresses also come from other nodes, and an invalid address must not keep the others
+            # from being dialled.
             self._failed(address, str(reason))
             return
         attempt: Deferred[Any] = endpoint.connect(factory)
@@ -331,8 +333,8 @@ class ConnectionManager:
         if address.why_not_connected is None:
             address.why_not_connected = SILENT
         if self._is_connected(address):
-            # The other node was faster, perhaps by seconds. Of two links one is closed, and that
-            # might be the one in use.
+            # The other node has connected in the meantime, perhaps seconds ago. Close this
+            # connection before its handshake, or it might replace the one that is in use.
             self.clock.callLater(0, connection.close)
         return connection
 
@@ -342,7 +344,8 @@ class ConnectionManager:
             return
         address.refusal = None
         if address.why_not_connected != SILENT or not reason.check(error.TimeoutError):
-            # A process that hangs accepts connections only until its queue of them is full.
+            # Nothing listens there. A timeout after a silent handshake is an exception: it suggests
+            # a hung process whose listen backlog has filled up.
             address.why_not_connected = None
         if reason.check(error.ConnectionRefusedError):
             self._failed(address, "the connection was refused")
@@ -373,7 +376,7 @@ class ConnectionManager:
         self._gone(connection)
 
     def _failed(self, address: _Address, why: str) -> None:
-        """There is no link; log why, once."""
+        """Back off after a failed attempt, and log the reason unless it was logged already."""
         self._delay(address)
         is_expected = self._is_connected(address) or address.name not in self._addresses
         if is_expected or why in address.logged or len(address.logged) >= MOST_REASONS:
@@ -393,7 +396,7 @@ class ConnectionManager:
         """Schedule the next attempt, with jitter because the other node may try at the same
         time."""
         longest = LONGEST_DELAY if address.refusal is None else LONGEST_REFUSED
-        # The exponent has a limit, or the float would overflow.
+        # Cap the exponent so that the float cannot overflow.
         delay = min(longest, FIRST_DELAY * GROWTH ** min(address.failures, 32))
         address.failures += 1
         jitter = self.chance.uniform(0.5, 1.0)

@@ -7,8 +7,8 @@ body is a MessagePack array: the name of the class, then its fields. A frame is:
     4  u32  CRC32 of the length and the body
     8       body
 
-The checksum detects errors that TCP does not. A frame that is damaged, too long or no known message
-closes the connection, and has no other effect.
+The checksum detects errors that TCP does not. A frame that is damaged, too long or of an unknown
+message type closes the connection, and has no other effect.
 
 A receiver ignores fields that follow those it knows, also in nested types, so a release may append
 a field with a default. A nested type must be a ``Struct`` for that, because a tuple has a fixed
@@ -28,7 +28,7 @@ from msgspec.msgpack import Decoder, Encoder
 from nuntwist.errors import NuntwistError
 
 LARGEST: Final = (1 << 30) + (1 << 16)
-"""Bytes of a body, at most: one record of the log, which is sent whole, and its header."""
+"""The maximum size of a body: the largest log record, which is never split, and its header."""
 
 _HEAD = struct.Struct("<II")
 _LENGTH = struct.Struct("<I")
@@ -41,7 +41,7 @@ class FrameError(NuntwistError):
 class Message(Struct, array_like=True, tag=True):
     """A message between two nodes.
 
-    :ivar number: the number of the epoch that it belongs to; 0 for none.
+    :ivar number: the number of the epoch to which the message belongs; 0 for none.
     """
 
     number: int
@@ -72,7 +72,7 @@ def encode(message: Message) -> bytes:
 class FrameReader:
     """Decodes frames from received data, in pieces of any size.
 
-    :param limit: bytes of a body, at most; an incomplete body is kept in memory.
+    :param limit: the maximum size of a body, which bounds the memory for an incomplete frame.
     """
 
     def __init__(self, limit: int = LARGEST) -> None:
@@ -82,9 +82,9 @@ class FrameReader:
         self._wanted = _HEAD.size
 
     def feed(self, data: bytes) -> list[Message]:
-        """The messages that are complete with this data.
+        """Add received data, and return the messages that it completes.
 
-        :raise FrameError: if the data is invalid, and so is all that follows.
+        :raise FrameError: if the data is invalid. The reader cannot be used after that.
         """
         self._pieces.append(data)
         self._held += len(data)

@@ -1,6 +1,6 @@
 """Handshake between two nodes: each proves that it has the cluster secret.
 
-It consists of lines of text, because it can start on the port of the clients::
+The handshake uses lines of text, because peers connect to the same TCP port as clients::
 
     connecting                                accepting
     peer 5 NODE RUN NONCE        ──────────▶
@@ -9,9 +9,9 @@ It consists of lines of text, because it can start on the port of the clients::
                                  ◀──────────  proof PROOF ADDRESS
     welcome PROOF ADDRESS        ──────────▶
 
-Either side may send ``refused REASON`` instead, which ends it. A proof is an HMAC-SHA256 over the
-first word of its line, both ``peer`` lines as they were sent, and the rest of its own line. The key
-is derived from the secret with scrypt. So:
+Either side may send ``refused REASON`` instead, which aborts the handshake. A proof is an
+HMAC-SHA256 over the first word of its line, both ``peer`` lines as they were sent, and the rest of
+its own line. The key is derived from the secret with scrypt. So:
 
 - The secret is never sent. An eavesdropper, or a process that others connect to by mistake, gets a
   proof on which it can test guesses, each at the cost of scrypt. The salt is constant, so a weak
@@ -26,7 +26,7 @@ The messages that follow are not encrypted or authenticated: use TLS if the netw
 both.)
 
 NODE is the node id from the data directory. RUN is different for each process, so a node can detect
-a copy of its data directory that runs elsewhere (:mod:`nuntwist.cluster.bully.membership.peers`).
+a copy of its data directory that runs elsewhere (:mod:`nuntwist.cluster.peers.table`).
 
 The version comes first: a node of another version gets a clear refusal even if the rest of its line
 has another format.
@@ -43,9 +43,9 @@ from enum import Enum
 from typing import Final
 
 VERSION: Final = 5
-"""Of the handshake and of all messages. ``tests/unit/test_message_shapes.py`` pins their shapes."""
+"""The protocol version. ``tests/unit/test_message_shapes.py`` pins the messages' schemas to it."""
 LONGEST: Final = 400
-"""Bytes of a line, at most, without its end."""
+"""The maximum length of a line in bytes, without the newline."""
 
 _VERSION = re.compile(rb"peer ([0-9]{1,9})( .*)?")
 _FIRST = re.compile(rb"peer [0-9]{1,9} ([0-9a-f]{16}) ([0-9a-f]{16}) [0-9a-f]{32}")
@@ -78,11 +78,12 @@ class Stage(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """What a node tells of itself.
+    """The identity that a node announces in the handshake.
 
     :ivar node: its id.
     :ivar address: where it can be reached, ``host:port``; ``-`` if that is not known.
-    :ivar run: the id of its process; of two with the same ``node`` the lower one was started first.
+    :ivar run: the id of its process. Of two processes with the same node id, the one with the lower
+        ``run`` was started first.
     """
 
     node: int
@@ -91,20 +92,20 @@ class Peer:
 
 
 class _Refused(Exception):
-    """This side ends the handshake; the text is the reason."""
+    """This side refuses the other; the message is the reason."""
 
 
 class Handshake:
     """One side of a handshake.
 
-    :param me: what this node tells the other one about itself.
+    :param me: the identity of this node.
     :param key: see :func:`peer_key`.
-    :param chance: random numbers for the nonce; in a node from the operating system.
+    :param chance: the source of the nonce; outside tests it must be the operating system's.
     :param connecting: whether this side has opened the connection.
     :ivar opening: the first line; the connecting side sends it at once.
     :ivar stage: the state of the handshake.
     :ivar peer: the other node, when the handshake has succeeded.
-    :ivar refusal: why it has failed; None if it has not.
+    :ivar refusal: why the handshake has failed; None if it has not.
     """
 
     def __init__(self, me: Peer, key: bytes, chance: random.Random, connecting: bool) -> None:
@@ -121,10 +122,10 @@ class Handshake:
         self._node = self._run = 0
 
     def receive(self, line: bytes) -> bytes:
-        """Handle a line, given without its end.
+        """Handle a received line, given without its newline.
 
-        :return: what to send, with its end; may be empty. After a ``refused``, close the
-            connection.
+        :return: the reply with its newline; may be empty. If ``refusal`` is set afterwards, the
+            caller must close the connection.
         """
         if self.stage in (Stage.WELCOME, Stage.REFUSED):
             raise ValueError("the handshake is over")

@@ -1,14 +1,15 @@
 """The other nodes of the set, and the connections to them.
 
-There is one connection to each. Both ends of two connections apply the same rules, so they close
-the same one:
+A node keeps one connection to each other node. If a second one is established, both nodes apply the
+same rules, so that they close the same connection:
 
-- If two processes have the same node id, the one that was started first stays. The data directory
-  was copied then; or the node was restarted, and the connection of its last process is not closed
-  yet. That one soon times out, and the next attempt succeeds.
-- If the two nodes have connected to each other, the connection made by the node with the lower id
-  stays.
-- If one node has made both, the later one stays: that node knows that the first is dead.
+- If two processes have the same node id, the connection to the older process is kept. Either the
+  data directory was copied, or the node was restarted and the connection to its previous process is
+  still open. In the second case that connection soon times out, and the next attempt succeeds.
+- If the two nodes have connected to each other, the connection that the node with the lower id has
+  opened is kept.
+- If one node has opened both, the newer connection is kept, because a node reconnects only when it
+  knows that the older one is dead.
 """
 
 from __future__ import annotations
@@ -24,15 +25,15 @@ from nuntwist.base.clock import IClock
 from nuntwist.cluster.peers.handshake import Peer
 
 CHECK_SECONDS: Final = 3600.0
-"""Time between two comparisons of the states. One takes about a second for a million keys."""
+"""The interval of the check that all nodes have the same state. It takes 1 s per million keys."""
 COPY_SECONDS: Final = 5.0
-"""A process that is refused for this many seconds is a copy, not a restarted node."""
+"""A process whose node id stays in use for this long is taken for a copy, not for a restart."""
 
 
 class PeerConnection(Protocol):
     """A connection to another node.
 
-    :ivar heard: when the last data came, in seconds of the clock.
+    :ivar heard: the clock time at which data last arrived.
     """
 
     peer: Peer | None
@@ -80,7 +81,7 @@ class ConnectionTable(dict[int, PeerConnection]):
         return True
 
     def stays(self, node: int, connection: PeerConnection) -> bool:
-        """Whether the existing connection to a node remains, and a new one must be closed."""
+        """Whether the existing connection to a node is kept, so that the new one must be closed."""
         before = self.get(node)
         if before is None or before.peer is None or connection.peer is None:
             return False
@@ -92,10 +93,11 @@ class ConnectionTable(dict[int, PeerConnection]):
         return before.connecting != connection.connecting and before.connecting == (self._me < node)
 
     def refuse(self, copy: Peer, first: str, seconds: float = 0.0) -> None:
-        """Log once that a process uses the id of another one.
+        """Log an error, once, that two processes use the same node id.
 
         :param first: the address of the process that had the id first.
-        :param seconds: how long the process must have been refused.
+        :param seconds: for how long the second process must have been refused before this is
+            logged.
         """
         now = self._clock.seconds()
         run, since = self._refused.get(copy.node, (0, now))
@@ -125,16 +127,16 @@ class ConnectionTable(dict[int, PeerConnection]):
 
 
 class Timing:
-    """Times of an election, in seconds.
+    """The intervals and timeouts that follow from the election timeout, in seconds.
 
-    :param election_timeout: how long one round of questions or votes may take, five round trips or
-        more.
+    :param election_timeout: how long a pre-vote or a vote may take; at least five round trips.
     :ivar beat: the time between two heartbeats.
-    :ivar suspicion: silence after which a secondary may vote for another node. It waits for 1 to 2
-        times that before it stands itself.
-    :ivar lease: how long the answers of a majority let a primary serve. It is shorter than
-        ``suspicion``, so that the old primary stops first.
-    :ivar compare: how long a winner waits to hear where the other logs end.
+    :ivar suspicion: for how long the primary must be silent before a secondary may vote for another
+        node. The secondary waits 1 to 2 times as long before it becomes a candidate itself.
+    :ivar lease: for how long a primary may serve after a majority has answered its heartbeat. It is
+        shorter than ``suspicion``, so that the old primary stops first.
+    :ivar compare: how long the winner of an election waits for the other members to report their
+        last log positions.
     """
 
     def __init__(self, election_timeout: float = 1.0) -> None:
@@ -147,19 +149,20 @@ class Timing:
 
 @dataclass(frozen=True, slots=True)
 class SetOptions:
-    """Settings of the operator.
+    """The settings of this node that concern its set.
 
     :ivar address: where other nodes reach this one, ``host:port``.
     :ivar others: the configured addresses of the other nodes.
     :ivar quorum: ``auto``, ``majority`` or ``none``: how many nodes elect a primary.
     :ivar fixed: the address of the only node that may be primary, for the election ``fixed``.
-    :ivar key: made from the secret of the set.
-    :ivar check_every: seconds between two comparisons of the states.
-    :ivar is_alone: whether the node was never in a set with others, and knows of none. Its set has
-        no id then and is not logged, so a new machine can start from its snapshots.
+    :ivar key: the key for handshakes, derived from the cluster secret.
+    :ivar check_every: seconds between two checks that all nodes have the same state.
+    :ivar is_alone: whether the node has never been in a set with other nodes, and is configured
+        with none. Such a node has no set id and writes no list of members to its log, so that
+        another machine can start from its snapshots.
     :ivar plugins: the names of the plugins of this node.
     :ivar is_reader: whether the node never votes or leads.
-    :ivar has_workers: whether readers follow the node even if it is alone.
+    :ivar has_workers: whether this is a node alone whose worker processes follow it as readers.
     """
 
     address: str
@@ -184,16 +187,16 @@ class Peers:
     """The connections of one node, and the primary as it knows it.
 
     :param me: the id of this node.
-    :param options: the settings of the operator.
     :param on_in_sync: called when ``in_sync_with`` has changed.
     :ivar is_followed: whether other processes may copy the log of this node.
     :ivar connections: the connections, by node id.
-    :ivar handlers: functions that take the sender and a message, by the class of the message.
-    :ivar number: the current epoch.
-    :ivar primary: the id of its primary; None if there is none.
-    :ivar in_sync_with: the primary whose log this node's log continues; its own id if it is the
-        primary and takes writes, else None.
-    :ivar failed: why this node takes part no longer; None while it does.
+    :ivar handlers: the handler of each message class. It is called with the sender's id and the
+        message.
+    :ivar number: the number of the current epoch.
+    :ivar primary: the id of the primary of that epoch; None if there is none.
+    :ivar in_sync_with: the id of the primary with whose log this node is in sync. It is this node's
+        own id if it is the primary and accepts writes, and None if neither is the case.
+    :ivar failed: the error that has made this node leave its set; None if there is none.
     """
 
     def __init__(
@@ -213,7 +216,7 @@ class Peers:
         self._on_in_sync = on_in_sync
 
     def expected(self) -> Set[int] | None:
-        """The ids of the other nodes that a new primary waits to hear of; None if any may come."""
+        """The ids of the nodes whose reports a new primary awaits; None if they are unknown."""
         return None
 
     def send(self, node: int, message: Any) -> None:
@@ -242,11 +245,11 @@ class Peers:
         return f"{node:016x}"
 
     def names(self, *nodes: int) -> str:
-        """The addresses of nodes, for the log."""
+        """Format the addresses of nodes for the server log."""
         return ", ".join(sorted(in_short(self.address_of(node)) for node in nodes)) or "none"
 
     def set_in_sync_with(self, node: int | None) -> None:
-        """Set ``in_sync_with``, and report a change."""
+        """Set ``in_sync_with``, and call ``on_in_sync`` if it has changed."""
         if node != self.in_sync_with:
             self.in_sync_with = node
             self._on_in_sync()

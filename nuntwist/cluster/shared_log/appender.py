@@ -1,7 +1,7 @@
 """Sends the log of the primary to the engine, one append at a time.
 
-Records gather while an append is in flight, and the next batch has them all. So a busy primary pays
-for one append where it has written many records.
+Records accumulate while an append is in flight, and the next batch contains them all (group
+commit). So a busy primary needs only one append for many records.
 """
 
 from __future__ import annotations
@@ -20,23 +20,24 @@ from nuntwist.errors import NO_PRIMARY, CommandError, EngineUnavailable
 from nuntwist.storage.oplog.record import split
 
 BATCH: Final = 4 << 20
-"""Bytes of a batch, unless one record is longer."""
+"""The maximum size of a batch in bytes. A larger record forms a batch of its own."""
 MOST_WAITING: Final = 64 << 20
-"""Bytes that may wait for the engine; above it new writes are refused."""
+"""New writes are refused while more than this many bytes wait to be appended to the engine."""
 CONGESTED: Final = f"over {MOST_WAITING} bytes wait for the engine, which is too slow or away"
 REFUSED: Final = "the engine refuses writes"
 
 
 class Appender:
-    """The appends of one epoch.
+    """Appends the primary's records to the engine during one epoch.
 
-    It begins with the records that the log here has beyond the engine's. A former primary may have
-    such, and no other primary has committed anything in their place.
+    It first appends the records that the local log has and the engine lacks. A former primary may
+    have such records, and they are still valid because no other primary has committed anything at
+    their indexes.
 
-    :param epoch: the number of its claim.
-    :ivar heard_at: when the engine last showed that this node is primary.
+    :param epoch: the number of the engine entry with which this node has claimed the role.
+    :ivar heard_at: when the engine last answered this primary.
     :ivar took: moving average of the time that a batch takes, in ms.
-    :ivar reach: what the next batch tells other nodes; see ``Entry.reach``.
+    :ivar reach: how many other nodes this primary hears from; the next batch carries this number.
     :ivar appended_at: when the engine last accepted an entry of this epoch.
     """
 
@@ -54,13 +55,13 @@ class Appender:
         self.heard_at: float = clock.seconds()
         self.took, self.reach, self.appended_at = 0.0, 0, self.heard_at
         self._has_ended = self._is_heartbeat_due = False
-        # Records with their last index, that are in no batch yet.
+        # The records that are not in a batch yet, each with the index of its last log entry.
         self._waiting: deque[tuple[int, bytes]] = deque()
         self._size = 0
-        # The batch in flight: what is left of it, where it ends, and the reads that it confirms.
+        # The part of the current batch that is not appended yet; None between batches.
         self._rest: memoryview | None = None
         self._is_begun = False
-        # A repeated append must have the same bytes, so a batch keeps the reach of its beginning.
+        # A retried append must have identical bytes, so the reach is fixed when a batch begins.
         self._batch_reach = 0
         self._end, self._began_at = follower.end, 0.0
         self._asking: list[Deferred[None]] = []
@@ -73,7 +74,8 @@ class Appender:
 
     def _written(self, first: int, last: int, data: bytes) -> None:
         if last <= self._follower.end.index:
-            # These came from the engine before the claim, and have waited for a flush since.
+            # The engine has these records already: this node copied them as a follower, and they
+            # are reported only now because they waited for a flush to disk.
             return
         self._waiting.append((last, data))
         self._size += len(data)
@@ -87,23 +89,24 @@ class Appender:
         return is_due or self._rest is not None
 
     def send_heartbeat(self) -> None:
-        """Append another batch soon, an empty one if nothing is written."""
+        """Append another batch soon; it is empty if no records are waiting."""
         self._is_heartbeat_due = True
 
     def confirm(self) -> Deferred[None]:
-        """Fire when an append that begins after this call is accepted, empty if need be."""
+        """Fire when the engine accepts the next batch, which proves that this node still leads."""
         done: Deferred[None] = Deferred()
         self._asking.append(done)
         return done
 
     def end(self) -> None:
-        """This node is primary no longer. What is in flight is read like any other entry."""
+        """Stop appending. If an append in flight succeeds, the follower reads it from the
+        engine."""
         self._has_ended = True
         self._journal.oplog.written = self._journal.congestion = None
         self._fail_confirmations()
 
     def refused(self) -> None:
-        """The engine will not store the next piece: refuse new writes until it has."""
+        """Refuse new writes until the engine accepts the append that it has just refused."""
         self.heard_at = self._clock.seconds()
         self._journal.congestion = REFUSED
         self._journal.update()
@@ -115,11 +118,11 @@ class Appender:
             done.errback(CommandError(NO_PRIMARY))
 
     async def step(self) -> bool:
-        """Append the next piece; without one, look whether another node has claimed.
+        """Append the next piece of a batch. If there is none, check for another node's claim.
 
         :return: whether this node is still the primary.
-        :raise EngineUnavailable: if that is not known. The next call sends the same bytes.
-        :raise Contradiction: if the engine was set back, and has gone on differently.
+        :raise EngineUnavailable: if the outcome is unknown. The next call sends the same bytes.
+        :raise Contradiction: if the engine was rolled back and now has different entries.
         """
         follower = self._follower
         if not await follower.verify() or self._has_ended:

@@ -1,12 +1,13 @@
-"""Whole states in the second log of the engine, so that the first can be trimmed.
+"""Checkpoints: copies of the whole state in the engine, which allow its log to be trimmed.
 
-A checkpoint is the archive of a full sync, in consecutive entries. Each entry also names the newest
-complete checkpoint, so the last entry of that log is all that a node has to find. When a checkpoint
-is complete, the earlier ones are removed. The first log is trimmed only up to the checkpoint before
-it, so that a node which lags a little needs no full sync.
+The engine keeps two logs for a set: the *main log* and the *checkpoint log*. A checkpoint is the
+same archive that a full sync sends, stored in consecutive entries of the checkpoint log. Each of
+these entries also describes the newest complete checkpoint, so a node has to read only the last
+entry to find it. When a checkpoint is complete, the earlier ones are removed. The main log is
+trimmed only up to the previous checkpoint, so that a node which lags a little needs no full sync.
 
-A checkpoint also lists the latest epochs. With them a node checks that its own state is of the same
-history, when the entries that it would compare are trimmed.
+A checkpoint also lists the latest epochs. A node uses them to check that its state has the same
+history, even after the entries that it would compare have been trimmed.
 """
 
 from __future__ import annotations
@@ -31,14 +32,14 @@ from nuntwist.errors import CorruptData, EngineUnavailable
 from nuntwist.storage.backups.backup import Backup
 
 SLICE: Final = 64 << 10
-"""Bytes of an archive that are made or loaded in one turn: about a millisecond of work."""
+"""Bytes of an archive that are written or loaded per reactor turn: about 1 ms of work."""
 EPOCHS: Final = 64
-"""How many epochs a checkpoint lists. They must fit into an entry beside its data."""
+"""How many epochs a checkpoint lists. The list must fit into one entry together with the data."""
 _logger = Logger()
 
 
 class Span(NamedTuple):
-    """Operations that are known to be of one epoch, by their first and their last index."""
+    """A range of log indexes, both ends included, that is known to belong to one epoch."""
 
     epoch: Epoch
     first: int
@@ -48,11 +49,12 @@ class Span(NamedTuple):
 class Checkpoint(Struct, frozen=True, array_like=True):
     """A complete checkpoint.
 
-    :ivar first: the number of its first entry, and ``last`` that of its last one.
-    :ivar position: of the last operation in it.
-    :ivar needed: the number of an entry of the first log that ends at that position or before it.
-    :ivar total: the bytes that the first log had taken by then.
-    :ivar size: its own bytes.
+    :ivar first: the number of its first entry in the checkpoint log; ``last`` is that of its last.
+    :ivar position: the log position up to which it contains the state.
+    :ivar needed: the number of the oldest entry of the main log that a node needs after loading the
+        checkpoint. That entry ends at or before ``position``.
+    :ivar total: how many bytes had been appended to the main log when the checkpoint began.
+    :ivar size: the size of its archive in bytes.
     :ivar history: the latest epochs up to its position, the oldest first.
     """
 
@@ -68,9 +70,10 @@ class Checkpoint(Struct, frozen=True, array_like=True):
 class Part(Struct, frozen=True, array_like=True):
     """One entry of a checkpoint.
 
-    :ivar epoch: of the primary that has written it.
-    :ivar begin: is there in the first entry only.
-    :ivar newest: the newest complete checkpoint, which is this one in its last entry.
+    :ivar epoch: the epoch of the primary that has written this entry.
+    :ivar begin: the header of the archive; None except in the first entry of a checkpoint.
+    :ivar newest: the newest complete checkpoint. In the last entry of a checkpoint it is that
+        checkpoint itself, and in the other entries it is the previous one.
     """
 
     set_id: int
@@ -83,7 +86,7 @@ class Part(Struct, frozen=True, array_like=True):
 class Checkpoints:
     """Writes and loads the checkpoints of a set.
 
-    :param log: the second log of the engine; ``entries`` is the first.
+    :param log: the checkpoint log; ``entries`` is the main log.
     """
 
     def __init__(self, log: TimedLog, entries: TimedLog, follower: Follower, parts: Parts) -> None:
@@ -94,18 +97,19 @@ class Checkpoints:
 
     @property
     def is_due(self) -> bool:
-        """Whether the log has grown by more than the last checkpoint, and by some minimum. So
-        checkpoints at most double what the engine has to write."""
+        """Whether the main log has grown by more than the size of the last checkpoint, and by more
+        than a minimum. So checkpoints at most double the bytes that the engine writes."""
         newest = self._newest or Checkpoint(0, 0, START, 0, 0, 0)
         return self._follower.total - newest.total > max(self._least, newest.size)
 
     async def _look(self) -> tuple[int, int]:
-        """Learn the newest checkpoint; return the number and the epoch of the last entry."""
+        """Read the last entry of the checkpoint log into ``_newest``; return its number and
+        epoch."""
         last, newest = await self._log.last(), self._follower.newest
         part = None if last is None else decode(last[1], Part)
         if last is not None and part is None:
             raise EngineUnavailable(f"its last entry of checkpoints, number {last[0]}, is damaged")
-        # The first log may have been emptied, and a new set begun in it.
+        # Ignore another set's checkpoints, which remain if only the main log was emptied.
         is_ours = part is not None and newest is not None and part.set_id == newest.set_id
         self._newest = part.newest if part and is_ours else None
         return 0 if last is None else last[0], part.epoch if part and is_ours else 0
@@ -115,13 +119,14 @@ class Checkpoints:
     async def write(self, epoch: int, own_epoch: Callable[[], int | None]) -> None:
         """Write a checkpoint if one is due, and trim both logs.
 
-        :param own_epoch: gives the epoch in which this node is primary now, if any.
-        :raise EngineUnavailable: if the engine has failed; the checkpoint is begun anew then.
+        :param own_epoch: returns the epoch in which this node is primary now, if any.
+        :raise EngineUnavailable: if the engine has failed; the next call starts the checkpoint
+            again.
         :raise StorageUnavailable: if the state was replaced meanwhile.
         """
         after, written_in = await self._look()
-        # A paused primary must not put an old state behind a newer one. The appends are
-        # conditional, so no later primary can have written between this look and them.
+        # A deposed primary that was paused must not append an old state after a newer one. The
+        # appends are conditional, so they fail if a later primary writes after this check.
         if written_in > epoch or own_epoch() != epoch or not self.is_due:
             return
         follower, before = self._follower, self._newest
@@ -149,11 +154,11 @@ class Checkpoints:
                 await self._entries.trim(before.needed)
 
     def _history(self, end: int) -> tuple[Span, ...]:
-        """Continue the history of the newest checkpoint up to an index, as the log here has it."""
+        """Extend the newest checkpoint's list of epochs up to an index, using the local log."""
         spans = {one.epoch: one for one in (self._newest.history if self._newest else ())}
         begins = self._journal.oplog.latest_epochs(EPOCHS)
         for (epoch, first), (_, following) in pairwise([*begins, (NO_EPOCH, end + 1)]):
-            # The log here may begin in the middle of an epoch.
+            # The local log may begin in the middle of an epoch, so keep the earlier start.
             begin = min(first, spans[epoch].first) if epoch in spans else first
             spans[epoch] = Span(epoch, begin, following - 1)
         return tuple(sorted(spans.values())[-EPOCHS:])
@@ -161,7 +166,7 @@ class Checkpoints:
     async def _write_parts(
         self, backup: Backup, part: Part, new: Checkpoint, own_epoch: Callable[[], int | None]
     ) -> Checkpoint | None:
-        """Append an archive; return its checkpoint, or None if this node is primary no longer.
+        """Append an archive; return its checkpoint, or None if this node is no longer primary.
 
         :param part: the first entry, without its data.
         """
@@ -182,10 +187,10 @@ class Checkpoints:
     # -- loading -------------------------------------------------------------------------------
 
     async def compare(self) -> None:
-        """Find the newest checkpoint, and check that it continues what this node saw committed.
+        """Find the newest checkpoint, and check that its history includes this node's last commit.
 
         :raise Contradiction: if it does not.
-        :raise EngineUnavailable: if it cannot be read.
+        :raise EngineUnavailable: if the checkpoint log cannot be read.
         """
         await self._look()
         index = self._journal.committed
@@ -196,17 +201,18 @@ class Checkpoints:
 
     @property
     def can_help(self) -> bool:
-        """Whether that checkpoint, or an empty state, would let this node follow again."""
+        """Whether :meth:`load` would enable this node to follow the main log again."""
         if self._follower.is_divergent:
             return True
         return self._newest is not None and self._newest.position.index > self._journal.committed
 
     async def load(self) -> None:
-        """Replace the state of this node by the checkpoint that :meth:`compare` has found. If
-        there is none, the first log was never trimmed, and the node begins with an empty state.
+        """Replace the state of this node by the checkpoint that :meth:`compare` has found. If there
+        is none, the main log was never trimmed, and the node begins with an empty state.
 
-        :raise EngineUnavailable: if it cannot be read, as when a newer one has replaced it.
-        :raise StorageUnavailable: if it cannot be installed; so may OSError.
+        :raise EngineUnavailable: if the checkpoint cannot be read, as when a newer one has replaced
+            it.
+        :raise StorageUnavailable: if the checkpoint cannot be installed. OSError means the same.
         """
         installer, newest = self._parts.installer, self._newest
         staged: StagedState | None = None
@@ -246,7 +252,7 @@ class Checkpoints:
 
 
 def _read(backup: Backup, slices: list[bytes]) -> Iterator[None]:
-    """Read the data of one entry into a list, a slice a step."""
+    """Read one entry's worth of the archive into a list, yielding after each slice."""
     while len(slices) < PIECE // SLICE and (not slices or len(slices[-1]) == SLICE):
         slices.append(backup.read(SLICE))
         yield None

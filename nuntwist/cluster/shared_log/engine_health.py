@@ -1,4 +1,4 @@
-"""What the calls of one node have shown of its engine. Each change is logged once.
+"""Tracks whether the engine is available and accepts writes, and logs each change once.
 
 An engine that is *away* does not answer. An engine that *refuses* answers reads, but stores no
 entry of this node, as when it is full or read-only.
@@ -23,7 +23,7 @@ _logger = Logger()
 
 
 class EngineHealth:
-    """The health of an engine.
+    """The health of the engine, as the calls of this node show it.
 
     :param description: names the engine in messages.
     :ivar away: why the last call has failed; None if the engine has answered it.
@@ -48,12 +48,12 @@ class EngineHealth:
         return self.away if is_gone else self._refusal
 
     def fails(self, why: str) -> None:
-        """A call has failed."""
+        """Record that a call to the engine has failed."""
         if self.away is None:
             self._away_since = self._clock.seconds()
             self._counters.engine_failures += 1
             self._reasons.clear()
-        # An engine is away before it comes back empty, so the first reason is not the whole story.
+        # Log each new reason: an engine may first be unreachable and then return without its data.
         if why not in self._reasons and len(self._reasons) < MOST_REASONS:
             self._reasons.add(why)
             _logger.warn(
@@ -64,7 +64,7 @@ class EngineHealth:
         self.away = Obstacle("the engine is not available", why, is_stalled=True)
 
     def refuses(self, why: str, last: int) -> None:
-        """The engine will not store the entry after the one with the number ``last``."""
+        """Record that the engine has refused to store the entry after number ``last``."""
         if self._refusal is None:
             self._counters.engine_failures += 1
             _logger.error(
@@ -76,11 +76,11 @@ class EngineHealth:
         self._refusal, self._refused_after = Obstacle(REFUSED, why, is_stalled=True), last
 
     def answers(self, last: int) -> None:
-        """The engine has answered, and this node has its entries up to the number ``last``."""
+        """Record a successful call; ``last`` is the number of the last entry that this node has."""
         if self.away is not None:
             self.away = None
             _logger.info("the engine answers again")
-        # An entry of any node shows that the engine stores entries again.
+        # A new entry, whichever node has appended it, shows that the engine accepts writes again.
         if self._refusal is not None and last > self._refused_after:
             self._refusal = None
             _logger.info("the engine takes writes again")

@@ -1,10 +1,12 @@
 """The entries of a shared log, and the calls that read and append them.
 
-Each entry says who has written it and where the set's log stands, so any one entry is enough to
-find the primary, and a binary search finds a position. A node therefore stores nothing about the
-engine but the id of its set. As bytes, an entry is a CRC-32 and a MessagePack array.
+Each entry names the primary that has written it and the position that the set's log has reached. So
+the newest entry identifies the primary, and a binary search finds any position. A node therefore
+stores nothing about the engine but the id of its set. An entry is encoded as a CRC-32 followed by a
+MessagePack array.
 
-An entry's *number* is its place in the engine. An *index* counts operations, as everywhere.
+The engine identifies its entries by consecutive *numbers*. An *index* refers to the node's own log,
+as in the rest of the package; one engine entry can carry many indexes.
 """
 
 from __future__ import annotations
@@ -23,21 +25,21 @@ from nuntwist.errors import EngineRefuses, EngineUnavailable, NuntwistError
 from nuntwist.interfaces import ISharedLog, LogPage
 
 PIECE: Final = 512 << 10
-"""Bytes of data in one entry. NATS does not answer a message above 1 MiB."""
+"""The maximum bytes of data in one entry. NATS does not answer a message above 1 MiB."""
 CALL_SECONDS: Final = 2.0
 """How long a call of the engine may take before it is cancelled."""
 _Kind = TypeVar("_Kind")
 
 
 class Contradiction(NuntwistError):
-    """The engine holds another history than this node has seen committed."""
+    """The engine's log differs from what this node knows to be committed."""
 
 
 class Claimant(Struct, frozen=True, array_like=True):
     """A process that has claimed to be primary.
 
-    :ivar process: its random id, which it also gives in the handshake with other nodes.
-    :ivar address: where they reach it.
+    :ivar process: the random id of the process, which is also its node id in handshakes.
+    :ivar address: the address at which other nodes reach the process.
     """
 
     process: int
@@ -47,16 +49,18 @@ class Claimant(Struct, frozen=True, array_like=True):
 class Entry(Struct, frozen=True, array_like=True):
     """A claim, or a piece of a batch. A claim is an empty batch whose epoch is its own number.
 
-    :ivar set_id: 64 random bits that the first claim has chosen.
+    :ivar set_id: the random 64-bit id that the first primary has chosen for the set.
     :ivar previous: the checksum of the entry before it; 0 for the first.
     :ivar total: the bytes of all entries before it, which decide when a checkpoint is due.
-    :ivar piece: its place in its batch, from 0.
+    :ivar piece: the number of this piece within its batch, from 0.
     :ivar is_last: whether it completes its batch.
-    :ivar end: where the set's log ends with it. That moves only with the last piece of a batch.
-    :ivar data: the pieces of a batch together are records, as in the file of a log.
+    :ivar end: the last committed position of the set's log, including this entry. It advances only
+        with the last piece of a batch.
+    :ivar data: a piece of the batch. The joined pieces are records in the format of a log file.
     :ivar reach: how many other nodes the primary hears from
         (:mod:`nuntwist.cluster.shared_log.partitions`). Entries of 1.0.0 lack this field.
-    :ivar verifier: of the secret of its primary (:mod:`nuntwist.cluster.shared_log.secret`).
+    :ivar verifier: a hash of the primary's cluster secret
+        (:mod:`nuntwist.cluster.shared_log.secret`).
     """
 
     set_id: int
@@ -73,7 +77,7 @@ class Entry(Struct, frozen=True, array_like=True):
 
 
 def encode(entry: Struct) -> bytes:
-    """Encode an entry of either log."""
+    """Encode an entry of the main log or of the checkpoint log."""
     body = msgpack.encode(entry)
     return crc32(body).to_bytes(4) + body
 
@@ -110,19 +114,21 @@ class TimedLog:
         return self._timed(self._log.trim(before))
 
     async def append(self, after: int, data: bytes) -> bool:
-        """Append an entry; return whether it is at that place now, or else another one is.
+        """Append an entry after number ``after``; return False if a different entry is there.
 
-        :raise EngineUnavailable: if that is not known. Call again with the same bytes, or read on.
-        :raise EngineRefuses: if the engine will not store it, and the place is still free.
+        :raise EngineUnavailable: if the outcome is unknown. Retry with the same bytes, or read the
+            log to find out.
+        :raise EngineRefuses: if the engine refuses the entry, and has no other after ``after``.
         """
         failure = EngineUnavailable(f"it refuses entry {after + 1}, and shows none there")
         try:
             if await self._timed(self._log.append(after, data)):
                 return True
         except EngineRefuses as refusal:
-            # An engine may check its limits before the end of the log, and so hide a claim.
+            # An engine may check its quotas before the append's condition, so a refusal can hide
+            # another node's claim. The read below reveals such a claim.
             failure = refusal
-        # An earlier attempt may have put it there.
+        # The entry that is in the way may be this one, stored by an earlier attempt.
         result = await self.read(after, 1)
         if not result.entries:
             raise failure

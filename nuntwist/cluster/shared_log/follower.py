@@ -1,9 +1,10 @@
 """Copies the shared log into the log of this node.
 
-The follower first *locates* itself: it finds the last entry that ends at or before what this node
-knows to be committed. From there it compares each record with the log here. One that is there
-already is skipped. One that differs replaces the end of the log, which only a former primary has;
-if that was applied, the node needs another state.
+The follower first *locates* its starting point: the last engine entry that ends at or before this
+node's commit index. From there it compares each record with the local log, and skips the records
+that the local log already has. If a record differs, the rest of the local log is replaced; only a
+former primary can have such an uncommitted tail. If the node has already applied that tail, it
+needs a checkpoint or a full sync.
 """
 
 from __future__ import annotations
@@ -28,23 +29,25 @@ from nuntwist.errors import CorruptData, EngineUnavailable, NeedsFullSync
 from nuntwist.storage.oplog.record import split
 
 READ_ENTRIES: Final = 256
-"""Entries that are read at once."""
+"""The maximum number of entries in one read from the engine."""
 POLL_SECONDS: Final = 0.5
 """How often an idle node reads the engine, in case a notification of a new entry was lost."""
 HOLE_READS: Final = 3
-"""Reads that must lack an entry before it counts as a hole; another replica may have it."""
+"""How many reads must miss an entry before it is considered lost. A single read may have been
+answered by a replica of the engine that lacks the entry."""
 _logger = Logger()
 
 
 class Follower:
-    """The place of one node in the shared log.
+    """Reads the engine's log, and tracks how far this node has processed it.
 
-    :ivar number: of the last entry that was taken; ``head`` is that entry.
-    :ivar newest: the latest entry that was seen, which names the primary; None in an empty log.
+    :ivar number: the number of the last entry that was processed; ``head`` is that entry.
+    :ivar newest: the newest entry that was read, which names the primary; None in an empty log.
     :ivar known: the highest number that the engine is known to have.
-    :ivar lacks: why the log here cannot be continued, so that the node needs another state.
-    :ivar is_divergent: whether that is because it has applied what was never committed.
-    :ivar common: the last index at which the logs are known to be equal then.
+    :ivar lacks: why the node cannot continue its log and needs a checkpoint or a full sync; None if
+        it can continue.
+    :ivar is_divergent: whether the node has applied writes that were never committed.
+    :ivar common: the last index at which the local log equals the engine's, if they have diverged.
     """
 
     def __init__(
@@ -61,37 +64,37 @@ class Follower:
         self._is_located = self._is_in_doubt = False
         self._pieces: list[bytes] = []
         self._offered: tuple[int, bytes] | None = None
-        # The highest number that this process has taken, and the epoch of that entry.
+        # The number and the epoch of the highest entry that this process has ever processed.
         self._reached = 0, 0
 
     @property
     def end(self) -> Position:
-        """Where the committed log ends, as far as it was taken."""
+        """The last committed position in the entries that were processed."""
         return START if self.head is None else self.head.end
 
     @property
     def total(self) -> int:
-        """The bytes of all entries that were taken, and of those before them."""
+        """The total size of the engine's entries from the first one up to ``head``, in bytes."""
         return 0 if self.head is None else self.head.total + self._size
 
     @property
     def is_at_end(self) -> bool:
-        """Whether all entries were taken that the engine is known to have."""
+        """Whether this node has processed every entry that the engine is known to have."""
         is_sure = self._is_located and not self._is_in_doubt and self.lacks is None
         return is_sure and self.number >= self.known
 
     def told(self, number: int, data: bytes | None) -> None:
-        """The engine tells of an entry."""
+        """Record the engine's notification of a new entry, which may include the entry's data."""
         self.known = max(self.known, number)
         if data is not None and number == self.number + 1:
             self._offered = number, data
 
     def doubt(self) -> None:
-        """The engine was away, and may have been set back: check that before anything else."""
+        """Make the next step check that the engine was not rolled back, as in an outage."""
         self._is_in_doubt, self._offered = True, None
 
     def start_again(self) -> None:
-        """The log here was replaced, or has refused a batch: locate it again."""
+        """Make the next step find the starting point again, as after the state was replaced."""
         self._is_located, self.lacks, self.is_divergent, self.common = False, None, False, None
 
     def next_entry(
@@ -103,9 +106,9 @@ class Follower:
         is_first: bool,
         reach: int = 0,
     ) -> Entry:
-        """Make the entry that follows the last one.
+        """Build the entry to append after ``head``.
 
-        :param end: where the set's log ends with it; None if its batch goes on.
+        :param end: the last position in the batch if this entry completes it; otherwise None.
         """
         set_id = self._identity.new_id() if self.head is None else self.head.set_id
         piece = 0 if is_first else len(self._pieces)
@@ -115,16 +118,17 @@ class Follower:
     # -- reading -------------------------------------------------------------------------------
 
     async def step(self) -> None:
-        """Take the next entries, if there are any.
+        """Process the next entries of the engine, if there are any.
 
-        :raise EngineUnavailable: if the engine is away, or lacks what this node has seen.
-        :raise Contradiction: if it has another history.
-        :raise OtherSecret: if its newest entry was written with another secret.
-        :raise StorageUnavailable: if the log here takes nothing new.
+        :raise EngineUnavailable: if the engine is unreachable, or lacks entries that this node has
+            read.
+        :raise Contradiction: if the engine's log differs from what this node has committed.
+        :raise OtherSecret: if the newest entry was written with another cluster secret.
+        :raise StorageUnavailable: if the local log rejects new records.
         :raise OSError: if the id of the set cannot be stored.
         """
         if self.lacks is not None:
-            # The node still has to know who the primary is.
+            # Read only the newest entry, which names the primary that can send a full sync.
             last = await self._look_at_end()
             if last is not None and last[0] < self._reached[0]:
                 raise self._shortfall(last[0])
@@ -147,16 +151,17 @@ class Follower:
             if not self._take(number, data):
                 return
         if not result.entries and self.known > self.number:
-            # A replica of the engine lags, or the engine has lost the entry that it told of.
+            # A replica of the engine lags, or the engine has lost an entry that it announced.
             self.known = result.last
             if result.last > self.number:
                 raise EngineUnavailable(f"it does not show its entry {self.number + 1}")
 
     async def verify(self) -> bool:
-        """Check that the engine still has the last entry that was taken, if that is in doubt.
+        """After :meth:`doubt`, check that the engine still has the last processed entry.
 
-        :return: False if it has trimmed that entry.
-        :raise EngineUnavailable: if it ends before that entry; or Contradiction if it has another.
+        :return: False if the engine has trimmed that entry, or the entry is damaged.
+        :raise EngineUnavailable: if the engine's log ends before that entry. A different entry with
+            the same number raises Contradiction.
         """
         if not self._is_in_doubt or not self.number:
             self._is_in_doubt = False
@@ -196,7 +201,8 @@ class Follower:
         if (0 if last is None else last[1].end.index) < max(committed, replica.committed):
             raise self._shortfall(0 if last is None else last[0])
         self.number, self.head, self._checksum, self._pieces = 0, None, 0, []
-        # The entry at `low` or before ends early enough, and none after `high` does.
+        # Binary search for the last complete batch that ends at or before the commit index. Its
+        # number is always between `low` and `high`.
         low, high = 0, 0 if last is None else last[0]
         while low < high:
             middle = (low + high + 1) // 2
@@ -232,16 +238,18 @@ class Follower:
     # -- taking entries ------------------------------------------------------------------------
 
     def _see(self, number: int, entry: Entry) -> None:
-        """Note an entry as the newest, and check that it is of the set and history of this node."""
-        # A node that starts is refused whatever data it has. A running node looks for another
-        # history first, because it must then keep running: its data may be the only copy.
+        """Check an entry's set, history and secret, and record it if it is the newest."""
+        # A starting node checks the secret first, and exits if it differs. A running node checks
+        # the history first, because after a contradiction it must keep running: its data may be the
+        # only copy.
         if self.newest is None:
             self._secret.check(entry)
         if entry.set_id != self._identity.hard_state.shared:
             if self._replica.last.index:
                 raise Contradiction("this data directory has data of another set")
             self._identity.save(shared=entry.set_id)
-        # This also works when the entry that was taken last is trimmed, and cannot be compared.
+        # An epoch is the number of its claim, so two epochs that overlap reveal a different
+        # history, even if the last processed entry was trimmed and cannot be compared.
         reached, epoch = self._reached
         if entry.epoch != epoch and epoch <= number and entry.epoch <= reached:
             raise Contradiction(f"its entry {number} is of epoch {entry.epoch}, and not of {epoch}")
@@ -250,7 +258,7 @@ class Follower:
             self._newest_number, self.newest = number, entry
 
     def _take(self, number: int, data: bytes) -> bool:
-        """Take an entry of the engine; return whether the next one can follow."""
+        """Process an entry of the engine; return False if it could not be processed."""
         entry = decode(data, Entry) if number == self.number + 1 else None
         if entry is None:
             self._missed += 1
@@ -270,7 +278,8 @@ class Follower:
         return True
 
     def advance(self, entry: Entry, data: bytes) -> None:
-        """Go on behind the next entry, whose records the log here has if it completes a batch."""
+        """Make an entry the new ``head``. If it completes a batch, commit that batch, whose records
+        must already be in the local log."""
         self.number, self.head, self._missed = self.number + 1, entry, 0
         self._checksum, self._size = checksum_of(data), len(data)
         self._reached = max(self._reached, (self.number, entry.epoch))
@@ -280,9 +289,9 @@ class Follower:
             self._replica.commit(entry.end.index)
 
     def _copy(self, batch: bytes) -> None:
-        """Make the log here hold the records of a batch.
+        """Copy the records of a batch into the local log, replacing any that differ.
 
-        :raise NeedsFullSync: if other records were applied in their place.
+        :raise NeedsFullSync: if this node has already applied different records at these indexes.
         """
         replica, oplog = self._replica, self._replica.journal.oplog
         try:
@@ -292,7 +301,8 @@ class Follower:
         for place, record in enumerate(records):
             first, last = record.ops[0][INDEX], record.ops[-1][INDEX]
             epoch, committed = oplog.epoch_at(last), replica.journal.committed
-            # Snapshots may have taken the place of old records, whose epoch is not known then.
+            # Skip a record that the local log has, or had: the epoch is unknown for committed
+            # records that were removed after a snapshot.
             if epoch == record.epoch or (epoch is None and last <= committed):
                 continue
             if first <= committed:

@@ -14,7 +14,7 @@ BUILT_IN: Final = {
     "postgresql": ("postgresql", "postgres"),
     "postgres": ("postgresql", "postgres"),
 }
-"""By the scheme of the URL, the module whose ``KIND`` opens it, and the extra that it needs."""
+"""For each URL scheme, the module whose ``KIND`` opens the engine, and its pip extra."""
 
 
 def open_engine(url: str, set_name: str, reactor: object) -> Engine:

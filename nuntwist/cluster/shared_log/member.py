@@ -7,10 +7,11 @@
         │  └─needs a state─▶ full sync, or checkpoint      │ of the engine for ten seconds
         └────────────────────────┴────┴────────────────────┘
 
-One coroutine makes all calls on the engine's log, so there is never more than one append in flight.
-A follower dials the node that the newest entry names. It hears of that primary over this connection
-and through the engine, and either is enough. So a failover of the engine deposes no primary.
-``partitions`` decides which node leads while nodes cannot reach each other.
+One coroutine makes all calls to the engine's main log, so there is never more than one append in
+flight. A follower connects to the primary that the newest entry names. It considers the primary
+alive while either messages arrive on that connection or new entries appear in the engine, so a
+failover of the engine does not depose the primary. ``partitions`` decides which node leads while
+nodes cannot reach each other.
 """
 
 from __future__ import annotations
@@ -57,9 +58,9 @@ RETRY_SECONDS: Final = 0.1
 REFUSED_SECONDS: Final = 0.5
 """The pause after the engine has refused an entry."""
 TROUBLE_SECONDS: Final = 5.0
-"""The pause after a checkpoint, or the disk of this node, has failed."""
+"""The pause after an attempt to write a checkpoint has failed."""
 DRAIN_SECONDS: Final = 3.0
-"""How long a primary that stops waits for its last appends, and for another node to claim."""
+"""How long a hand-over waits for the last appends to commit and for a new primary."""
 IN_FLIGHT_MS: Final = 500
 """How long a new session of a worker waits for the appends that are under way."""
 TRANSITIONS: Final = 100
@@ -69,13 +70,13 @@ _logger = Logger()
 class SharedLogMember:
     """A node of a set on a shared log.
 
-    :param dial: takes the addresses that this node is to keep connections to.
-    :param is_refused: tells whether the node at an address has refused the last connection.
-    :ivar peers: its ``me`` is the id of this process; ``primary`` is set only while the primary is
-        connected and serves.
+    :param dial: is called with the addresses to which this node should stay connected.
+    :param is_refused: returns whether the last handshake with an address ended in a refusal.
+    :ivar peers: the connections. ``peers.me`` is a new id for each process, and ``peers.primary``
+        is set only while the primary is connected and reports that it leads.
     :ivar appender: None unless this node is the primary.
-    :ivar engine_health: what the last calls of the engine have shown.
-    :ivar expelled: fires with a sentence for the operator if the set has another secret.
+    :ivar engine_health: whether the engine is available and accepts writes.
+    :ivar expelled: fires with a message for the operator if the set has another cluster secret.
     :ivar transitions: the last changes of role, for ``debug elections``.
     """
 
@@ -168,9 +169,9 @@ class SharedLogMember:
             self._leave("an unexpected error has occurred; start the node again")
 
     def hand_over(self, for_good: bool) -> Deferred[None]:
-        """Let another node become primary, after the engine has all that was decided here.
+        """Resign as primary, once the engine has committed all of this node's writes.
 
-        :param for_good: whether the node stops; otherwise it may be primary again.
+        :param for_good: whether the node is shutting down, and so must not become primary again.
         :return: fires with None when another node is primary, or after a few seconds.
         """
         self._is_stopping |= for_good
@@ -189,7 +190,7 @@ class SharedLogMember:
             await deferLater(self._clock, 0.01)
         if self.appender is appender:
             self._resign("it hands over")
-        # The writes that wait here go to the next primary.
+        # Wait for the next primary, so that the writes held on this node can be forwarded to it.
         successors = self.standings.has_successor
         while successors and self.peers.in_sync_with is None and self._clock.seconds() < until:
             await deferLater(self._clock, 0.01)
@@ -207,8 +208,9 @@ class SharedLogMember:
         return confirmed
 
     def _answered_index(self) -> Deferred[int]:
-        """Another node may learn of a commit, and answer the write, a moment before this one. An
-        append that takes longer waits for the engine, which must not hold up reads."""
+        """Return the commit index after a short wait for the appends in flight. The wait is needed
+        because another node may learn of a commit, and acknowledge the write, just before this node
+        does. It is bounded so that a slow engine does not block reads."""
         journal, concerns = self.replica.journal, self.replica.batches.concerns
         done = concerns.when_committed(journal.index, IN_FLIGHT_MS)
         return done.addBoth(lambda _: journal.committed)
@@ -259,7 +261,7 @@ class SharedLogMember:
                     " move its data directory away and start it again"
                 )
             except (StorageUnavailable, OSError) as error:
-                # Clients are told the reason, so it must not have the path of a file.
+                # The reason is sent to clients, so it must not contain a file path.
                 self._disk_fails(getattr(error, "strerror", None) or str(error))
                 pause = 1.0
             self._update()
@@ -312,7 +314,8 @@ class SharedLogMember:
 
     def _engine_fails(self, why: str) -> None:
         self.follower.doubt()
-        # A primary that had to give up gets the first chance, because it may have unsent records.
+        # Restart the election timer, so that a primary which stepped down during the outage claims
+        # first. It may have records that the engine lacks.
         self._takeover.wait_again()
         self.engine_health.fails(why)
 
@@ -334,7 +337,7 @@ class SharedLogMember:
         return self.running and is_able and not (self.is_reader or self._is_stopping)
 
     def _is_own(self, claimant: Claimant) -> bool:
-        """Whether a claim is that of this process, or of an earlier one of this node."""
+        """Whether a claim was made by this process or by an earlier process of this node."""
         return claimant.address == self._me.address and not self.is_reader
 
     def _is_primary_gone(self) -> bool:
@@ -347,8 +350,9 @@ class SharedLogMember:
         standing = self.standings.get(newest.claimant.process)
         if is_own or (standing is not None and standing.resigned == newest.epoch):
             return True
-        # A primary that refuses this node, for its version or its certificate, is alive. But where
-        # a primary that was followed refuses, another process has taken its address.
+        # A primary that refuses this node's version or certificate is alive, so keep waiting. But
+        # if this node has already followed that primary, a refusal means that another process now
+        # has the primary's address.
         claimant = newest.claimant
         if claimant.process != self._last_followed and self._is_refused(claimant.address):
             self._takeover.wait_again()
@@ -365,7 +369,8 @@ class SharedLogMember:
         number = follower.number + 1
         entry = follower.next_entry(number, self._me, b"", follower.end, is_first=True)
         data = encode(entry)
-        # If the result is unclear, the claim is read later as that of a primary that is gone.
+        # If this append raises but was stored, the node later reads its own claim, treats that
+        # epoch as abandoned, and claims again.
         if not await self._entries.append(follower.number, data):
             follower.known = max(follower.known, number)
             return
@@ -397,7 +402,7 @@ class SharedLogMember:
     def _end_epoch(self, why: str) -> None:
         appender = self.appender
         if appender is not None:
-            # What was decided in this turn belongs to the log of this epoch.
+            # Log the writes of the current reactor turn while they still belong to this epoch.
             self.replica.batches.commit()
             self.appender = None
             appender.end()
@@ -417,7 +422,8 @@ class SharedLogMember:
                     await self._checkpoints.write(self.appender.epoch, self.own_epoch)
                     has_failed = False
             except StorageUnavailable:
-                # This node was deposed and has got another state; the next primary writes one.
+                # This node was deposed and its state was replaced. The next primary writes the
+                # checkpoint.
                 pass
             except EngineUnavailable as error:
                 self.replica.counters.checkpoints_failed += 1
@@ -448,8 +454,8 @@ class SharedLogMember:
             self._wake()
 
     def _heard(self) -> set[str]:
-        """Return the short addresses of the other nodes that this node hears from. A node counts
-        once with all its workers."""
+        """Return the addresses of the other nodes from which data has arrived recently. The workers
+        of a node share its address, so they count as one node."""
         since = self._clock.seconds() - SILENT_TIMEOUTS * self._election_timeout
         connections = self.peers.connections.values()
         heard = {
@@ -458,7 +464,8 @@ class SharedLogMember:
         return heard - {node_address(self._me.address)}
 
     def _report_reach(self, appender: Appender) -> None:
-        """Tell the nodes that cannot reach this primary that it lives, and whom it hears from."""
+        """Append a heartbeat if one is due. It shows the nodes that cannot connect to this primary
+        that the primary is alive, and how many nodes it reaches."""
         now, heard = self._clock.seconds(), self._heard()
         appender.reach = len(heard)
         self._takeover.led(appender.reach)
@@ -479,7 +486,7 @@ class SharedLogMember:
                 self._heartbeats.note_candidate(newest.claimant.address)
 
     def _update(self) -> None:
-        """Act on what has changed."""
+        """Recompute the primary, whether this node is in sync, and which addresses to dial."""
         if not self.running:
             return
         newest = self.follower.newest
@@ -499,8 +506,8 @@ class SharedLogMember:
         self._send_standing()
 
     def _check_for_twin(self, claimant: Claimant) -> None:
-        """A claim with this node's address is of an earlier process, unless it follows one of this
-        process."""
+        """Log an error if another node uses this node's address. A claim with that address normally
+        comes from an earlier process of this node, but not after this process has claimed."""
         if self._has_claimed and claimant != self._me and not self._has_twin:
             self._has_twin = True
             _logger.error(
@@ -567,6 +574,7 @@ class SharedLogMember:
         handler(node, message)
         if isinstance(message, Standing):
             if message.number > self.peers.number:
-                # It has claimed, and the engine has not told of that yet.
+                # The sender has claimed a newer epoch that the engine has not announced yet, so
+                # read the engine at once.
                 self._polled_at = -math.inf
             self._tick()

@@ -1,8 +1,8 @@
 """Keeps the logs of a set in NATS JetStream (docs/operations/engines.md).
 
 Each log is a stream, and the sequence number of a message is the number of its entry. An append is
-a message that names the sequence number which the stream must have. The stream republishes what
-it has committed, which is how nodes follow it; so the servers keep no state for a node.
+published with the stream's expected last sequence number. The stream republishes each committed
+message and the nodes subscribe to that subject, so they need no JetStream consumers.
 
 The client, nats-py, needs asyncio. It runs in a thread, so that the node keeps its own reactor.
 """
@@ -44,26 +44,26 @@ NEEDED_PAYLOAD: Final = LARGEST_ENTRY + 1024
 """The largest entry with its headers, in bytes."""
 READ_BYTES: Final = 1 << 20
 UNTOLD_ENTRIES: Final = 64
-"""How many new entries may wait for the reactor. Older ones are dropped; the node reads them."""
+"""How many notifications may queue for the reactor. The node reads dropped entries later."""
 
 # These times are in seconds.
 CALL_TIMEOUT: Final = 1.8
 CONNECT_TIMEOUT: Final = 1.0
 RETRY_PAUSE: Final = 0.1
 PATIENCE: Final = 1.5
-"""When calls have failed for so long, the next server is tried: this one may be cut off."""
+"""After calls have failed for this long, try the next server: this one may be partitioned."""
 START_TIMEOUT: Final = 15.0
 """How long a start waits for JetStream, whose elections take up to 9 seconds."""
 LEADER_LEASE: Final = 3.0
-"""A leader that has heard a majority within this time has no successor: that takes 4 seconds."""
+"""A leader that heard from a majority this recently still leads: an election needs 4 s."""
 
 # These are error codes of the JetStream API.
 _NO_STREAM: Final = 10059
 _WRONG_LAST_SEQUENCE: Final = 10071
 _NOT_CLUSTERED: Final = 10074
 _OVER_A_LIMIT: Final = frozenset((10002, 10023, 10047, 10054, 10077, 10109))
-"""The limits of the account, of the server (two codes), of a message and of the stream; and a
-sealed stream."""
+"""The codes for a sealed stream, and for an exceeded limit of the account, of the server (two
+codes), of a message or of the stream."""
 
 _REQUIRED: Final[Json] = {
     "storage": "file",
@@ -73,7 +73,7 @@ _REQUIRED: Final[Json] = {
     "max_msgs_per_subject": -1,
     "allow_direct": True,
 }
-"""With ``discard: new`` a limit of bytes or messages refuses appends, and drops nothing."""
+"""The required stream settings. With ``discard: new`` a full stream refuses, and drops nothing."""
 _FORBIDDEN: Final = ("no_ack", "sealed", "deny_purge", "mirror", "sources", "subject_transform")
 _URL_FORM: Final = (
     "NUN_OPLOG must look like nats://user:password@host:4222,host:4222?option=value, with special "
@@ -83,7 +83,7 @@ _URL_FORM: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Address:
-    """What a URL says.
+    """A parsed NATS URL.
 
     :ivar servers: the URL of each server, without credentials.
     :ivar monitors: the URLs of the servers' monitoring ports.
@@ -98,7 +98,7 @@ class Address:
 def parse_url(url: str) -> Address:
     """Read a URL, and the certificates that it names.
 
-    :raise StartError: if it is wrong. The text quotes no part of it, since any may be a password.
+    :raise StartError: if the URL is invalid. The message omits the URL, which may hold a password.
     """
     scheme, _, rest = url.partition("://")
     place, _, query = rest.partition("?")
@@ -125,7 +125,7 @@ def parse_url(url: str) -> Address:
         if "creds" in options:
             with open(options["creds"], "rb") as file:
                 content = file.read()
-            # The client never stops reading a file that lacks one of these parts.
+            # nats-py loops forever on a credentials file that lacks one of these sections.
             if b"BEGIN NATS USER JWT" not in content or b"BEGIN USER NKEY SEED" not in content:
                 raise StartError("The file creds of NUN_OPLOG is not a NATS credentials file.")
             login["user_credentials"] = options["creds"]
@@ -157,19 +157,19 @@ def _explain(error: BaseException) -> str:
 
 
 class _Connection:
-    """The thread, and its connection to one of the servers at a time.
+    """The asyncio thread, and its connection to one NATS server at a time.
 
-    The client's own reconnection is not used. It would keep calls in a buffer, give up after some
-    errors, and stay with a server that answers pings but is cut off from the others.
+    The automatic reconnection of nats-py is not used. It would keep calls in a buffer, give up
+    after some errors, and stay with a server that answers pings but is cut off from the others.
 
-    The public methods that are not coroutines are for other threads.
+    Other threads may call the public methods that are not coroutines.
     """
 
     def __init__(self, address: Address, prefix: str, reactor: IReactorFromThreads) -> None:
         self.reactor = reactor
         self.prefix = prefix
         self.complaint = ""
-        """What the server has last said about permissions, which it says apart from any call."""
+        """The last permissions error. The server reports these separately from the failed call."""
         self._address = address
         self._servers: Iterator[str] = itertools.cycle(address.servers)
         self._client: Client | None = None
@@ -239,7 +239,7 @@ class _Connection:
     async def attempt(self, work: Callable[[Client], Awaitable[T]]) -> T:
         """Call a function with the connected client, within ``CALL_TIMEOUT``.
 
-        :raise EngineUnavailable: whatever went wrong.
+        :raise EngineUnavailable: for any failure.
         """
         client, began = None, 0.0
         try:
@@ -265,7 +265,7 @@ class _Connection:
         async def run() -> None:
             self._subscriptions.append((subject, receive))
             if self._client is not None:
-                # If this fails, the connection has ended, and the next one subscribes.
+                # This fails only on a closed connection, and reconnecting subscribes again.
                 with suppress(Exception):
                     await self._client.subscribe(subject, cb=receive)
 
@@ -364,7 +364,7 @@ def _accepted(result: bool | EngineRefuses) -> bool:
 
 @implementer(ISharedLog)
 class _Stream:
-    """One log. Its coroutines run in the thread of the connection, the rest in the reactor's."""
+    """One log. Its coroutines run in the asyncio thread, and its other methods in the reactor."""
 
     def __init__(self, connection: _Connection, set_name: str, log: str) -> None:
         self.name = f"nuntwist_{set_name}_{log}"
@@ -388,7 +388,7 @@ class _Stream:
 
     def trim(self, before: int) -> Deferred[None]:
         if before <= 1:
-            # JetStream would take 0 for "everything".
+            # There is nothing to trim, and a purge up to 0 would delete the whole stream.
             return succeed(None)
         return self._connection.call(partial(self._trim, before))
 
@@ -398,7 +398,7 @@ class _Stream:
         )
 
     async def _append(self, after: int, data: bytes, client: Client) -> bool | EngineRefuses:
-        # A stream keeps its sequence number when it is purged; that of a subject would be lost.
+        # Use the stream's sequence number, not the subject's, which a purge would reset.
         condition = {"Nats-Expected-Last-Sequence": str(after)}
         try:
             answer = await _request(client, self._subject, data, condition)
@@ -406,7 +406,7 @@ class _Stream:
             if refusal.code == _WRONG_LAST_SEQUENCE:
                 return False
             if refusal.code in _OVER_A_LIMIT:
-                # This is no failure of the connection, which would be replaced after one.
+                # Return the error: raising it would count as a failure of the connection.
                 return EngineRefuses(f"NATS: {refusal}")
             raise
         if answer["seq"] != after + 1:
@@ -417,8 +417,8 @@ class _Stream:
         await self._api(client, "PURGE", {"seq": before})
 
     async def _read(self, after: int, limit: int, client: Client) -> LogPage:
-        # Any replica may answer a direct get, however far it lags. So the leader says where the
-        # log ends, and is asked for the first entry if the replica does not have it.
+        # Any replica may answer a direct get, however far it lags. So ask the stream's leader where
+        # the log ends, and also for the first entry if the replica lacks that entry.
         state = (await self._info(client))["state"]
         first, last = max(after + 1, state["first_seq"]), state["last_seq"]
         if first > last or not state["messages"] or limit < 1:
@@ -431,7 +431,7 @@ class _Stream:
         return LogPage(max(last, entries[-1][0]), entries)
 
     async def _info(self, client: Client) -> Json:
-        """Ask the leader about the stream, and do not believe one that may have been replaced."""
+        """Get the stream's state from its leader; fail if that leader may have been deposed."""
         info = await self._api(client, "INFO", {})
         if (replicas := info["config"]["num_replicas"]) > 1:
             cluster = info.get("cluster", {})
@@ -444,7 +444,7 @@ class _Stream:
     async def _read_replica(
         self, client: Client, first: int, limit: int
     ) -> list[tuple[int, bytes]]:
-        """Read entries without a gap by a batched direct get."""
+        """Read consecutive entries from any replica, with a batched direct get."""
         wanted = {"seq": first, "batch": limit, "max_bytes": READ_BYTES}
         entries: list[tuple[int, bytes]] = []
         inbox = await client.subscribe(client.new_inbox())
@@ -452,7 +452,7 @@ class _Stream:
             await client.publish(
                 f"$JS.API.DIRECT.GET.{self.name}", json.dumps(wanted).encode(), inbox.subject
             )
-            # A message with a status ends the batch. A replica that is silent has nothing more.
+            # The batch is over at a status message (no sequence number), a gap or a timeout.
             with suppress(TimeoutError):
                 while True:
                     message = await inbox.next_msg(CALL_TIMEOUT / 2)
@@ -502,7 +502,7 @@ class _Stream:
         return await self._info(client)
 
     def wrong_settings(self, info: Json) -> Iterator[str]:
-        """Name each setting of the stream with which it can lose entries or cannot work."""
+        """Describe each setting with which the stream could lose entries or would not work."""
         config = info["config"]
         for name, needed in {**_REQUIRED, "subjects": [self._subject]}.items():
             if config.get(name) != needed:
@@ -524,9 +524,9 @@ def _clustered(info: Json) -> bool:
 
 
 def _check_syncing(monitors: list[str]) -> Iterator[str]:
-    """Yield warnings about ``sync_interval``, which only a monitoring port tells a plain client.
+    """Yield warnings about ``sync_interval``, which only a server's monitoring port reveals.
 
-    :raise StartError: if a server acknowledges what is not on its disk.
+    :raise StartError: if a server acknowledges messages before they are on its disk.
     """
     advice = "Without 'sync_interval: always' a power failure can lose acknowledged writes."
     if not monitors:

@@ -4,13 +4,14 @@ The engine is then the only channel between the sides. Each entry carries the *r
 primary, which is the number of other nodes that the primary hears from.
 
 - A primary appends an empty batch when its reach changes. While a node that may lead is missing, it
-  also appends such *heartbeats* at growing intervals, so that the missing node does not take it for
-  dead. The missing node tolerates growing silences in turn.
+  also appends such *heartbeats* at growing intervals, so that the missing node does not consider it
+  dead. The missing node's timeout grows accordingly.
 - A node that cannot reach a live primary claims the role if that primary has lost more than half of
   the set. The claim shows how many nodes are on its own side. If it is deposed again, it claims
-  only against a primary whose reach is smaller than its own was, so the role comes to rest.
-- While it cannot reach a primary of a minority, a node also dials the others that may lead. Their
-  connections show when its own side has grown, and it then claims again.
+  only against a primary whose reach is smaller than its own was, so the role stops moving between
+  the sides.
+- While a node cannot reach a primary that has only a minority, it also dials the other nodes that
+  may lead. These connections show when its own side has grown, and it then claims again.
 
 These rules affect only availability. Safety rests on the conditional append.
 """
@@ -25,22 +26,23 @@ from nuntwist.base.addresses import node_address
 from nuntwist.base.clock import IClock
 
 SILENT_TIMEOUTS: Final = 0.5
-"""After how many election timeouts of silence a node no longer counts for the reach."""
+"""A node that is silent for this many election timeouts is not counted in the primary's reach."""
 FIRST_HEARTBEAT_TIMEOUTS: Final = 0.5
 LAST_HEARTBEAT_TIMEOUTS: Final = 8.0
 HEARTBEAT_GROWTH: Final = 1.5
 """The shortest and the longest interval of heartbeats, in election timeouts, and its growth."""
 MOST_PATIENCE_TIMEOUTS: Final = 2 * LAST_HEARTBEAT_TIMEOUTS
-"""The longest silence that a node tolerates of a primary which it cannot reach."""
+"""The most election timeouts that a node waits for an entry of a primary that it cannot reach."""
 MINORITY_TIMEOUTS: Final = 3.0
-"""How long a primary may reach only a minority. The followers of a new one connect in this time."""
+"""For how many election timeouts a primary may reach only a minority before another node claims.
+This gives the followers of a new primary time to connect."""
 GAP_STARTS: Final = (4.0, 6.0, 8.0, 10.0)
 GAP_TIMEOUTS: Final = 0.25
-"""When a primary of a minority pauses its appends after its reach has changed, and for how long, in
-election timeouts. A claim is accepted only if no entry was appended since the claimant last read
-the log, which may never be so while a busy primary appends without a pause."""
+"""A primary that reaches only a minority pauses its appends at these times after its reach has
+changed, and for this long, in election timeouts. Without the pauses a busy primary could starve all
+claims, because a claim succeeds only if nothing was appended since the claimant's last read."""
 SETTLED_TIMEOUTS: Final = 10.0
-"""After how many election timeouts a smaller reach is taken for the new size of the set."""
+"""After how many election timeouts a smaller reach is accepted as the new size of the set."""
 MOST_CANDIDATES: Final = 64
 """How many addresses of other nodes that may lead are remembered."""
 
@@ -59,9 +61,9 @@ class Takeover:
         # This node claims against a live primary whose reach is below this number.
         self._least_reach = 0.5
         self._heard_at, self._jitter = clock.seconds(), 0.0
-        # For how many seconds primaries have shown life in the engine, but not over a connection.
+        # For how many seconds entries have kept appearing while no primary was connected.
         self._unreachable_for = 0.0
-        # The epoch, the reach and whether the primary is connected, and since when they are so.
+        # The epoch, the reach and whether the primary is connected, and when these last changed.
         self._situation, self._since = (0, 0, False), clock.seconds()
 
     @property
@@ -71,26 +73,27 @@ class Takeover:
         return min(max(self._timeout, 2 * self._unreachable_for), longest)
 
     def entry_appeared(self) -> None:
-        """The engine has a new entry of another node."""
+        """Restart the election timer, because another node has appended an entry."""
         now = self._clock.seconds()
-        # A longer gap means that this process was paused, not that the primary was unreachable.
+        # Cap the gap: a longer one means that this process was paused, not that the primary was
+        # unreachable.
         self._unreachable_for += min(now - self._heard_at, self._patience)
         self._heard_at, self._jitter = now, self._chance.random() / 4
 
     def heard_over_connection(self, at: float) -> None:
-        """The primary is connected, and its last data came at this time."""
+        """Record the time at which data last arrived on the connection to the primary."""
         self._heard_at, self._unreachable_for = max(self._heard_at, at), 0.0
 
     def wait_again(self) -> None:
-        """The silence so far says nothing about the primary."""
+        """Restart the election timer, because the silence so far was not the primary's fault."""
         self._heard_at = self._since = self._clock.seconds()
 
     def stop_waiting(self) -> None:
-        """The primary has given up its role."""
+        """Expire the election timer at once, because the primary has resigned."""
         self._heard_at = self._clock.seconds() - 2 * MOST_PATIENCE_TIMEOUTS * self._timeout
 
     def observe(self, epoch: int, reach: int, is_connected: bool) -> None:
-        """Note the newest entry of another node, and whether that node is connected."""
+        """Record the epoch and reach in the primary's newest entry, and whether it is connected."""
         now = self._clock.seconds()
         if (epoch, reach, is_connected) != self._situation:
             self._situation, self._since = (epoch, reach, is_connected), now
@@ -100,13 +103,13 @@ class Takeover:
         self._least_reach = half if is_connected else max(self._least_reach, min(reach, half))
 
     def led(self, reach: int) -> None:
-        """This node is the primary, and so knows how many nodes are on its side."""
+        """Record this node's reach as primary, which it compares with that of later primaries."""
         self.full_reach, self._least_reach = max(self.full_reach, reach), reach
         self.wait_again()
 
     @property
     def is_primary_silent(self) -> bool:
-        """Whether the primary has shown no life for too long."""
+        """Whether the primary has neither sent nor appended anything within the timeout."""
         return (
             self._clock.seconds() >= self._heard_at + self._patience + self._jitter * self._timeout
         )
@@ -155,9 +158,9 @@ class Heartbeats:
             del self._candidates[next(iter(self._candidates))]
 
     def is_due(self, epoch: int, heard: set[str], appended_at: float) -> bool:
-        """Note which nodes the primary hears from, and return whether it appends a heartbeat now.
+        """Record which nodes the primary hears from, and return whether a heartbeat is due.
 
-        :param heard: the short addresses of those nodes.
+        :param heard: the addresses of those nodes, as ``node_address`` returns them.
         :param appended_at: when the last append ended; the present time while one is under way.
         """
         now, has_changed = self._clock.seconds(), len(heard) != self._reach
@@ -173,9 +176,9 @@ class Heartbeats:
         return True
 
     def gap(self, full_reach: int) -> float:
-        """Return the seconds for which the primary appends nothing now; usually 0.
+        """Return how many seconds the primary must pause so that others can claim; usually 0.
 
-        :param full_reach: see :class:`Takeover`.
+        :param full_reach: the reach that a primary has when no node is partitioned from it.
         """
         if not self._misses_candidate or 2 * self._reach + 1 >= full_reach:
             return 0.0

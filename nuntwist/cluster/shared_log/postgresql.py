@@ -5,13 +5,13 @@ and inserts the entry. The primary key of the entries would be no fence, because
 
 A commit waits for the synchronous standby, and its rows are invisible meanwhile. But they become
 visible without the standby if the wait is cancelled, its process is terminated, or the server
-restarts; a promotion would then take them back. So a visible entry does not count as committed.
-Whoever saw a commit succeed raises the column ``confirmed`` afterwards and notifies the followers,
-and a read returns nothing above that column. If the appender has died in between, a reader commits
-a write of its own: a standby that has it also has everything before it.
+restarts; a promotion of the standby would then lose them. So a visible entry is not necessarily
+committed. The node that has seen its commit succeed raises the column ``confirmed`` afterwards and
+notifies the followers, and a read returns nothing above that column. If the appender has died in
+between, a reader commits a write of its own: a standby that has it also has everything before it.
 
-A call that the node cancels only closes its connection. Its commit goes on waiting and keeps the
-head row locked, so later appends fail until the standby is back.
+Cancelling a call only closes its connection. In the server the commit continues to wait and keeps
+the head row locked, so later appends fail until the standby is back.
 """
 
 from __future__ import annotations
@@ -41,15 +41,15 @@ from nuntwist.interfaces import Engine, ISharedLog, ISharedLogKind, LogPage
 _T = TypeVar("_T")
 
 READ_BYTES: Final = 1 << 20
-"""A page ends with the entry that reaches this size."""
+"""A read returns no more entries once their total size has reached this many bytes."""
 CONNECT_SECONDS: Final = 2
 """How long each host of the URL is tried, unless the URL has ``connect_timeout``."""
 ANSWER_SECONDS: Final = 5.0
-"""How long the statements may take that the node cannot cancel: those of a start or a listener."""
+"""The timeout of the statements that set up a connection or listen, which no caller cancels."""
 PROBE_SECONDS: Final = 1.0
-"""How often a listener asks whether its server is still there."""
+"""How often the listening connection polls, which also detects a dead server."""
 CONFIRM_SECONDS: Final = 0.005
-"""How long a reader leaves it to the appender to confirm an entry."""
+"""How long a read waits for the appender to confirm an entry before it confirms it itself."""
 SHARED_SESSIONS: Final = (
     "a connection does not keep its session, as behind PgBouncer in transaction or statement mode;"
     " connect to the server itself, or set pool_mode = session"
@@ -60,10 +60,10 @@ ASYNCHRONOUS: Final = (
 )
 _logger = Logger()
 _REFUSALS: Final = ("25006", "42501", "53100", "54", "23", "P0")
-"""The beginnings of the SQLSTATEs of an append that a working server refuses: it is read-only, the
-role lacks a privilege, the disk is full, or a limit, a constraint or a trigger objects."""
+"""The SQLSTATE prefixes with which a working server refuses an append: it is read-only, the role
+lacks a privilege, the disk is full, or a limit, a constraint or a trigger objects."""
 
-# The session fixes what the statements below rely on. With the keepalives the server releases the
+# The statements below rely on these session settings. With the keepalives the server releases the
 # locks of a node that has vanished.
 _SESSION: Final = """
 SET default_transaction_isolation = 'read committed'; SET client_min_messages = warning;
@@ -72,7 +72,7 @@ SET tcp_keepalives_idle = 5; SET tcp_keepalives_interval = 1; SET tcp_keepalives
 """
 _MARK_SESSION: Final = "SELECT set_config('nuntwist.session', %s, false)"
 _SESSION_MARK: Final = "SELECT current_setting('nuntwist.session', true)"
-# Any role may see these columns. A sender without a database serves a standby or a backup.
+# This query needs no privileges. A WAL sender without a database serves a standby or a backup.
 _SETTINGS: Final = """
 SELECT current_setting('fsync'), current_setting('full_page_writes'),
     set_config('synchronous_commit', current_setting('synchronous_commit'), false),
@@ -83,7 +83,7 @@ SELECT current_setting('fsync'), current_setting('full_page_writes'),
         AND oid IN (to_regclass('nuntwist_heads'), to_regclass('nuntwist_entries'))),
     to_regclass('nuntwist_heads') IS NOT NULL
 """
-# IF NOT EXISTS alone fails when two sessions run it at once.
+# The lock is needed because CREATE TABLE IF NOT EXISTS fails when two sessions run it at once.
 _CREATE: Final = """
 SELECT pg_advisory_xact_lock(hashtext('nuntwist'));
 CREATE TABLE IF NOT EXISTS nuntwist_heads (
@@ -100,8 +100,9 @@ WITH head AS (UPDATE nuntwist_heads SET last = last + 1
     WHERE log = %(log)s AND last = %(after)s::bigint RETURNING log, last)
 INSERT INTO nuntwist_entries SELECT log, last, %(data)b FROM head RETURNING number
 """
-# This commit waits for no disk: if it is lost, a reader confirms the entry again. The notification
-# has no content, because every role that may connect can listen and notify.
+# This commit is asynchronous: if it is lost, the next read confirms the entry again. The
+# notification carries only the entry's number, because every role that may connect can listen and
+# notify.
 _CONFIRM: Final = """
 UPDATE nuntwist_heads SET confirmed = %(number)s::bigint
 WHERE log = %(log)s AND confirmed < %(number)s::bigint
@@ -123,11 +124,12 @@ _TRIM: Final = "DELETE FROM nuntwist_entries WHERE log = %(log)s AND number < %(
 def parse_url(url: str) -> dict[str, Any]:
     """Return the parameters of libpq for a URL.
 
-    :raise StartError: if it is invalid. The text shows no part of it.
+    :raise StartError: if the URL is invalid. The message omits the URL, which may hold a password.
     """
     with suppress(psycopg.Error, ValueError):
         given: dict[str, Any] = conninfo_to_dict(url)
-        # A password with a character that is not encoded ends up in these, which errors show.
+        # If a password has an unencoded special character, libpq parses part of it as the host,
+        # database, port or user. Reject such a URL, because error messages show these fields.
         shown = "{host}{dbname}".format_map({"host": "", "dbname": ""} | given)
         ports, user = given.get("port", ""), given.get("user", "")
         if "@" not in shown and "?" not in user and re.fullmatch(r"[\d,]*", ports):
@@ -140,7 +142,7 @@ def parse_url(url: str) -> dict[str, Any]:
 
 
 class _Connection:
-    """Runs statements about one log, and connects when it has to.
+    """A connection that runs the statements for one log, and reconnects on demand.
 
     One thread at a time uses it; ``interrupt`` may be called from any.
     """
@@ -151,14 +153,14 @@ class _Connection:
         self._names = {"log": log, "channel": self._channel}
         self._open: psycopg.Connection[Any] | None = None
         self._socket: socket.socket | None = None
-        """A duplicate of the descriptor, which libpq cannot close under ``interrupt``."""
+        """A duplicate of libpq's socket, so that ``interrupt`` never uses a closed descriptor."""
         self._lock = threading.Lock()
         self._wait_cancelled = False
         self._mark = uuid4().hex
         self.has_standby = self.has_asynchronous_standby = False
 
     def connect(self) -> psycopg.Connection[Any]:
-        """Connect unless connected. Settings are checked each time, as it may be another server."""
+        """Connect unless connected. Each new connection checks its server's durability settings."""
         if self._open is None or self._has_ended():
             self.close()
             self._open = psycopg.connect(autocommit=True, **self._parameters)
@@ -169,7 +171,7 @@ class _Connection:
         return self._open
 
     def _has_ended(self) -> bool:
-        """Look without waiting. A server sends nothing to an idle session until it ends it."""
+        """Whether the server has closed the session. Any data on an idle connection means that."""
         with self._lock:
             try:
                 if self._socket is not None:
@@ -186,7 +188,7 @@ class _Connection:
         )
         # With remote_write a standby answers before it has flushed.
         safe_commit = commit in ("on", "remote_apply") or (commit != "off" and not synchronous)
-        # With a single host the node cannot move to the standby, so that makes no entry less safe.
+        # An asynchronous standby is a risk only if the URL lets the node fail over to it.
         may_fail_over = standbys and not synchronous and self._has_several_hosts(connection)
         faults = {
             "fsync is off": fsync != "on",
@@ -216,7 +218,7 @@ class _Connection:
         A pooler gives an idle session to the next client, so call this after another connection
         was opened. It asks twice, because a pooler may also use its sessions in turn.
 
-        :raise EngineUnavailable: if it has another session.
+        :raise EngineUnavailable: if the connection now has another server session.
         """
         assert self._open is not None
         with self.limited():
@@ -225,7 +227,8 @@ class _Connection:
             raise EngineUnavailable(SHARED_SESSIONS)
 
     def _noticed(self, notice: psycopg.errors.Diagnostic) -> None:
-        # The text of the warning depends on the language of the server, and it has no own code.
+        # Detect a cancelled wait for the standby by the source function of the warning, because its
+        # text is localized and it has no SQLSTATE of its own.
         if notice.source_function == "SyncRepWaitForLSN":
             self._wait_cancelled = True
 
@@ -267,7 +270,7 @@ class _Connection:
             timer.cancel()
 
     def interrupt(self) -> None:
-        """Make the current statement fail here, without cancelling it in the server."""
+        """Make the current statement fail in this process, without cancelling it in the server."""
         with self._lock:
             duplicate, self._socket = self._socket, None
         if duplicate is not None:
@@ -294,7 +297,7 @@ class _Connection:
 
 @implementer(ISharedLog)
 class PostgresLog:
-    """One log. A thread does its calls in order, and another listens once it is followed."""
+    """One log. One thread executes its calls in order, and a second listens for notifications."""
 
     def __init__(
         self, parameters: dict[str, Any], name: str, reactor: Any, warn: Callable[[], None]
@@ -302,7 +305,7 @@ class PostgresLog:
         """Connect, check the settings, and create the log unless it exists.
 
         :param warn: is called when a later connection finds a new asynchronous standby.
-        :raise EngineUnavailable: if one of these fails.
+        :raise EngineUnavailable: if any of these steps fails.
         """
         self._reactor, self._warn = reactor, warn
         self._connection = _Connection(parameters, name)
@@ -325,7 +328,7 @@ class PostgresLog:
             raise EngineUnavailable(self._connection.explain(error)) from None
 
     def check_session(self) -> None:
-        """As :meth:`_Connection.check_session`. It blocks, and must precede all other calls."""
+        """Detect a pooler that shares sessions. This blocks, and must precede all other calls."""
         self._at_start(self._connection.check_session)
 
     def append(self, after: int, data: bytes) -> Deferred[bool]:
@@ -373,14 +376,14 @@ class PostgresLog:
             threading.Thread(target=self._listen, name="postgresql-listen", daemon=True).start()
 
     def close(self) -> None:
-        """Fail the calls that are left, and let the threads end."""
+        """Fail the pending calls, and stop the threads."""
         self._closed.set()
         self._calls.put(None)
         self._connection.interrupt()
         self._listener.interrupt()
 
     def _call(self, function: Callable[[], _T]) -> Deferred[_T]:
-        # Whichever statement is running keeps a cancelled call waiting, so it is interrupted.
+        # Cancelling interrupts the running statement, which is this call or the one that blocks it.
         result: Deferred[_T] = Deferred(lambda _: self._connection.interrupt())
         if self._closed.is_set():
             result.errback(EngineUnavailable("PostgreSQL: the connection is closed"))
@@ -402,13 +405,14 @@ class PostgresLog:
                     raise EngineUnavailable("the connection is closed")
                 outcome = function()
             except EngineRefuses as refusal:
-                # The connection still serves reads, and a read-only server would prepare no other.
+                # Keep the connection: it still serves reads, and a new one could not be set up on a
+                # read-only server.
                 outcome = refusal
             except Exception as error:
                 outcome = EngineUnavailable(f"PostgreSQL: {connection.explain(error)}")
                 connection.close()
             self._reactor.callFromThread(_fire, result, outcome)
-            # The node has its answer already, so this round trip does not delay its clients.
+            # Confirm the entry after the result is delivered, so that clients do not wait for this.
             if number := self._appended:
                 self._appended = 0
                 try:
@@ -424,7 +428,7 @@ class PostgresLog:
 
     def _listen(self) -> None:
         while not self._closed.is_set():
-            # The node also reads by itself, and reports what fails there.
+            # Errors can be ignored here, because the node also polls the log and reports failures.
             with (
                 suppress(psycopg.Error, OSError, EngineUnavailable, ValueError),
                 closing(self._listener),
@@ -472,7 +476,7 @@ class PostgresKind:
             _logger.warn(ASYNCHRONOUS, engine=description)
 
         try:
-            # Both logs are on the same server, so one of them warns.
+            # Both logs are on the same server, so only the first one warns about its standby.
             logs.append(PostgresLog(parameters, f"{set_name}/entries", reactor, warn))
             logs.append(PostgresLog(parameters, f"{set_name}/checkpoints", reactor, lambda: None))
             for log in logs:

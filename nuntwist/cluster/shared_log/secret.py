@@ -5,8 +5,9 @@ needs no connection to copy the log, or to claim while the primary is down. So e
 *verifier* of the secret of its primary, and a node compares that of the newest entry with its own.
 
 The verifier is a scrypt hash, salted with the random id of the set. The secret may be the password
-of the admin, and a guess costs as much as one at a stored token. This protects against a wrong
-configuration, not against an attacker: whoever can write to the engine can write any verifier.
+of the admin, so guessing it is made as expensive as guessing a stored token. This protects against
+a wrong configuration, not against an attacker: anyone who can write to the engine can write any
+verifier.
 
 An entry of release 1.0.0 has no verifier and admits every node; the next claim adds one.
 """
@@ -20,7 +21,7 @@ from nuntwist.cluster.shared_log.entries import Entry
 from nuntwist.errors import StartError
 
 VERIFIER_BYTES: Final = 8
-"""Enough to tell two secrets apart; each entry has these bytes."""
+"""The length of a verifier. It is short because every entry carries one."""
 OTHER_SECRET: Final = (
     "The set in the engine has another secret than this node, which therefore stops. If the node"
     " belongs to another installation, give it its own NUN_OPLOG or NUN_SET_NAME. Otherwise give it"
@@ -34,9 +35,9 @@ class OtherSecret(StartError):
 
 
 class SetSecret:
-    """The secret of one node.
+    """Creates and checks verifiers with the cluster secret of this node.
 
-    :param previous: a secret that the log may still have, while it is being changed; empty if none.
+    :param previous: the old secret, which is still accepted during a rotation; empty if none.
     :param log_n: the cost of scrypt; tests lower it.
     """
 
@@ -61,7 +62,7 @@ class SetSecret:
     def check(self, entry: Entry) -> None:
         """Check the newest entry of the log.
 
-        :raise OtherSecret: if its primary had another secret.
+        :raise OtherSecret: if the primary that wrote the entry had another secret.
         """
         if entry.verifier and entry.verifier not in self._verifiers_of(entry.set_id):
             raise OtherSecret(OTHER_SECRET)
