@@ -1,13 +1,14 @@
 """Permission lists: what a user may do with which key.
 
-A list reads ``rwl cards/*,=title|i =count``: groups separated by ``|``, each of them letters, a
-space, and patterns separated by commas. The letters are r (read), w (write), i (increment), x
-(remove), l (list), a (arbiter: decide conflicts) and s (sync: link another site). The patterns are
-those of the command ``keys`` (see :func:`matches`), and ``=KEY``, which covers exactly one key.
+A list looks like ``rwl cards/*,=title|i =count``. Groups are separated by ``|``; each group has
+letters, a space, and patterns separated by commas. The letters are r (read), w (write), i
+(increment), x (remove), l (list), a (arbiter: decide conflicts) and s (sync: link another site). A
+pattern is written as in the command ``keys`` (see :func:`matches`), or as ``=KEY``, which covers
+exactly one key.
 
-A list without ``l`` allows all keys to be listed, as before that letter existed. A list with ``l``
-allows only the keys that match one of its patterns. The pattern ``-`` with ``l`` alone matches no
-key: ``l -`` lists nothing.
+A list without ``l`` allows all keys to be listed, so that lists from before that letter existed
+keep their meaning. A list with ``l`` allows listing only the keys that match a pattern with ``l``.
+The special group ``l -`` matches no key, and so forbids all listing.
 """
 
 from __future__ import annotations
@@ -22,14 +23,15 @@ LETTERS = b"rwixlas"
 _NO_KEY = b"-"
 _EXACT = b"="
 MOST_PATTERNS = 1_000
-"""How many patterns a list may have. Each command compares its key with all of them: with so many a
-read takes some 0.4 ms."""
+"""The maximum number of patterns in a list. Each command compares its key with all patterns; at
+this limit a read takes about 0.4 ms."""
 
 
 def _covers(pattern: bytes, key: bytes) -> bool:
     """Whether a pattern of a permission list covers a key."""
-    # The star is tested first. A classic ``watch a*`` is authorised like a read of the key ``a*``,
-    # so a pattern that covered only that key would open all keys that begin with ``a``.
+    # Test for a trailing star before ``=``. A classic ``watch a*`` is authorised as a read of the
+    # key ``a*``, so if ``=a*`` meant only that key, it would still expose all keys of the prefix
+    # ``a``.
     if pattern.endswith(b"*"):
         return key.startswith(pattern[:-1])
     return key == pattern[1:] if pattern.startswith(_EXACT) else matches(pattern, key)
@@ -43,8 +45,8 @@ def _covers_any(pattern: bytes, prefix: bytes) -> bool:
 
 
 def _ranges_of(patterns: Iterable[bytes]) -> tuple[Ranges, bool]:
-    """Return the ranges of keys that some patterns cover, and whether they cover all keys in them.
-    A pattern that is neither a prefix nor one key can match anywhere."""
+    """Return the key ranges that some patterns cover, and whether that result is complete. It is
+    incomplete if a pattern is neither a prefix nor an exact key, and so can match anywhere."""
     ranges, is_exact = [], True
     for pattern in patterns:
         if pattern.endswith(b"*"):
@@ -57,7 +59,7 @@ def _ranges_of(patterns: Iterable[bytes]) -> tuple[Ranges, bool]:
 
 
 def check_list(text: bytes) -> None:
-    """Check a permission list that is about to be set. (A list that is stored may be longer.)
+    """Validate a permission list before it is set. Lists that are already stored are exempt.
 
     :raise CommandError: if the list is invalid, has too many patterns, or has a pattern with a
         space, which no key can match.
@@ -103,9 +105,9 @@ class Permissions:
         self._ranges: dict[bytes, tuple[Ranges, bool]] = {}
 
     def ranges(self, letter: bytes, within: Ranges) -> tuple[Ranges, bool]:
-        """Find where it gives a permission within some ranges.
+        """Find the keys within some ranges for which this list grants a permission.
 
-        :return: ranges that hold all such keys, and whether they hold no other keys.
+        :return: ranges that contain all such keys, and whether they contain no other keys.
         """
         if letter not in self._ranges:
             given = (p for letters, patterns in self._groups if letter in letters for p in patterns)
@@ -117,7 +119,7 @@ class Permissions:
 
     @property
     def lists_all(self) -> bool:
-        """Whether it has no ``l``, so that all keys may be listed."""
+        """Whether this list lacks the letter ``l``, so that all keys may be listed."""
         return self._listing is None
 
     def lists(self, key: bytes) -> bool:
@@ -125,11 +127,11 @@ class Permissions:
         return self._listing is None or any(_covers(pattern, key) for pattern in self._listing)
 
     def names(self, letter: bytes) -> bool:
-        """Whether it gives a permission for any key."""
+        """Whether this list grants a permission for any key."""
         return any(letter in letters for letters, _ in self._groups)
 
     def reaches(self, letter: bytes, prefix: bytes) -> bool:
-        """Whether it gives a permission for any key that begins with a prefix."""
+        """Whether this list grants a permission for any key that begins with a prefix."""
         return any(
             letter in letters
             and any(
@@ -140,7 +142,7 @@ class Permissions:
         )
 
     def allow(self, letter: bytes, key: bytes) -> bool:
-        """Whether it gives a permission for this key."""
+        """Whether this list grants a permission for a key."""
         for letters, patterns in self._groups:
             if letter in letters:
                 for pattern in patterns:

@@ -1,8 +1,8 @@
-"""Principals, and the one policy that decides all their rights on keys.
+"""Principals, and the policies that decide their rights on keys.
 
-Every read, listing, watch, delivery and write asks a :class:`Policy`, in every dialect. That of a
-visitor follows the rules of its database (:mod:`nuntwist.access.rules.visitor_policy`); all others
-follow a permission list. What neither gives is denied.
+Every read, listing, watch, delivery and write asks a :class:`Policy`, in every dialect. A visitor's
+policy follows the rules of its database (:mod:`nuntwist.access.rules.visitor_policy`); all other
+policies follow a permission list. Anything that is not granted is denied.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ from nuntwist.database.ranges import Ranges, matched_by
 from nuntwist.errors import DENIED, SECURE_KEY, CommandError
 
 PARSED_LISTS: Final = 16_384
-"""How many permission lists are kept parsed; each signed token may bring its own."""
+"""How many parsed permission lists are cached; each signed token may carry its own list."""
 
 
 class Action(bytes, Enum):
-    """What is done with a key. The value is its letter in a permission list."""
+    """An action on a key. The value is the action's letter in a permission list."""
 
     READ = b"r"
     WRITE = b"w"
@@ -41,15 +41,15 @@ _READ, _LIST = Action.READ, Action.LIST
 
 
 class Principal(Struct, frozen=True, array_like=True, gc=False):
-    """Who is asking, within one database. A new login replaces it; it never changes.
+    """The identity of a session within one database. It is immutable; a new login replaces it.
 
-    :ivar user: None with the token of the database.
-    :ivar admin: whether the credentials of the node were given.
-    :ivar rights: the permission list in its signed token; None if that of the user applies.
-    :ivar expires: when its signed token ends, in seconds since 1970; None if it has none.
-    :ivar rules: for a visitor, the digest of the rules under which it has logged in; else empty.
-        The ``user`` of a visitor is None if it has none.
-    :ivar roles: those of a visitor.
+    :ivar user: None if the session has logged in with the database's own token.
+    :ivar admin: whether the session has given the admin credentials of the node.
+    :ivar rights: the permission list in its signed token; None if the user's stored list applies.
+    :ivar expires: when its signed token expires, in seconds since 1970; None without such a token.
+    :ivar rules: for a visitor, the digest of the rules at the time of its login; otherwise empty. A
+        visitor who has not signed in, not even anonymously, has None as its ``user``.
+    :ivar roles: the roles of a visitor.
     """
 
     user: bytes | None = None
@@ -66,14 +66,15 @@ class Principal(Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def name(self) -> str | None:
-        """The user as text; None with the token of the database."""
+        """The user name as text; None if there is no user."""
         return None if self.user is None else self.user.decode("utf-8", "replace")
 
 
 class Policy(ABC):
     """What a principal may do with the keys of a database.
 
-    :ivar text: policies with the same text show the same keys; None if there is no restriction.
+    :ivar text: identifies the policy: two policies with the same text show the same keys. None
+        means that the policy is unrestricted.
     :ivar admin: whether keys that begin with ``$$`` may be used.
     """
 
@@ -83,7 +84,7 @@ class Policy(ABC):
 
     @abstractmethod
     def allows(self, action: Action, key: bytes) -> bool:
-        """Decide one action on one key."""
+        """Whether an action on one key is allowed."""
 
     @abstractmethod
     def allows_any(self, *actions: Action) -> bool:
@@ -93,24 +94,25 @@ class Policy(ABC):
     def shows(self, key: bytes, is_named: bool) -> bool:
         """Whether the value of a key may be sent, once :meth:`check` has allowed its pattern.
 
-        :param is_named: whether the client has asked for this key. A key that a pattern has found
-            needs the right to be listed too.
+        :param is_named: whether the client has asked for this key by name. A key that was matched
+            by a pattern also needs the right to be listed.
         """
 
     @abstractmethod
     def ranges(self, action: Action, pattern: bytes) -> tuple[Ranges, bool]:
-        """Find the keys of a pattern on which an action is allowed, whatever they hold.
+        """Find the keys of a pattern on which an action is allowed, whatever their values are.
 
-        :return: ranges that hold all of them, and whether they hold no other keys.
+        :return: ranges that contain all such keys, and whether they contain no other keys.
         """
 
     @abstractmethod
     def shown_ranges(self, pattern: bytes) -> tuple[Ranges, bool]:
-        """Find the keys of a pattern that :meth:`shows` allows; the result is as of ``ranges``."""
+        """Find the keys of a pattern that :meth:`shows` allows, in the form of :meth:`ranges`."""
 
     @abstractmethod
     def check(self, action: Action, key: bytes) -> None:
-        """Require an action on a key. ``LIST`` takes a pattern too, which must show some key.
+        """Require an action on a key. ``LIST`` also accepts a pattern, which is allowed if it could
+        match a visible key.
 
         :raise CommandError: if it is not allowed.
         """
@@ -118,10 +120,10 @@ class Policy(ABC):
 
 @dataclass(frozen=True, slots=True)
 class ListPolicy(Policy):
-    """The policy of a permission list. Equal ones allow the same.
+    """The policy of a permission list. Two equal policies allow the same actions.
 
     :ivar text: the permission list; None if all keys may be used that do not begin with ``$$``.
-    :ivar admin: whether those keys may be used too.
+    :ivar admin: whether keys that begin with ``$$`` may be used too.
     """
 
     text: bytes | None
@@ -175,9 +177,9 @@ NO_RIGHTS: Final = ListPolicy(b"", False, Permissions())
 
 
 def policy_of(principal: Principal, lists: Mapping[bytes, bytes]) -> Policy:
-    """Find the policy of a principal that is no visitor, as it is now.
+    """Return the current policy of a principal. For a visitor, the result allows nothing.
 
-    :param lists: the permission lists of its database, by the name of the user.
+    :param lists: the permission lists of the principal's database, by user name.
     """
     user, admin, text = principal.user, principal.admin, principal.rights
     if admin or principal.is_visitor:
@@ -194,5 +196,5 @@ def _parsed(text: bytes) -> Policy:
     try:
         return ListPolicy(text, False, Permissions(text))
     except CommandError:
-        # A list that cannot be parsed, such as one of a later version, allows nothing.
+        # A list that cannot be parsed, such as one stored by a newer release, allows nothing.
         return NO_RIGHTS

@@ -1,1 +1,14 @@
-"""The rules of a database, which decide what visitors may read and write."""
+"""The rules of a database: what visitors may do, and what its values must look like.
+
+A *visitor* is a client without a permission list, usually a web page. A *key rule* applies to the
+keys that match its *template*, such as ``votes/{question}/{user}``. It lists *conditions* for each
+action, and may name *node fields*: fields of the value that only the node writes.
+
+- ``definitions``     the parsed rules
+- ``templates``       key templates, and the keys that are built from their variables
+- ``parser``          parses the text of the rules, which is TOML
+- ``visitor_policy``  evaluates the conditions for one visitor
+- ``value_checks``    checks the size and the schema of a value, and adds the node fields
+- ``schemas``         compiles JSON Schemas, and bounds their validation time
+- ``rate_limits``     the token buckets for ``rate``, ``upload`` and ``anonymous``
+"""

@@ -1,7 +1,7 @@
 """The rules of a database: what visitors may do, and what its values must look like.
 
-docs/guide/rules.md explains them. :mod:`nuntwist.access.rules.parser` makes them from their text,
-and :mod:`nuntwist.access.rules.visitor_policy` decides by them.
+docs/guide/rules.md explains rules. :mod:`nuntwist.access.rules.parser` builds these objects from
+the text, and :mod:`nuntwist.access.rules.visitor_policy` evaluates them.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from nuntwist.database.ranges import Ranges, range_of, union
 ACTIONS: Final = ("read", "list", "create", "update", "delete", "publish")
 ANONYMOUS: Final = b"anon:"
 SIGNED_USER: Final = b"signed:"
-"""What the ids of anonymous users begin with, and those from the database's signing keys."""
+"""The id prefixes of anonymous users, and of users whose token a database's own key has signed."""
 
 
 class Rate(NamedTuple):
-    """An amount in a period of seconds, with its text in the rules."""
+    """A rate limit of ``amount`` per ``seconds``; ``text`` is how the rules spell it."""
 
     amount: int
     seconds: int
@@ -37,7 +37,8 @@ DEFAULT_MAX_BYTES: Final = 64 << 10
 class Term(NamedTuple):
     """One term of a condition.
 
-    :ivar argument: the name of a role, the place of a variable, or the key that is looked for.
+    :ivar argument: the name of a role, the segment index of a variable, or the ``KeyForm`` of the
+        key whose existence is tested.
     """
 
     kind: Literal["anyone", "signed-in", "role", "variable", "exists", "not exists", "owner"]
@@ -45,7 +46,7 @@ class Term(NamedTuple):
 
 
 class Condition(NamedTuple):
-    """Terms that must all hold, with their text in the rules."""
+    """Terms that must all be true; ``text`` is how the rules spell the condition."""
 
     text: str
     terms: tuple[Term, ...]
@@ -55,11 +56,12 @@ class Condition(NamedTuple):
 class KeyRule:
     """The rules for the keys of one template.
 
-    :ivar conditions: by action, those of which one must hold. ``read`` has those of ``list`` too.
-    :ivar owner: the field in which the node keeps who has created the key.
-    :ivar created: the field in which it keeps when, in milliseconds since 1970.
-    :ivar counts: by field, the pattern whose keys the node counts in it.
-    :ivar order_by: the fields by which visitors may order, each as its path.
+    :ivar conditions: for each action, the conditions of which at least one must be true. The
+        conditions of ``list`` also allow ``read``.
+    :ivar owner: the field in which the node stores the user who created the key.
+    :ivar created: the field in which the node stores the creation time, in milliseconds since 1970.
+    :ivar counts: maps a field to a pattern; the node stores the number of matching keys there.
+    :ivar order_by: the paths of the fields by which visitors may order a query.
     :ivar node_fields: the names of all fields that the node writes.
     """
 
@@ -80,7 +82,8 @@ class KeyRule:
 
 
 class Role(NamedTuple):
-    """A user has a role if the claim at a path is a value, or is a list with it."""
+    """A user has this role if the token's claim at the path ``claim`` equals or contains
+    ``has``."""
 
     claim: tuple[str, ...]
     has: str | int | bool
@@ -88,10 +91,10 @@ class Role(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Provider:
-    """An issuer of OpenID Connect, whose users are visitors.
+    """An OpenID Connect provider, whose users are visitors.
 
-    :ivar name: what the ids of its users begin with, before a colon.
-    :ivar jwks_uri: where its keys are; None to find that by discovery.
+    :ivar name: the prefix of its users' ids, before the colon.
+    :ivar jwks_uri: the URL of its public keys; None if OpenID discovery finds that URL.
     """
 
     name: str
@@ -104,11 +107,12 @@ class Provider:
 class Rules:
     """The rules of one database. They never change; new rules replace them.
 
-    :param digest: differs for each text of rules, and is never empty.
-    :param anonymous: new anonymous users of an address; None if there are no anonymous users.
-    :param upload: bytes that a user may write.
-    :ivar counting: the rules that have counts.
-    :ivar roles: those that a condition names.
+    :param digest: a hash of the text of the rules; never empty.
+    :param anonymous: the rate at which one address may create anonymous users; None if anonymous
+        users are disabled.
+    :param upload: the rate at which one user may write bytes.
+    :ivar counting: the key rules that have ``counts``.
+    :ivar roles: the roles that occur in any condition.
     """
 
     def __init__(
@@ -133,13 +137,14 @@ class Rules:
         return self.keys[found.lastindex - 1] if found and found.lastindex else None
 
     def reached_by(self, prefix: bytes) -> tuple[list[KeyRule], list[bytes]]:
-        """Return the rules whose keys can begin with a prefix, and its closed segments."""
+        """Return the rules whose keys can begin with a prefix, and the segments of the prefix up to
+        its last slash."""
         *closed, rest = prefix.split(b"/")
         reached = [rule for rule in self.keys if rule.template.is_reached(closed, rest)]
         return [] if prefix.startswith(b"$") else reached, closed
 
     def counting_keys(self, key: bytes) -> list[bytes]:
-        """Return the keys that have a count which changes when a key comes or goes."""
+        """Return the keys whose counts change when the given key is created or removed."""
         segments = key.split(b"/")
         forms = ((form, rule) for rule in self.counting for form in rule.counts.values())
         return [
@@ -148,5 +153,5 @@ class Rules:
 
 
 def ranges_of(rules: Sequence[KeyRule]) -> Ranges:
-    """Return ranges that hold all keys of some rules."""
+    """Return ranges that contain all keys that the templates of some rules can match."""
     return union(range_of(rule.template.prefix + b"*") for rule in rules)

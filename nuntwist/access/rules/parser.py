@@ -35,7 +35,7 @@ from nuntwist.database.database import RULES_KEY, Database
 from nuntwist.errors import CommandError
 
 LONGEST_FILE: Final = 64 << 10
-"""Bytes of the text of rules."""
+"""The maximum size of the text of the rules, in bytes."""
 MOST_TEMPLATES: Final = 200
 _PERIODS: Final = {"second": 1, "minute": 60, "hour": 3_600, "day": 86_400}
 _UNITS: Final = {"": 1, "B": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
@@ -56,7 +56,7 @@ def rules_of(database: Database) -> Rules | None:
     try:
         rules = parse(json.loads(stored), is_stored=True)
     except (CommandError, ValueError, AttributeError) as error:
-        # A later version may have stored them.
+        # A newer release may have stored rules that this one cannot parse.
         rules = Rules(b"unreadable")
         _logger.error(
             "the rules of the database {name} cannot be read ({error}), so visitors may do nothing"
@@ -84,16 +84,16 @@ def text_of(database: Database) -> str | None:
 
 
 def stored_form(text: str) -> bytes:
-    """Return what is stored for the text of rules: a JSON string, because a value is one line."""
+    """Encode the text of rules as a JSON string, because a stored value must be a single line."""
     return json.dumps(text).encode()
 
 
 def parse(text: str, is_stored: bool = False) -> Rules:
     """Parse the text of rules.
 
-    :param is_stored: whether a database has them already. They may then have an unbounded schema,
-        which release 1.0.0 has accepted.
-    :raise CommandError: if it is wrong.
+    :param is_stored: whether the text is already stored in a database. Stored rules may have a
+        schema of unbounded cost, because release 1.0.0 accepted such schemas.
+    :raise CommandError: if the text is invalid.
     """
     if len(text.encode()) > LONGEST_FILE:
         raise CommandError(b"the rules may have %d bytes" % LONGEST_FILE)
@@ -119,7 +119,7 @@ def parse(text: str, is_stored: bool = False) -> Rules:
 class _Table:
     """One table of the file, whose settings are read one by one.
 
-    :param place: its name as the file has it, without the brackets.
+    :param place: the table's name as written in the file, without the brackets.
     """
 
     def __init__(self, place: str, settings: Mapping[str, Any]) -> None:
@@ -127,12 +127,13 @@ class _Table:
         self._known: list[str] = []
 
     def fail(self, setting: str, why: object) -> NoReturn:
-        """Refuse the file because of a setting of this table, or of the table itself."""
+        """Raise CommandError for a setting of this table, or for the table if ``setting`` is
+        empty."""
         place = " ".join(filter(None, (self._place and f"[{self._place}]", setting)))
         raise CommandError(f"{place}: {why}".encode())
 
     def get(self, setting: str, read: Callable[[Any], _Value]) -> _Value | None:
-        """Read a setting by a function that raises ValueError; None if it is not there."""
+        """Convert a setting with ``read``, which may raise ValueError; None if it is absent."""
         self._known.append(setting)
         try:
             return read(self._settings[setting]) if setting in self._settings else None
@@ -140,12 +141,12 @@ class _Table:
             self.fail(setting, error)
 
     def require(self, setting: str, read: Callable[[Any], _Value]) -> _Value:
-        """Read a setting that must be there."""
+        """Like :meth:`get`, but the setting is mandatory."""
         value = self.get(setting, read)
         return self.fail(setting, "this setting is missing") if value is None else value
 
     def table(self, name: str) -> _Table:
-        """Return a table inside this one; an empty one if it is not there."""
+        """Return a nested table; an empty one if it is absent."""
         written = name if _NAME.fullmatch(name) else f'"{name}"'
         place = ".".join(filter(None, (self._place, written)))
         return _Table(place, self.get(name, partial(_typed, dict, "a table")) or {})
@@ -174,7 +175,7 @@ _text: Final = partial(_typed, str, "a text")
 
 
 def _texts(value: object) -> list[str]:
-    """Read a text, or a list of texts."""
+    """Read a string, or a list of strings."""
     return [_text(one) for one in (value if isinstance(value, list) else [value])]
 
 
@@ -321,7 +322,8 @@ def _counts(template: Template, value: object) -> dict[str, KeyForm]:
     for field, text in _typed(dict, 'a table such as { votes = "votes/{id}/*" }', value).items():
         form = counts[field] = KeyForm.parse(_text(text), template)
         places = {part for part in form.parts if isinstance(part, int)}
-        # Otherwise one counted key would change many keys, or none.
+        # The pattern must use every variable, so that each counted key belongs to exactly one
+        # counting key.
         if form.parts[-1] != b"*" or ME in places or len(places) < len(template.places):
             raise ValueError(
                 f'"{text}" must end in /*, and have just the variables of the template'

@@ -1,7 +1,7 @@
-"""The rates of the rules: how much each user and each address may still do.
+"""The rate limits of the rules, as token buckets per user and per address.
 
-They are counted in the memory of one node, by the generic cell rate algorithm (ITU-T I.371). A
-rate of five a minute allows five at once, and then one more every twelve seconds.
+Each node keeps its own buckets in memory, using the generic cell rate algorithm (ITU-T I.371). A
+rate of five a minute allows a burst of five, and then one more every twelve seconds.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from nuntwist.base.clock import IClock
 from nuntwist.errors import CommandError, Error, ErrorKind
 
 REMEMBERED: Final = 200_000
-"""Rates that are followed; the one that was used longest ago starts afresh."""
+"""The maximum number of buckets. The least recently used one is dropped, which refills it."""
 
 
 class TokenBuckets:
-    """The rates of one node."""
+    """The token buckets of one node. A bucket is stored as the time at which it is full again."""
 
     def __init__(self, clock: IClock) -> None:
         self._clock = clock
@@ -31,18 +31,18 @@ class TokenBuckets:
     def spend(
         self, costs: Mapping[Hashable, tuple[Rate, int]], dry_run: bool = False
     ) -> tuple[Hashable, int] | None:
-        """Take amounts from some buckets: from all of them, or from none.
+        """Take tokens from several buckets, either from all of them or from none.
 
-        :param costs: by the name of the allowance, its rate and the amount.
-        :param dry_run: whether to take nothing, even if all have their amounts.
-        :return: None if they were taken; else the name of one that lacks its amount, and the
+        :param costs: maps the name of each bucket to its rate and the number of tokens to take.
+        :param dry_run: if true, only check that the tokens are available.
+        :return: None on success; otherwise the name of a bucket with too few tokens, and the
             milliseconds to wait.
         """
         now, after = self._clock.seconds(), {}
         for name, (rate, amount) in costs.items():
             full_at = max(now, self._full_at.get((name, rate), now))
             after[name, rate] = full_at = full_at + amount * rate.seconds / rate.amount
-            # The margin makes up for rounding, which would refuse the last one of a burst.
+            # Without the margin, a rounding error could refuse the last request of a full burst.
             if (wait := full_at - rate.seconds - now) > 1e-6:
                 return name, math.ceil(min(wait, rate.seconds) * 1000)
         for name_and_rate, full_at in () if dry_run else after.items():
@@ -52,9 +52,10 @@ class TokenBuckets:
     def spend_refused(
         self, database: int, rules: Rules, visitor: Principal, error: Error, size: int
     ) -> None:
-        """Count the bytes of a visitor's refused request against what is left of ``upload``.
+        """Charge the bytes of a visitor's refused request to its ``upload`` bucket, at most until
+        the bucket is empty. Nothing is charged if the error asks the visitor to retry.
 
-        :param database: its id.
+        :param database: the id of the database.
         """
         if error.kind is ErrorKind.RATE_LIMITED or error.retry:
             return
@@ -72,12 +73,12 @@ class TokenBuckets:
         action: str = "write",
         dry_run: bool = False,
     ) -> None:
-        """Count the writes or the message of a visitor against ``rate`` and ``upload``.
+        """Charge a visitor's writes, or a published message, to the ``rate`` and ``upload`` limits.
 
-        :param database: its id.
+        :param database: the id of the database.
         :param writes: for each write, the rule of its key, and the bytes of its key and value.
-        :param dry_run: whether to count nothing, even if they are allowed.
-        :raise CommandError: if one of them is used up; then nothing is counted.
+        :param dry_run: if true, only check the limits.
+        :raise CommandError: if a limit would be exceeded; nothing is charged in that case.
         """
         counts: dict[KeyRule, int] = {}
         size = 0

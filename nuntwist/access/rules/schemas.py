@@ -1,8 +1,8 @@
 """Compiles a JSON Schema so that the time to check a value is bounded, and known in advance.
 
-The library does the checking, but it gets a copy of the schema in which all references are
-expanded. That copy is a small tree, so each subschema is applied at most once to each part of a
-value. The copy also tells how many *steps* a value takes at most; a step is about 0.3 microseconds.
+jsonschema-rs does the validation, but on a copy of the schema in which all references are expanded.
+That copy is a small tree, so each subschema is applied at most once to each part of a value. The
+copy also gives an upper bound on the cost of a value, in *steps* of about 0.3 microseconds.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ import jsonschema_rs
 from msgspec.json import Encoder
 
 MOST_SUBSCHEMAS: Final = 200
-"""Subschemas of one schema, after its references are expanded."""
+"""The maximum number of subschemas in a schema, after its references are expanded."""
 LONGEST_REGEX: Final = 4_096
-"""Characters of a string with the format ``regex``, whose check takes quadratic time."""
+"""The maximum length of a string with the format ``regex``, whose check takes quadratic time."""
 
 _IN_PLACE: Final = ("allOf", "anyOf", "oneOf", "not", "if", "then", "else")
 _DEPENDENT: Final = ("dependentSchemas", "dependencies")
@@ -43,7 +43,7 @@ _AS_ZEROS: Final = bytes.maketrans(b"123456789E", b"000000000e")
 
 
 class _Width(NamedTuple):
-    """The most work that a schema does on one part of a value, in a list or a map of any length."""
+    """The most subschemas and number comparisons that a schema applies to one item or field."""
 
     subschemas: int = 0
     comparisons: int = 0
@@ -53,7 +53,7 @@ class _Width(NamedTuple):
 class Schema:
     """A compiled schema.
 
-    :ivar unbounded: why the time of a check has no bound; empty if it has one.
+    :ivar unbounded: why the validation time has no upper bound; empty if it is bounded.
     """
 
     _validator: Any
@@ -63,7 +63,7 @@ class Schema:
     def failure(self, value: Any) -> tuple[str, str] | None:
         """Check a value; return None if it is valid, and else a JSON Pointer and the reason."""
         if self.unbounded:
-            # To explain the error could use up the memory.
+            # Building a detailed error for an unbounded schema could exhaust memory.
             return None if self._validator.is_valid(value) else ("", "it fails the schema")
         try:
             self._validator.validate(value)
@@ -76,15 +76,16 @@ class Schema:
         return None
 
     def steps(self, parts: int, structure: bytes) -> int:
-        """Return the steps that the check of a value takes at most.
+        """Return an upper bound on the cost of validating a value, in steps of 0.3 microseconds.
 
         :param parts: how many items and fields the value has, at all levels.
-        :param structure: its JSON text without the strings.
+        :param structure: the value's JSON text with its strings removed.
         """
         subschemas, comparisons = self._width
         if not comparisons:
             return parts * subschemas
-        # The library compares numbers as exact fractions, which for 1e-308 have 300 digits.
+        # jsonschema-rs compares numbers as exact fractions (300 digits for 1e-308), so decimal
+        # points and exponents are charged extra.
         count = structure.translate(_AS_ZEROS).count
         numbers = count(b"0") // 2 + 8 * count(b".") + 150 * count(b"0e")
         return parts * subschemas + numbers * comparisons
@@ -93,7 +94,7 @@ class Schema:
 def compile_schema(schema: dict[str, Any]) -> Schema:
     """Compile a schema. The caller decides what to do if the result is ``unbounded``.
 
-    :raise ValueError: if it is no valid JSON Schema.
+    :raise ValueError: if it is not a valid JSON Schema.
     """
     try:
         json.dumps(schema, allow_nan=False)
@@ -105,7 +106,7 @@ def compile_schema(schema: dict[str, Any]) -> Schema:
         try:
             return Schema(_validator(expanded), width)
         except ValueError:
-            # The library takes about 250 levels, and the copy has more than the schema.
+            # jsonschema-rs allows about 250 levels, and expansion has added levels to the original.
             return Schema(as_written, _Width(), "it is nested too deeply")
     except TypeError:
         raise ValueError("JSON has no dates or times: put them in quotes") from None
@@ -117,7 +118,7 @@ def compile_schema(schema: dict[str, Any]) -> Schema:
 
 
 def _pointer(error: jsonschema_rs.ValidationError) -> str:
-    """Return the place of an error in a value, as a JSON Pointer (RFC 6901)."""
+    """Return the location of an error within the value, as a JSON Pointer (RFC 6901)."""
     return "".join(
         "/" + str(one).replace("~", "~0").replace("/", "~1") for one in error.instance_path
     )
@@ -132,7 +133,8 @@ def _validator(schema: dict[str, Any]) -> Any:
 
     is_regex = jsonschema_rs.validator_for({"format": "regex"}, validate_formats=True).is_valid
     options: dict[str, Any] = {
-        # This engine of regular expressions takes linear time, and refuses what would not.
+        # This regex implementation runs in linear time, and rejects patterns that need
+        # backtracking.
         "pattern_options": jsonschema_rs.RegexOptions(),
         "retriever": refuse,
         "keywords": {"uniqueItems": _UniqueItems},
@@ -142,15 +144,15 @@ def _validator(schema: dict[str, Any]) -> Any:
 
 
 class _UniqueItems:
-    """The keyword ``uniqueItems``. The library's own takes quadratic time for items whose hashes
-    collide, as those of nested empty lists do."""
+    """Replaces the ``uniqueItems`` of jsonschema-rs, which takes quadratic time for items whose
+    hashes collide, such as nested empty lists."""
 
     def __init__(self, schema: object, is_wanted: object, path: object) -> None:
         self._is_wanted = is_wanted is True
 
     def validate(self, value: object) -> None:
         if self._is_wanted and isinstance(value, list):
-            # The texts are compared, in which 1.0 must be written as 1.
+            # Items are compared by their JSON text, so normalise 1.0 to 1 first.
             items = json.loads(json.dumps(value), parse_float=_whole_if_possible)
             if len(set(map(_canonical, items))) < len(items):
                 raise ValueError("it has non-unique elements")
@@ -168,7 +170,7 @@ def _whole_if_possible(text: str) -> int | float:
 
 
 class _Unbounded(Exception):
-    """The time to check a value by a schema has no bound; the message says why."""
+    """The validation time of a schema has no upper bound; the message says why."""
 
 
 class _Expansion:
@@ -212,10 +214,10 @@ class _Expansion:
     def expand(
         self, schema: dict[str, Any], is_repeated: bool, above: tuple[int, ...]
     ) -> tuple[dict[str, Any], _Width]:
-        """Return the copy of a subschema, and its width.
+        """Return the expanded copy of a subschema, and its cost per item or field of a value.
 
-        :param is_repeated: whether it can be applied to any number of parts of a value.
-        :param above: the identities of the subschemas that have led to it.
+        :param is_repeated: whether the subschema can apply to any number of items or fields.
+        :param above: the ``id()`` of each enclosing subschema, to detect reference cycles.
         :raise _Unbounded: if the time to check a value has no bound.
         """
         if id(schema) in above:
@@ -231,7 +233,8 @@ class _Expansion:
             # Up to draft 7, the keywords beside a reference are ignored.
             copy = {k: v for k, v in copy.items() if k == "$schema" or not self._is_old}
             copy["allOf"] = [*copy.get("allOf", ()), self._target(schema)]
-        # Widths add up, but only one of the named fields or items applies to a part.
+        # The costs of subschemas add up, except in `properties` and `prefixItems`: only one of
+        # their subschemas applies to a given field or item, so take the maximum.
         added, named = [_Width(1, _comparisons(copy)) if is_repeated else _Width()], [_Width()]
         for keyword in (one for one in _APPLICATORS if one in copy):
             given = copy[keyword]
@@ -244,7 +247,8 @@ class _Expansion:
                 holder: Any = copy if place is None else copy[keyword]
                 holder[keyword if place is None else place] = expanded
                 (named if is_named else added).append(width)
-        # The error of a union holds the errors of all its branches, and that of `not` holds none.
+        # Wrap anyOf and oneOf in a double `not`. Their errors would include the errors of all
+        # branches, which can be huge, whereas the error of `not` includes none.
         for keyword in (one for one in _UNIONS if one in copy):
             union = {"not": {"not": {keyword: copy.pop(keyword)}}}
             copy["allOf"] = [*copy.get("allOf", ()), union]
@@ -259,7 +263,7 @@ def _resolved(base: str, reference: str) -> tuple[str, str]:
 
 
 def _subschemas(keyword: str, given: Any) -> Iterator[tuple[str | int | None, dict[str, Any]]]:
-    """Give the subschemas of a keyword other than true and false, each with its name or index."""
+    """Yield a keyword's subschemas with their names or indexes, skipping true and false."""
     found: Any = [(None, given)]
     if isinstance(given, list):
         found = enumerate(given)
@@ -269,7 +273,8 @@ def _subschemas(keyword: str, given: Any) -> Iterator[tuple[str | int | None, di
 
 
 def _comparisons(schema: dict[str, Any]) -> int:
-    """Count the numbers with which a subschema itself compares a value."""
+    """Count the numeric constants with which a subschema compares a value, ignoring its
+    children."""
     return _numbers([schema.get(one) for one in (*_BOUNDS, "const", "enum")])
 
 

@@ -1,7 +1,7 @@
 """Templates of keys, such as ``votes/{question}/{user}``, and the keys that are built from them.
 
-A template is segments between slashes. A variable is known by the place of its segment, so the
-values of all variables are simply the segments of a key.
+A template consists of segments separated by slashes. A variable is identified by the index of its
+segment (its *place*), so splitting a key at the slashes gives the values of all variables.
 """
 
 from __future__ import annotations
@@ -12,9 +12,9 @@ from dataclasses import dataclass
 from typing import Final
 
 LONGEST_SEGMENT: Final = 256
-"""Bytes that a variable matches."""
+"""The maximum length of a segment that a variable matches, in bytes."""
 ME: Final = -1
-"""Stands for ``{me}`` in the place of a variable."""
+"""The special segment index that stands for ``{me}``, the id of the current user."""
 _VALUE: Final = rb"[^/*{}]{1,%d}" % LONGEST_SEGMENT
 _is_value: Final = re.compile(_VALUE).fullmatch
 _VARIABLE: Final = re.compile(r"\{([A-Za-z_]\w*)\}", re.ASCII)
@@ -40,13 +40,14 @@ def _parse(text: str) -> list[bytes | str]:
 
 
 class Template:
-    """The shape of some keys.
+    """A key template, such as ``votes/{question}/{user}``.
 
-    :raise ValueError: if the text is no template.
-    :ivar literals: for each segment its text; None for a variable.
-    :ivar places: the place of each variable, by its name.
-    :ivar prefix: what all its keys begin with.
-    :ivar regex: matches its keys, and those that begin with ``$`` if it begins with a variable.
+    :raise ValueError: if the text is not a valid template.
+    :ivar literals: the text of each segment; None for a variable.
+    :ivar places: the segment index of each variable, by name.
+    :ivar prefix: the text before the first variable, with which all matching keys begin.
+    :ivar regex: matches the keys of the template. If the template begins with a variable, this also
+        matches reserved ``$`` keys, which the caller must exclude.
     """
 
     def __init__(self, text: str) -> None:
@@ -68,10 +69,10 @@ class Template:
         return is_as_long and all(None in pair or pair[0] == pair[1] for pair in pairs)
 
     def is_reached(self, closed: Sequence[bytes], rest: bytes) -> bool:
-        """Whether one of its keys could begin with a prefix.
+        """Whether a key that matches this template could begin with a given prefix.
 
-        :param closed: the segments of the prefix that a slash follows.
-        :param rest: what follows the last slash.
+        :param closed: the segments of the prefix up to its last slash.
+        :param rest: the part of the prefix after its last slash.
         """
         if len(closed) >= len(self.literals):
             return False
@@ -86,8 +87,8 @@ class Template:
 class KeyForm:
     """A key or a pattern that is built from the variables of a template.
 
-    :ivar parts: each segment as its text, as the place of a variable, or as ``ME``. The last one is
-        ``*`` in a pattern.
+    :ivar parts: for each segment its literal text, the segment index of a variable, or ``ME``. In a
+        pattern, the last part is ``*``.
     """
 
     parts: tuple[bytes | int, ...]
@@ -96,7 +97,7 @@ class KeyForm:
     def parse(cls, text: str, template: Template) -> KeyForm:
         """Parse a text such as ``members/{board}/{me}/*``.
 
-        :raise ValueError: if it is no key or pattern, or has an unknown variable.
+        :raise ValueError: if the text is neither a key nor a pattern, or has an unknown variable.
         """
         parts: list[bytes | int] = []
         for part in _parse(text.removesuffix("/*")):
@@ -108,7 +109,7 @@ class KeyForm:
     def fill(self, segments: Sequence[bytes], user: bytes = b"") -> bytes | None:
         """Build the key or pattern; None if it needs a segment that is not given.
 
-        :param segments: those of a key of the template, or the first of them.
+        :param segments: the segments of a key that matches the template, or only the leading ones.
         """
         filled = []
         for part in self.parts:
@@ -121,9 +122,10 @@ class KeyForm:
         return b"/".join(filled)
 
     def counting_key(self, segments: Sequence[bytes], template: Template) -> bytes | None:
-        """Find the key of a template whose pattern has a given key; None if there is none.
+        """The inverse of :meth:`fill`: return the key of ``template`` whose filled-in pattern
+        matches the key with the given segments; None if there is no such key.
 
-        This must be a pattern, and have each variable of the template.
+        This form must be a pattern, and must contain every variable of the template.
         """
         if len(segments) < len(self.parts):
             return None

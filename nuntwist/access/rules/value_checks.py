@@ -1,7 +1,7 @@
-"""Makes a value what the rules ask for: it checks the schema, and writes the node's own fields.
+"""Checks values against the rules, and adds the *node fields*: owner, creation time and counts.
 
-This holds for all writers, also for the back end. Fields stay JSON text, so numbers keep their
-digits.
+This applies to all writers, including the back end. Fields are kept as JSON text, so that numbers
+lose no digits.
 """
 
 from __future__ import annotations
@@ -20,32 +20,34 @@ from nuntwist.database.ranges import matched_by
 from nuntwist.errors import CommandError, Error, ErrorKind, shorten
 
 STEPS_PER_BYTE: Final = 4
-"""Steps that the values of a visitor's request may take, for each byte of ``max_bytes`` or of its
-default, whichever is more. :mod:`nuntwist.access.rules.schemas` says what a step is."""
+"""The work budget of a visitor's request, in steps per byte of ``max_bytes`` (or of its default, if
+that is larger). A step is about 0.3 microseconds of processor time."""
 _DECODING_STEPS: Final = 2
-"""Steps to decode one item or field."""
+"""The cost of decoding one array item or field, in steps."""
 _MERGING_STEPS: Final = 64
-"""Steps to merge one object of a patch."""
+"""The cost of merging one object of a patch, in steps."""
 _FIELD_BYTES: Final = 512
-"""Bytes that one of the node's fields takes at most."""
+"""The maximum size of one node field, in bytes."""
 _SMALL: Final = 256
-"""Bytes that are decoded in no time, whatever they hold."""
+"""Slack for the size estimate, in bytes; so few bytes are always cheap to decode."""
 _LONGEST_REASON: Final = 200
 _AS_ZEROS: Final = bytes.maketrans(b"123456789", b"0" * 9)
 _fields = json.Decoder(dict[str, Raw]).decode
 
 
 def _checked_form(text: bytes) -> Any:
-    """Decode a stored text for a schema, with whole numbers beyond 2^53 as doubles.
+    """Decode a stored text for schema validation; integers beyond 2^53 become doubles.
 
-    Clients read them as doubles, and the library would take long to compare them exactly.
+    Clients read such integers as doubles too, and jsonschema-rs is slow to compare them exactly.
 
-    :raise ValueError: if an object has a field twice. Both would be stored, and only one checked.
+    :raise ValueError: if an object has a duplicate field. Both copies would be stored, but only one
+        would be validated.
     """
     value = parsed(text)
     if isinstance(value, str):
         return value
-    # Most texts are just what the encoder makes of their value, and need no second look.
+    # Skip the slower second parse if the text has no long number and re-encodes to itself, which
+    # rules out duplicate fields.
     if b"0" * 16 not in text.translate(_AS_ZEROS) and json.encode(value) == text:
         return value
     return standard_json.loads(text, parse_int=_number, object_pairs_hook=_object)
@@ -64,7 +66,7 @@ def _number(text: str) -> int | float:
 
 
 def failure_of(rule: KeyRule, text: bytes, action: str) -> Error | None:
-    """Check a stored text without the node's fields; return the error if it is invalid."""
+    """Validate a stored text, ignoring its node fields; return the error if it is invalid."""
     value, failure = None, None
     try:
         value = _checked_form(text)
@@ -88,7 +90,7 @@ def failure_of(rule: KeyRule, text: bytes, action: str) -> Error | None:
 def check(rule: KeyRule, text: bytes, action: str, is_limited: bool) -> None:
     """Check the stored text of a value or a message.
 
-    :param is_limited: whether it is a visitor's, so that ``max_bytes`` holds.
+    :param is_limited: whether a visitor has sent it, so that ``max_bytes`` applies.
     :raise CommandError: if it is too long or invalid.
     """
     if is_limited and len(text) > rule.max_bytes and _own_size(rule, text) > rule.max_bytes:
@@ -105,19 +107,20 @@ def _too_long(rule: KeyRule, action: str) -> CommandError:
 
 
 class Meter:
-    """Measures the values of one request of a visitor by their text, before any is decoded."""
+    """Estimates the size and the validation cost of a visitor's request before decoding it."""
 
     def __init__(self) -> None:
         self._steps = 0
 
     def add(self, rule: KeyRule, sent: bytes, action: str, held: bytes | None = None) -> None:
-        """Measure a value, a message or a patch. :func:`check` decides the exact size later.
+        """Add a value, a message or a patch to the estimate. :func:`check` tests its exact size
+        later.
 
         :param sent: its JSON text.
-        :param held: for a patch, the stored text that it is merged into.
+        :param held: for a patch, the stored text into which the patch is merged.
         :raise CommandError: if it cannot fit ``max_bytes``, or the request would take too long.
         """
-        # A patch may also name each old field, in order to remove it.
+        # A patch may be longer than its result, because it can name every old field to remove it.
         room = rule.max_bytes + _FIELD_BYTES * len(rule.node_fields) + 2 * len(held or b"") + _SMALL
         if len(sent) > room and _least_stored(sent) > room:
             raise _too_long(rule, action)
@@ -137,14 +140,14 @@ class Meter:
 def _least_stored(sent: bytes) -> int:
     """Return a lower bound for the bytes that are stored for a JSON text."""
     if sent[:1] == b'"':
-        # An escape takes up to six bytes for one.
+        # An escape sequence uses up to six bytes for one stored byte.
         return max(len(sent) - 5 * sent.count(b"\\"), len(sent) // 6) - 2
     return len(sent.translate(None, b" \t\r\n"))
 
 
 def _own_size(rule: KeyRule, text: bytes) -> int:
-    """Return the bytes of a value without the node's fields, which an update sends back."""
-    # These fields are short, so a much longer value need not be parsed.
+    """Return the size of a value without its node fields, which clients send back in updates."""
+    # Node fields are short, so a much longer value is too long even without them.
     if not rule.node_fields or len(text) > rule.max_bytes + _FIELD_BYTES * len(rule.node_fields):
         return len(text)
     if not isinstance(parsed(text), dict):
@@ -162,12 +165,12 @@ def with_fields(
     now: float,
     is_back_end: bool,
 ) -> bytes:
-    """Return a value that has passed :func:`check`, with the fields that the node writes.
+    """Add the node fields to a value that has passed :func:`check`.
 
-    :param old: the entry that it replaces; None if the key is created.
-    :param user: the visitor who writes; None if it is no visitor.
+    :param old: the entry that the value replaces; None if the key is being created.
+    :param user: the id of the writing visitor; None if the writer is not a visitor.
     :param now: wall time in seconds since 1970.
-    :param is_back_end: whether it may name another owner, and was not checked as a visitor.
+    :param is_back_end: whether the writer is exempt from the visitor checks, and may set the owner.
     """
     fields: dict[str, Any] = _fields(text)
     before = b"" if old is None else old[VALUE] or b""
@@ -176,18 +179,18 @@ def with_fields(
         named = json.decode(fields.get(rule.owner, b"null")) if is_back_end else None
         fields[rule.owner] = next((one for one in (named, owner) if isinstance(one, str)), None)
     if rule.created is not None:
-        # A value from before the rules has only the time of its last write.
+        # A value written before the rules has no creation time, so use the time of its last write.
         first = int(now * 1000) if old is None else stamp_milliseconds(old[STAMP])
         kept = plain_field(before, rule.created)
         fields[rule.created] = kept if type(kept) is int else first
-    # A visitor may create a key only while its counts are zero, and its policy has checked that.
+    # A visitor may create a key only while its counts are zero, which the policy has checked.
     are_zero = old is None and not is_back_end
     counts = dict.fromkeys(rule.counts, 0) if are_zero else _counts(rule, database, key)
     return json.encode(fields | counts)
 
 
 def recounted(rule: KeyRule, database: Database, key: bytes) -> bytes | None:
-    """Return the value of a key with its present counts; None if it has them, or is no object."""
+    """Return a key's value with updated counts; None if it needs no update or is not an object."""
     text = database.value(key)
     if text is None:
         return None
@@ -196,8 +199,8 @@ def recounted(rule: KeyRule, database: Database, key: bytes) -> bytes | None:
 
 
 def with_counts(rule: KeyRule, database: Database, key: bytes, text: bytes) -> bytes:
-    """Return a text with the present counts of a key. A text that has them, or is no object, is
-    returned itself."""
+    """Return a text with the current counts of a key. If the counts are already current, or the
+    text is not a JSON object, return the same bytes object."""
     value = parsed(text)
     if not isinstance(value, dict):
         return text
@@ -208,7 +211,7 @@ def with_counts(rule: KeyRule, database: Database, key: bytes, text: bytes) -> b
 
 
 def without_counts(rule: KeyRule, text: bytes) -> bytes:
-    """Return a text without its counted fields."""
+    """Return a text without the fields that hold counts."""
     fields = _fields(text) if isinstance(parsed(text), dict) else {}
     if fields.keys().isdisjoint(rule.counts):
         return text

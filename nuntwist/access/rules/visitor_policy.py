@@ -1,7 +1,7 @@
-"""Decides what a visitor may do, by the rules of its database and the state as it is now.
+"""Decides what a visitor may do, from the rules of its database and the current data.
 
-A pattern is allowed as a whole, or refused. So once a subscription is allowed, all visitors are
-shown the same keys: those that match a template. A delivery evaluates no condition.
+A pattern is either allowed as a whole or refused. So all visitors who may watch a pattern see the
+same keys, namely those that match a template, and delivering a change evaluates no condition.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ NO_RULES: Final = Rules(b"none")
 
 
 class Attempt(NamedTuple):
-    """What the rules need to know of a write.
+    """The properties of a write that the rules depend on.
 
-    :ivar removes: whether it removes the key.
-    :ivar reads: whether its value is computed from the old one.
-    :ivar only_creates: whether it has the condition that the key does not exist.
-    :ivar sets_lifetime: whether it has a TTL or is ephemeral.
-    :ivar keeps_lifetime: whether the lifetime that the key has would stay.
+    :ivar removes: whether the write removes the key.
+    :ivar reads: whether the new value is computed from the old one.
+    :ivar only_creates: whether the write is conditional on the key not existing.
+    :ivar sets_lifetime: whether the write sets a TTL or makes the key ephemeral.
+    :ivar keeps_lifetime: whether the write leaves the key's existing TTL and owner in place.
     """
 
     key: bytes
@@ -48,7 +48,7 @@ def rule_error(
     kind: ErrorKind = ErrorKind.FORBIDDEN,
     **more: str | int,
 ) -> Error:
-    """Make the error of the rules, with the template and the action in its details.
+    """Build the error for a refusal by the rules, with the template and the action as details.
 
     :param rule: None if no template matches.
     :param why: the message; by default it says that the action is not allowed.
@@ -62,7 +62,7 @@ def rule_error(
 def refuse_unbounded(rule: KeyRule, action: str) -> None:
     """Keep a visitor from writing to a template whose schema could stall the node.
 
-    :raise CommandError: if the rule has such a schema.
+    :raise CommandError: if the time to validate a value against the rule's schema has no bound.
     """
     if rule.schema is not None and rule.schema.unbounded:
         why = f'the schema for "{rule.template.text}" is too costly: see the log of the node'
@@ -70,13 +70,15 @@ def refuse_unbounded(rule: KeyRule, action: str) -> None:
 
 
 class VisitorPolicy(Policy):
-    """What one visitor may do. It allows nothing if the rules have changed since its login, because
-    its roles may be others then.
+    """The rights of one visitor. If the rules have changed since the visitor's login, the policy
+    allows nothing, because the new rules may give the visitor different roles.
 
     :ivar built_from: the rules that the database had when this policy was created.
     :ivar rules: the rules that it applies; ``NO_RULES`` if they have changed since the login.
-    :ivar looked_up: if this is a set, it gets each key and pattern that a term looks for.
-    :ivar since: if this is a log index, a term holds only if it is known to have held since then.
+    :ivar looked_up: while this is a set, each key and pattern that an ``exists`` term tests is
+        added.
+    :ivar since: while this is a log index, a term counts as true only if it is known to have been
+        true ever since that index.
     """
 
     __slots__ = ("built_from", "database", "looked_up", "principal", "rules", "since", "text")
@@ -99,11 +101,11 @@ class VisitorPolicy(Policy):
     def allowing(
         self, rule: KeyRule, action: str, segments: Sequence[bytes], is_new: bool = False
     ) -> Condition | None:
-        """Return the first condition of an action that holds; None if there is none.
+        """Return the first of an action's conditions that is true; None if there is none.
 
-        :param segments: those of a key; for a pattern only the closed ones.
+        :param segments: the segments of a key; for a pattern, only those before its last slash.
         :param is_new: whether the visitor is about to create the key, and so will own it.
-        :raise CommandError: if that cannot be decided yet, after a start.
+        :raise CommandError: if the answer needs the key order, which is still being built.
         """
         for condition in rule.conditions[action]:
             for term in condition.terms:
@@ -120,7 +122,8 @@ class VisitorPolicy(Policy):
         if kind == "variable":
             return bool(argument < len(segments) and segments[argument] == user)
         if self.since is not None:
-            # Nothing records when a user has signed in or got a role, or when a key was removed.
+            # The time of a sign-in, of a role change or of a key's removal is not recorded, so only
+            # ``exists`` can be shown to have been true in the past.
             return kind == "exists" and self._has_existed(argument.fill(segments, user), self.since)
         if kind == "signed-in":
             return not user.startswith(ANONYMOUS)
@@ -133,11 +136,11 @@ class VisitorPolicy(Policy):
         return wanted is not None and self.exists(wanted) == (kind == "exists")
 
     def exists(self, wanted: bytes) -> bool:
-        """Whether a key exists, or any key of a pattern.
+        """Whether a key exists; for a pattern, whether any matching key exists.
 
-        :raise CommandError: if that cannot be decided yet, after a start.
+        :raise CommandError: if the answer needs the key order, which is still being built.
         """
-        # A variable may have brought a key of the server here.
+        # A template variable can expand to a reserved ``$`` key, which visitors must never match.
         if wanted.startswith(b"$"):
             return False
         if self.looked_up is not None:
@@ -149,7 +152,7 @@ class VisitorPolicy(Policy):
         return bool(self.database.order.scan(matched_by(wanted), 1))
 
     def _has_existed(self, wanted: bytes | None, since: int) -> bool:
-        """Whether a key, or the first key of a pattern, exists and was last written by an index."""
+        """Whether a key (or a pattern's first key) exists and is unchanged since a log index."""
         if wanted is None or not self.exists(wanted):
             return False
         is_pattern = wanted.endswith(b"*")
@@ -178,7 +181,8 @@ class VisitorPolicy(Policy):
         segments = key.split(b"/")
         if action in (Action.READ, Action.INCREMENT) and not self.allowing(rule, "read", segments):
             return False
-        # This may not depend on whether the key exists; `check_write` decides the write itself.
+        # The answer must not reveal whether the key exists, so either create or update suffices
+        # here. `check_write` decides the actual write.
         needed = _ONE_OF.get(action, ())
         return action is Action.READ or any(self.allowing(rule, one, segments) for one in needed)
 
@@ -208,7 +212,7 @@ class VisitorPolicy(Policy):
             raise CommandError(rule_error(self.rules.of_key(key), "read" if is_read else "write"))
 
     def check_query(self, query: Query) -> None:
-        """Check the parameters of a query whose pattern is allowed.
+        """Check the options of a query whose pattern has already been allowed.
 
         :raise CommandError: if visitors may not use them.
         """
@@ -217,7 +221,7 @@ class VisitorPolicy(Policy):
         reached, _ = self.rules.reached_by(query.prefix)
         if query.shallow:
             raise CommandError(rule_error(reached[0], "list", "visitors cannot use `shallow`"))
-        # So the rules bound the number of orders: one for each field and number of segments.
+        # Requiring whole segments limits the cached orders to one per field and prefix depth.
         if query.pattern != b"*" and not query.pattern.endswith(b"/*"):
             why = "with `order_by`, the pattern of a visitor ends in /*"
             raise CommandError(rule_error(reached[0], "list", why))
@@ -240,9 +244,9 @@ class VisitorPolicy(Policy):
     def check_write(self, attempt: Attempt) -> bool:
         """Require the rights for a write.
 
-        :return: False if it is refused, but the visitor may not learn that yet, because it would
-            tell whether a key exists that the visitor may not read.
-        :raise CommandError: if it is refused otherwise.
+        :return: False if the write is refused but the refusal must be deferred, because reporting
+            it now would reveal whether a key exists that the visitor may not read.
+        :raise CommandError: if the write is refused and the visitor may be told at once.
         """
         key = attempt.key
         rule, segments = self._writable(key, "write"), key.split(b"/")
@@ -254,7 +258,7 @@ class VisitorPolicy(Policy):
         if error is not None and not self.allows(Action.WRITE, key):
             raise CommandError(rule_error(rule, "write"))
         if rule.ephemeral and not (attempt.is_ephemeral or attempt.removes):
-            # A merge or an update leaves a key ephemeral.
+            # A write that keeps the lifetime of an ephemeral key, such as a merge, is allowed too.
             lifetime = self.database.lifetimes.of(self.database.find(key))
             is_kept = attempt.keeps_lifetime and lifetime is not None and lifetime.owner
             if not (is_kept and self.allowing(rule, "read", segments)):
@@ -287,7 +291,8 @@ class VisitorPolicy(Policy):
         action = "delete" if attempt.removes else "create" if is_new else "update"
         if not self.allowing(rule, action, segments):
             return rule_error(rule, action)
-        # To remove a key only if it is missing changes nothing, and tells whether it exists.
+        # A remove with ``if_exists: false`` changes nothing but reveals whether the key exists, so
+        # it needs the right to read.
         reads = attempt.reads or (attempt.removes and attempt.only_creates)
         if reads and not self.allowing(rule, "read", segments):
             return rule_error(rule, "read")
@@ -300,7 +305,7 @@ class VisitorPolicy(Policy):
                 rule, "delete", "to set or change a lifetime needs the right to delete"
             )
         if rule.counts and database.value(key) is None:
-            # Otherwise whoever creates a removed key again would inherit its votes.
+            # Refuse, or a user who recreates a removed key would inherit its counts, such as votes.
             for form in rule.counts.values():
                 if self.exists(form.fill(segments) or b""):
                     return rule_error(
@@ -314,4 +319,4 @@ _ONE_OF: Final = {
     Action.INCREMENT: ("create", "update"),
     Action.REMOVE: ("delete",),
 }
-"""For each right of a permission list, the actions of which one must be allowed."""
+"""For each permission-list action, the rule actions of which at least one must be allowed."""

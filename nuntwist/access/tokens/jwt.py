@@ -1,8 +1,8 @@
-"""Signed tokens: the keys that check them, and their claims.
+"""Signed tokens: a database's signing keys, and the claims of the tokens that they sign.
 
-A signed token is a JSON Web Token (RFC 7519). The back end of an application makes it for one
-visitor, valid for some minutes. A database stores keys, not visitors. Its keys are a JWK set (RFC
-7517) as one line of JSON. The type of a key, never the token, decides how signatures are checked:
+A signed token is a JSON Web Token (RFC 7519). The back end of an application issues it to one user,
+usually for a few minutes. The database stores only the signing keys, as a JWK set (RFC 7517) in one
+line of JSON. The type of the key, never the token, selects the signature algorithm:
 
 =======  =======================================  =========
 ``kty``  requirement                              signature
@@ -12,26 +12,27 @@ visitor, valid for some minutes. A database stores keys, not visitors. Its keys 
 `EC`     a public key on the curve P-256          ES256
 =======  =======================================  =========
 
-A database can have several keys, so that they can be changed without a gap. A token that names a
-key (``kid``) is checked with the keys of that name; any other token with all keys of its algorithm.
+A database can have several keys, so that they can be rotated without downtime. A token that names a
+key (``kid``) is checked with the keys of that name; any other token is checked with all keys of its
+algorithm.
 
 The claims of a token:
 
 - ``db``: the name of the database, or a list of names;
 - ``sub``: the name of the user. The user need not exist; the name is used in the audit log, and
   its permissions apply if the token has none;
-- ``exp``: when it expires, in seconds since 1970; ``nbf``, optional: from when on it is valid;
-- ``permissions``, optional: a list as in ``set-permissions``, instead of that of the user;
+- ``exp``: when the token expires, in seconds since 1970; ``nbf``, optional: when it becomes valid;
+- ``permissions``, optional: a list as in ``set-permissions``, which replaces the user's list;
 - ``roles``, optional: a list of the names of roles;
 - ``aud``, optional: must contain ``nuntwist``.
 
-In a database with rules, a token without ``permissions`` is that of a visitor. Its ``sub`` may then
-be any text, and its ``roles`` count. After the rules are removed, such a token is refused.
+In a database with rules, a token without ``permissions`` logs in a visitor. Its ``sub`` may then be
+any text, and its ``roles`` apply. After the rules are removed, such a token is refused.
 
 Other claims are ignored.
 
-Keys that contain a secret are stored sealed. Unsealing takes as long as a login, in a thread. So
-``SigningKeys`` caches unsealed keys, and concurrent requests for the same keys share one unsealing.
+Secret keys are stored encrypted (*sealed*). Decryption runs scrypt in a thread and is as slow as a
+login, so ``SigningKeys`` caches decrypted keys, and concurrent requests share one decryption.
 """
 
 from __future__ import annotations
@@ -64,7 +65,7 @@ from nuntwist.errors import CommandError
 
 AUDIENCE: Final = "nuntwist"
 MOST_KEYS: Final = 16
-"""The number of keys that a database may have."""
+"""The maximum number of signing keys of a database."""
 LONGEST_SECRET: Final = 4 << 10
 SHORTEST_SECRET: Final = 32
 """A secret must have at least as many bytes as the hash of HS256 (RFC 7518, 3.2)."""
@@ -77,10 +78,10 @@ _PRIVATE: Final = frozenset("dpq")
 
 
 class Keys(NamedTuple):
-    """The keys of a database.
+    """The signing keys of a database.
 
     :ivar text: the keys as one line of JSON, as they are stored.
-    :ivar secret: whether one of them can sign, so that they must be kept secret.
+    :ivar secret: whether the set has a symmetric key, and so must be stored encrypted.
     """
 
     keys: tuple[Key, ...]
@@ -96,7 +97,7 @@ class Claims(NamedTuple):
     """The claims of a valid token.
 
     :ivar expires: seconds since 1970.
-    :ivar permissions: None if those of the user apply.
+    :ivar permissions: the token's permission list; None if the user's stored list applies.
     """
 
     subject: bytes
@@ -173,8 +174,8 @@ def check(
 
     :param now: seconds since 1970.
     :param has_visitors: whether the database has rules.
-    :return: its claims; None if no key has signed it.
-    :raise CommandError: if the signature is right, but the token is not valid here or now.
+    :return: the token's claims; None if none of the keys has signed it.
+    :raise CommandError: if the signature is valid, but a claim is invalid or the token has expired.
     """
     claims = signed_claims(token, _candidates(token, keys.keys))
     if claims is None:
@@ -229,9 +230,9 @@ def _permissions(claims: Mapping[str, Any]) -> bytes | None:
 
 
 class SigningKeys:
-    """The keys of a node's databases.
+    """Encrypts, decrypts and caches the signing keys of a node's databases.
 
-    :param secrets: seals and unseals.
+    :param secrets: does the encryption and decryption.
     """
 
     _logger = Logger()
@@ -241,19 +242,19 @@ class SigningKeys:
         self._known = Results[Keys | None](REMEMBERED)
 
     def to_keep(self, keys: Keys) -> Deferred[bytes]:
-        """Fires with the text under which a database stores its keys."""
+        """Return a Deferred with the text to store for some keys, encrypted if they are secret."""
         return self._secrets.seal(keys.text) if keys.secret else succeed(keys.text)
 
     def keys(self, kept: bytes, name: bytes) -> Deferred[Keys | None]:
-        """Fires with the keys of a stored text; with None if this node cannot unseal it.
+        """Return a Deferred with the keys in a stored text, or None if this node cannot read it.
 
-        :param name: the name of the database, for the log.
+        :param name: the name of the database, for the error message.
         """
         read: Any = succeed if kept.startswith(_PLAIN) else self._secrets.unseal
         return self._known.get(kept, lambda: read(kept).addCallback(self._parse, kept, name))
 
     def _parse(self, text: bytes | None, kept: bytes, name: bytes) -> Keys | None:
-        # A later version may have written them.
+        # A newer release may have stored keys that this one cannot parse.
         with contextlib.suppress(CommandError):
             keys = keys_from(text or b"")
             # Reject an unencrypted secret: set-signing-keys never stores one, and a backup would

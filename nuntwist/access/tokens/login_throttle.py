@@ -1,17 +1,18 @@
 """Delays logins from addresses that failed too often.
 
-Each address has a level, which rises by one with each failed login and falls by one every
-``FORGIVEN_SECONDS`` (a leaky bucket; Turner, 1986). Below the limit nothing is delayed. From there
-on the logins of that address are tried one after the other, with a pause that doubles with each
-failure. This includes correct ones, because whether they are correct is what an attacker wants to
-learn. A login that would wait longer than ``LONGEST_WAIT`` is refused like a wrong one.
+Each address has a failure count, which rises with each failed login and falls by one every
+``FORGIVEN_SECONDS`` (a leaky bucket; Turner, 1986). Below the limit nothing is delayed. Above it,
+the logins of that address are tried one at a time, with a pause that doubles with each failure.
+Correct logins are delayed too, or a fast answer would tell an attacker that a guess is right. A
+login that would wait longer than ``LONGEST_WAIT`` is refused.
 
-So an address gets a few attempts a minute over any number of connections, and occupies neither the
-hashing threads nor the reactor meanwhile.
+So an address gets a few attempts a minute, however many connections it opens, and its waiting
+logins use neither the hashing threads nor the reactor.
 
-Many clients may share an address. A login that was correct before from the same address is not
-delayed. As that comparison is a guess, too, an address may be wrong ``GUESSES`` times, one of which
-is forgiven every ``GUESS_SECONDS``. After that all its logins are delayed.
+Many clients may share an address, so credentials that were correct before from that address are not
+delayed. An attacker could use this exemption to test guesses, so a second leaky bucket limits it:
+it holds ``GUESSES`` wrong guesses and drains by one every ``GUESS_SECONDS``. While it is full, all
+logins of the address are delayed.
 """
 
 from __future__ import annotations
@@ -47,9 +48,9 @@ ADDRESSES: Final = 10_000
 
 @dataclass(slots=True)
 class _Record:
-    """The failures and wrong guesses of one address that are not forgiven, as of ``now``.
+    """The two leaky buckets of one address, ``failures`` and ``guesses``, at the time ``now``.
 
-    :ivar free: when the next attempt may be made.
+    :ivar free: the earliest time of the next attempt.
     """
 
     now: float
@@ -61,8 +62,8 @@ class _Record:
 class LoginThrottle:
     """The failed logins of a node, by address.
 
-    :param limit: the number of failures after which the logins of an address are delayed; 0 for
-        never.
+    :param limit: the number of failures after which the logins of an address are delayed; 0
+        disables throttling.
     """
 
     def __init__(self, limit: int, clock: IClock) -> None:
@@ -76,7 +77,7 @@ class LoginThrottle:
     def passed(self, peer: str, login: Login = ()) -> None:
         """Record a correct login, so that it is not delayed again from that address.
 
-        :param peer: as for :meth:`wait`.
+        :param peer: the address of the client, with or without a port.
         :param login: the command and its arguments.
         """
         self._right[self._digest(peer, login)] = None
@@ -86,15 +87,15 @@ class LoginThrottle:
         self._right.pop(self._digest(peer, login), None)
 
     def failures(self, peer: str) -> float:
-        """How many failures of an address are not forgiven."""
+        """Return the number of recent failures of an address, which decays over time."""
         return self._record(peer).failures
 
     def wait(self, peer: str, login: Login = (), longest: float = LONGEST_WAIT) -> float | None:
         """How long to delay a login, in seconds; None if it is refused.
 
-        :param peer: as :attr:`nuntwist.sessions.session.Session.peer`.
+        :param peer: the address of the client, with or without a port.
         :param login: the command and its arguments.
-        :param longest: seconds that the caller can wait.
+        :param longest: the longest delay that the caller accepts, in seconds.
         """
         record = self._record(peer)
         over = record.failures - self._limit
@@ -104,7 +105,7 @@ class LoginThrottle:
             digest = self._digest(peer, login)
             if digest in self._right:
                 return 0.0
-            # A client with an old token sends it repeatedly: that is one guess.
+            # A client with an outdated token sends it repeatedly; count that as one guess.
             record.guesses += digest not in self._wrong
             self._wrong[digest] = None
         wait = max(0.0, record.free - record.now)
@@ -121,7 +122,7 @@ class LoginThrottle:
     def failed(self, peer: str) -> bool:
         """Record a failed login.
 
-        :return: whether logins of the address are delayed from now on, and were not before.
+        :return: whether this failure has made the address reach the limit.
         """
         if not self._limit:
             return False
@@ -144,8 +145,8 @@ class LoginThrottle:
 
 
 def address_of(peer: str) -> str:
-    """The address that failures are counted for: the host, or for IPv6 its /64 network, because a
-    customer usually has all of it."""
+    """Return the address under which a peer's failures are counted: its host, or for IPv6 its /64
+    network, because one customer usually controls a whole /64."""
     host = peer
     if peer.startswith("["):
         host = peer[1:].partition("]")[0]

@@ -1,4 +1,4 @@
-"""Sign-in by OpenID providers: the cache of their keys, and the check of their tokens.
+"""Sign-in through OpenID providers: caches their public keys and checks their tokens.
 
 The keys of a provider are fetched when its first token arrives. After that, a login waits only if
 its token names an unknown key. Old keys are refreshed in the background, and they stay in use for
@@ -39,20 +39,20 @@ from nuntwist.base.metrics import Counters
 from nuntwist.errors import CommandError, Error, ErrorKind
 
 Fetch = Callable[[str], Deferred[bytes]]
-"""Fires with the document at a URL, or fails, within a limited time. It can be cancelled."""
+"""Fetches the document at a URL. The Deferred has a timeout, and can be cancelled."""
 
 REFRESH_SECONDS: Final = 600.0
-"""A login that uses keys of this age starts to fetch them again, but does not wait for that."""
+"""A login that uses keys older than this triggers a refresh in the background."""
 PAUSE_SECONDS: Final = 60.0
 """The shortest time between two fetches, so that forged tokens cannot flood a provider."""
 FIRST_PAUSE_SECONDS: Final = 5.0
-"""The same for a provider that has never answered, because none of its users can log in."""
+"""Replaces ``PAUSE_SECONDS`` until a provider first answers, as none of its users can log in."""
 MOST_WAITING: Final = 1_000
 """How many logins may wait for the keys of one provider."""
 MOST_PROVIDERS: Final = 1_000
 """How many providers have cached keys; the least recently used are dropped first."""
 MOST_KEYS: Final = 64
-"""How many keys of a provider are read."""
+"""The maximum number of keys that are read from one provider's JWK set."""
 NO_KEY: Final = Error(
     ErrorKind.UNAVAILABLE,
     b"the key of this token could not be fetched from its provider yet: try again soon",
@@ -66,14 +66,14 @@ class FetchError(Exception):
 
 
 def no_network(url: str) -> Deferred[bytes]:
-    """Fail to fetch a URL, as a node does that lives in memory."""
+    """A ``Fetch`` that always fails, for in-memory nodes."""
     return fail(FetchError("this node has no network"))
 
 
 def may_follow(source: str, target: str) -> bool:
-    """Whether a document or a redirect from one URL may lead to another.
+    """Whether the node may follow a redirect or a discovery document from one URL to another.
 
-    A provider on https must not send the node to a plain port of the node's own machine.
+    A provider on https must not be able to direct the node to an http port on the node's own host.
     """
     is_downgrade = source.lower().startswith("https:") and not target.lower().startswith("https:")
     return is_safe_url(target) and not is_downgrade
@@ -90,7 +90,7 @@ class Token(NamedTuple):
 class SignedIn(NamedTuple):
     """The user of a valid token.
 
-    :ivar subject: its ``sub``; empty if it has none.
+    :ivar subject: the token's ``sub``; empty if it has none.
     :ivar expires: seconds since 1970.
     """
 
@@ -113,10 +113,10 @@ def token_of(text: bytes, providers: Sequence[Provider]) -> Token | None:
 def verify(token: Token, keys: Sequence[Key], now: float) -> SignedIn | None:
     """Check the signature and the claims of a token.
 
-    :param keys: as :meth:`ProviderKeys.keys_for` gives them.
+    :param keys: the result of :meth:`ProviderKeys.keys_for`.
     :param now: seconds since 1970.
-    :return: its user; None if none of the keys has signed it.
-    :raise CommandError: if the signature is right, but the token is not valid here or now.
+    :return: the token's user; None if none of the keys has signed it.
+    :raise CommandError: if the signature is valid, but the audience or the time is wrong.
     """
     claims, provider = signed_claims(token.text, keys), token.provider
     if claims is None:
@@ -136,7 +136,7 @@ def _has_role(claims: Mapping[str, Any], role: Role) -> bool:
 
 
 def _keys_of(jwk: object) -> list[Key]:
-    """Return a public key once for each algorithm that its type allows; nothing for other keys."""
+    """Return one ``Key`` for each algorithm of a public signature JWK; none for any other JWK."""
     if not isinstance(jwk, dict) or jwk.get("use", "sig") != "sig" or "d" in jwk:
         return []
     with contextlib.suppress(*UNREADABLE):
@@ -151,7 +151,7 @@ def _keys_of(jwk: object) -> list[Key]:
 
 @dataclass(eq=False)
 class _Cached:
-    """What a node knows of one provider.
+    """The cached keys of one provider, and the state of fetching them.
 
     :ivar keys: None until the provider has answered.
     :ivar fetched_at: when the last fetch succeeded.
@@ -172,7 +172,7 @@ class _Cached:
 
 
 class ProviderKeys:
-    """The keys of the providers of a node's databases."""
+    """Fetches and caches the public keys of the OpenID providers that the rules name."""
 
     def __init__(self, fetch: Fetch, clock: IClock, counters: Counters) -> None:
         self._fetch, self._clock, self._counters = fetch, clock, counters
@@ -183,8 +183,8 @@ class ProviderKeys:
     def keys_for(self, token: Token) -> Deferred[list[Key]]:
         """Find the keys that may have signed a token.
 
-        :return: fires with the keys, or with none if the provider has no such key. It fails with a
-            ``CommandError`` of the kind ``unavailable`` if that cannot be known now.
+        :return: a Deferred with the keys, which are empty if the provider has no matching key. It
+            fails with a ``CommandError`` of the kind ``unavailable`` if they cannot be fetched now.
         """
         if token.header.get("alg") not in PUBLIC_KEY_ALGORITHMS:
             return succeed([])
@@ -218,7 +218,7 @@ class ProviderKeys:
             fetch.cancel()
 
     def _cached(self, provider: Provider) -> _Cached:
-        # Another database may name the same issuer with other keys.
+        # The cache key includes jwks_uri, as two databases may give one issuer different key URLs.
         name = provider.issuer, provider.jwks_uri
         cached = self._cache[name] = self._cache.pop(name, _Cached())
         if len(self._cache) > MOST_PROVIDERS:
@@ -248,7 +248,7 @@ class ProviderKeys:
             if isinstance(result, Failure):
                 self._failed(provider, cached, result.getErrorMessage())
             else:
-                # An empty set is an answer too: it withdraws the keys that were there.
+                # An empty JWK set also replaces the cached keys: the provider has revoked them.
                 cached.keys, cached.fetched_at = result, cached.tried_at
                 if result:
                     cached.is_failing = False

@@ -1,16 +1,15 @@
 """Tokens and secrets: hashing, checking and encryption, outside of the reactor's thread.
 
-A *token* (of a database or a user) is only compared, so the node stores a hash of it. A *signing
-key* for JWT must be readable, so it is *sealed*: encrypted with AES-256-GCM (NIST SP 800-38D) and a
-key made from the secret of the node or its set. Both use scrypt (RFC 7914), which takes tens of
-milliseconds and 16 MiB on purpose, so that a copy of the stored strings is of little use. They are
-stored as ``$NAME$ln=14,r=8,p=1$SALT$RESULT`` (base64 without padding). Because each string includes
-its costs, they can be raised later.
+A *token* (of a database or a user) is only compared, so the node stores its hash. A secret *signing
+key* for JWTs must be readable, so it is *sealed*: encrypted with AES-256-GCM (NIST SP 800-38D)
+under a key derived from the secret of the node or its set. Both use scrypt (RFC 7914), which
+deliberately takes tens of milliseconds and 16 MiB, so that stolen strings are expensive to crack.
+The stored form is ``$NAME$ln=14,r=8,p=1$SALT$RESULT`` (base64 without padding). Each string
+includes its cost parameters, so they can be raised later.
 
-A check runs in a thread, and each wrong token costs a full one. So a client that sends wrong tokens
-could keep all threads busy: :class:`HashQueue` decides which check is next. A right pair of token
-and hash is remembered in memory as a keyed digest, so that a client that reconnects is checked in
-microseconds. Signed tokens (JWT) are checked in :mod:`nuntwist.access.tokens.jwt`.
+Every wrong token costs a full scrypt run in a thread, so a client that sends wrong tokens could
+occupy all threads. :class:`HashQueue` therefore decides which check runs next. A matching token and
+hash are cached in memory as a keyed digest, so a client that reconnects is checked in microseconds.
 """
 
 from __future__ import annotations
@@ -33,14 +32,14 @@ from twisted.python.failure import Failure
 from nuntwist.errors import CommandError, Error, ErrorKind
 
 LENGTH: Final = 32
-"""Bytes of a result of scrypt."""
+"""The length of the output of scrypt, in bytes."""
 SALT_BYTES, NONCE_BYTES = 16, 12
 HIGHEST_COST: Final = 15
-"""The highest ``ln`` of a stored string, which takes twice as long as today's. The string may come
-from an archive, whose author must not decide how much a login costs here.
+"""The highest accepted ``ln`` (log2 of scrypt's N), twice the default cost. A stored string may
+come from an archive, whose author must not be able to make logins arbitrarily slow.
 """
 REMEMBERED = 20_000
-"""How many right pairs are remembered; the least recently used one is dropped first."""
+"""How many successful checks are cached; the least recently used one is dropped first."""
 PER_ADDRESS: Final = 100
 """How many checks of one address may wait. That is about three seconds of work, because the clients
 behind an address may all reconnect at the same time.
@@ -73,9 +72,9 @@ def _to_text(name: bytes, log_n: int, salt: bytes, result: bytes) -> bytes:
 
 
 def _parse(name: bytes, secret: bytes, text: bytes) -> tuple[bytes, bytes]:
-    """Parse a stored string, and derive the key that a secret gives with its salt and costs.
+    """Parse a stored string, and derive a key from ``secret`` with the string's salt and cost.
 
-    :return: that key, and the stored result.
+    :return: the derived key, and the RESULT part of the string.
     :raise ValueError: if it has another name or format, or its cost is too high.
     """
     begin, found, costs, *encoded = text.split(b"$")
@@ -97,7 +96,7 @@ def hash_secret(secret: bytes, salt: bytes, log_n: int) -> bytes:
 
 
 def check_secret(secret: bytes, stored: bytes) -> bool:
-    """Whether a stored string is the hash of a secret; False for any string that is no hash."""
+    """Whether a stored string is the hash of a secret; False if the string is malformed."""
     try:
         return hmac.compare_digest(*_parse(_HASH, secret, stored))
     except ValueError:
@@ -140,14 +139,14 @@ class Recent(OrderedDict[K, V]):
 
 
 class Results(Generic[V]):
-    """Remembers results of slow work, except False. Callers that ask at the same time share it."""
+    """Caches the results of slow work, except False. Concurrent requests for a key share a run."""
 
     def __init__(self, size: int) -> None:
         self._known = Recent[bytes, V](size)
         self._waiting: dict[bytes, list[Deferred[V]]] = {}
 
     def get(self, key: bytes, work: Callable[[], Deferred[V]]) -> Deferred[V]:
-        """Fires with the result for a key, or fails as the work does."""
+        """Return a Deferred with the cached result for a key, or with the outcome of ``work``."""
         if key in self._known:
             self._known.move_to_end(key)
             return succeed(self._known[key])
@@ -166,9 +165,9 @@ class Results(Generic[V]):
 
 
 class Check(NamedTuple):
-    """A waiting check.
+    """A token check that waits for a thread.
 
-    :ivar rank: recent failures and waiting checks of its address.
+    :ivar rank: its address's recent failures plus waiting checks; the lowest rank runs first.
     :ivar work: starts the check in a thread.
     :ivar done: fires with the result; fails with CommandError if the check is refused.
     """
@@ -180,10 +179,11 @@ class Check(NamedTuple):
 
 
 class HashQueue:
-    """Shares the threads that check tokens between addresses.
+    """Shares the threads that check tokens fairly among client addresses.
 
-    The check with the lowest rank is next; among equals, the newest. So a first login waits for a
-    few checks only, however many others wait. If too many wait, the last one is refused.
+    The check with the lowest rank runs next; among equal ranks, the newest. So the first login from
+    an address waits for only a few checks, however long the queue is. If the queue is full, the
+    check with the highest rank is refused.
 
     :param threads: how many checks run at the same time.
     """
@@ -239,11 +239,11 @@ class ScryptSecrets:
     :param in_thread: runs a function in a thread, as ``deferToThreadPool(reactor, pool, ...)``; the
         pool limits how many run at the same time.
     :param random_bytes: ``os.urandom``, or a seeded function in tests.
-    :param log_n: the cost: 2 to this power blocks of 1 KiB.
-    :param sealing: the secret for :meth:`seal`.
+    :param log_n: the cost of scrypt, which uses 2**log_n KiB of memory.
+    :param sealing: the secret from which :meth:`seal` derives its encryption key.
     :param threads: how many checks run at the same time.
-    :ivar hash_of_no_token: a hash that no token matches. To check a token against it takes as long
-        as any other check, so that the time does not tell whether a user exists.
+    :ivar hash_of_no_token: a hash that no token matches. It is checked for unknown users, so that
+        the response time does not reveal whether a user exists.
     """
 
     def __init__(

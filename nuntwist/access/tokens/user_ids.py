@@ -1,9 +1,10 @@
 """The ids of visitors, and the tokens of anonymous ones.
 
-An anonymous token is ``anon.SECRET.PROOF``. The id of its user is a hash of the secret, so a node
-stores nothing about anonymous users, and their ids survive a restore and new credentials. The proof
-only shows that the user was counted against the rate of new anonymous users. If it does not fit any
-more, because the database has a new token, the user is counted once more and gets a new proof.
+An anonymous token is ``anon.SECRET.PROOF``. The user id is a hash of SECRET, so a node stores
+nothing about anonymous users, and their ids survive a restore and new credentials. PROOF is an HMAC
+that shows only that the user was already charged to the rate limit for new anonymous users. If it
+no longer verifies, because the database has a new token, the user is charged again and gets a new
+proof.
 """
 
 from __future__ import annotations
@@ -21,9 +22,10 @@ _ENCODED: Final = re.compile(r"[\s\x00-\x1f\x7f/\\*{}%]")
 
 
 def user_id(source: bytes, subject: str) -> bytes | None:
-    """Make the id of a signed-in user, which is one segment of a key; None if it is too long.
+    """Build the id of a signed-in user, escaped to be usable as one key segment. Return None if the
+    subject is empty, too long or not valid Unicode.
 
-    :param source: the name of the provider with a colon.
+    :param source: the name of the provider, followed by a colon.
     """
     text = _ENCODED.sub(lambda found: "".join(f"%{b:02X}" for b in found[0].encode()), subject)
     try:
@@ -47,6 +49,6 @@ def anonymous_user(secret: bytes) -> bytes:
 def anonymous_token(secret: bytes, key: bytes) -> bytes:
     """Make the token of an anonymous user.
 
-    :param key: for the proof. It must be the same on all nodes, and unknown to clients.
+    :param key: the HMAC key. It must be the same on all nodes, and unknown to clients.
     """
     return b"anon.%b.%b" % (secret, hmac.digest(key, secret, "sha256")[:16].hex().encode())

@@ -100,12 +100,12 @@ def checked_expiry(claims: Mapping[str, Any], now: float) -> float:
     if expires <= now:
         raise CommandError(b"the token has expired")
     if (_time(claims, "nbf") or 0.0) > now + LEEWAY_SECONDS:
-        raise CommandError(b"the token does not count yet")
+        raise CommandError(b"the token is not valid yet")
     return expires
 
 
 def as_list(claim: object) -> list[object]:
-    """Return the values of a claim that may be one value or a list."""
+    """Normalise a claim that may be a single value or a list to a list."""
     return claim if isinstance(claim, list) else [claim]
 
 

@@ -174,7 +174,7 @@ def test_what_was_not_signed_with_a_key_is_refused(token: str, keys: str | None)
         ({"exp": float("nan")}, "exp of the token is no time in seconds"),
         ({"exp": float("inf")}, "exp of the token is no time in seconds"),
         ({"exp": 10**400}, "exp of the token is no time in seconds"),
-        ({"nbf": NOW + 6}, "the token does not count yet"),
+        ({"nbf": NOW + 6}, "the token is not valid yet"),
         ({"nbf": []}, "nbf of the token is no time in seconds"),
         ({"db": "e"}, "the token is for another database"),
         ({"db": ["e", 1]}, "the token is for another database"),
