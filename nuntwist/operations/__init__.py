@@ -1,23 +1,23 @@
-"""What can be done, whatever the dialect: reads, writes, watches and administration.
+"""What a request can do, in any dialect: reads, writes, watches and administration.
 
 An *operation* is a method with the decorator :func:`nuntwist.protocol.calls.call.operation`, which
-declares what it needs; the dispatcher enforces that before the method runs. It takes the session
-and typed arguments, and returns a typed result (:mod:`nuntwist.protocol.calls`). It raises
-CommandError to refuse the call, and must not have changed anything then. One that ``waits`` may
-return a Deferred.
+declares its preconditions; the dispatcher enforces them before the method runs. The method takes
+the session and typed arguments, and returns a typed result (:mod:`nuntwist.protocol.calls`). To
+refuse a call it raises CommandError, before it has changed anything. An operation that is declared
+with ``waits`` may return a Deferred.
 
-- ``writes/``                 all writes of keys, which take one road
-- ``reads``, ``watches``      keys, listings and subscriptions
-- ``logins``, ``connection``  who a session is, and its concerns
-- ``visitors``                anonymous and signed-in visitors, for ``logins``
-- ``presence``                named sessions, and when their ephemeral keys end
-- ``admin/``                  databases, users, rules, backups, the status and the set
-- ``plugin_commands``         the commands of plugins
-- ``local``                   a session inside the process, which calls operations directly
-- ``local_database``, ``listeners``  reads, writes and changes for Python code, on such sessions
+- ``writes/``             all writes of keys
+- ``reads``, ``watches``  keys, listings and subscriptions
+- ``logins``              authenticates a session
+- ``visitors``            logs in anonymous and signed-in visitors, for ``logins``
+- ``connection``          write and read concerns, ``ping`` and ``help``
+- ``presence``            named sessions, and the removal of their ephemeral keys
+- ``admin/``              databases, users, rules, backups, links, the status and the set
+- ``in_process/``         database access for plugins and for the program that embeds a node
+- ``common``              shared helpers
 
-**To add an operation**, write its method in the class of its subject. Then give it a row in
-the table of each dialect that is to have it, with a function that lays out its result.
+**To add an operation**, write its method in the class of its subject. Then add a row to the table
+of each dialect that should offer it, with a function that encodes its result.
 
 ``make docs`` then writes it into the reference, and ``tests/unit/pipeline/test_declarations.py``
 checks what it declares. A command of your own needs none of this: a plugin can provide it

@@ -1,4 +1,4 @@
-"""What several operations use."""
+"""Helpers that several operations share."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from nuntwist.sessions.session import Session
 
 _Result = TypeVar("_Result")
 LONGEST_SHOWN: Final = 200
-"""Bytes of a key or a name that the lists of sessions and refusals show."""
+"""The length at which keys and names are truncated in the lists of sessions and refusals."""
 
 
 def selected(session: Session) -> Database:
@@ -42,7 +42,7 @@ def named(catalogue: Catalogue, name: bytes) -> Database:
 
 
 def names_in(text: bytes) -> list[bytes]:
-    """Return the names in ``NAME|NAME``."""
+    """Split a text of the form ``NAME|NAME`` into its names."""
     return [name for name in text.strip(b" ").split(b"|") if name]
 
 
@@ -62,7 +62,7 @@ def all_named(catalogue: Catalogue, text: bytes) -> list[Database]:
 
 
 def shown(text: bytes, longest: int = LONGEST_SHOWN) -> str:
-    """Return a text that a client has chosen, cut to a length for a list."""
+    """Truncate and decode a client's text for display in an admin's list."""
     return shorten(text, longest).decode("utf-8", "replace")
 
 
@@ -78,7 +78,7 @@ def standing_of(session: Session) -> Standing:
 
 
 def depends_on_all(session: Session, database: Database) -> None:
-    """Let the output of a session wait until all operations on a database are visible."""
+    """Delay a session's output until all log entries of a database so far are visible."""
     session.needed = max(session.needed, database.last_index)
 
 
@@ -93,7 +93,7 @@ def refuse_if_dropped(catalogue: Catalogue, database: Database) -> None:
 
 @dataclass(eq=False)
 class Hashing:
-    """Hashes the token in a call, before the call is decided.
+    """Hashes the token of a request in a thread, before the request is executed.
 
     :param commit: ends the current batch.
     """
@@ -105,11 +105,11 @@ class Hashing:
     def then(
         self, session: Session, database: Database, token: bytes, decide: Callable[[bytes], _Result]
     ) -> Deferred[_Result]:
-        """Hash a token in a thread, then decide the call, if its database still exists.
+        """Hash a token in a thread, then call ``decide`` if the database still exists.
 
-        :param decide: is called with the hash. Users and permissions may have changed since the
-            call came, so it makes all checks.
-        :return: fires with what that returns; fails with CommandError.
+        :param decide: is called with the hash. It must make all checks itself, because users and
+            permissions may have changed during the hashing.
+        :return: a Deferred with the result of ``decide``; it fails with CommandError.
         """
 
         def hashed(stored: bytes) -> _Result:

@@ -1,4 +1,4 @@
-"""The operations about a connection itself: its concerns, ``ping`` and ``help``."""
+"""The operations on the connection itself: write and read concerns, ``ping`` and ``help``."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from nuntwist.protocol.classic.commands import help_line
 from nuntwist.sessions.session import Session
 
 LONGEST_MS: Final = 3_600_000
-"""The longest timeout of a write concern."""
+"""The longest timeout of a write concern, in milliseconds."""
 
 
 @dataclass(eq=False)
@@ -39,7 +39,7 @@ class Connection:
 
     @operation(Needs.ADMIN, reads=False)
     def list_commands(self, session: Session) -> list[bytes]:
-        """Return the words of all commands."""
+        """Return the names of all classic commands."""
         return list(self.registry.commands)
 
     @operation(Needs.NOTHING, waits=True, reads=False)
@@ -64,7 +64,7 @@ class Connection:
 def parse_concern(text: bytes) -> Concern:
     """Parse ``primary`` or ``majority``, optionally followed by milliseconds.
 
-    :raise CommandError: if the text is no write concern.
+    :raise CommandError: if the text is not a valid write concern.
     """
     word, _, rest = text.strip().partition(b" ")
     if word not in (b"primary", b"majority"):

@@ -47,7 +47,7 @@ _logger = Logger()
 
 @dataclass(eq=False)
 class Logins:
-    """The operations that say who a session is.
+    """The operations that authenticate a session.
 
     :param info: has the credentials of the admin.
     :param throttle: remembers the failed logins of each address.
@@ -72,7 +72,7 @@ class Logins:
 
     @operation(Needs.NOTHING, waits=True, reads=False)
     def auth(self, session: Session, user: bytes, password: bytes) -> Deferred[Authenticated]:
-        """Make this session an admin's. After a wrong password it keeps the rights it has."""
+        """Log in as the admin. After a wrong password, the session keeps its current rights."""
         return self._throttled(session, self._auth, (b"auth", user, password))
 
     @operation(Needs.NOTHING, waits=True)
@@ -82,7 +82,8 @@ class Logins:
         is_there = session.admin and name in self.catalogue.by_name
         if self.journal.staleness is Staleness.STARTING and not is_there:
             if session.encoding is FRAMES and not session.admin:
-                # Published clients for browsers repeat a login only on a new connection.
+                # NunDB's browser clients retry a login only after reconnecting, so close the
+                # connection.
                 session.ending, session.close_reason = True, NOT_CAUGHT_UP.message
                 self.scheduler.enqueue(session)
             raise CommandError(NOT_CAUGHT_UP)
@@ -97,7 +98,7 @@ class Logins:
         admin; name the session."""
         user, token = given.user, given.token
         if session.admin and not self._is_password(token):
-            # An admin stays one, so the user would get the rights of the admin.
+            # A session never loses admin status, so this login would give the user admin rights.
             raise CommandError(ADMINS_CONNECTION, ErrorKind.FORBIDDEN)
         if not user and token.startswith(b"ey") and token.count(b".") == 2:
             user = SIGNED
@@ -158,11 +159,12 @@ class Logins:
     def _use_as_admin(
         self, session: Session, name: bytes, user: bytes, password: bytes
     ) -> Deferred[None]:
-        """Log in with the name of the admin, which a user of the database may have too."""
+        """Log in with the admin's user name. A user of the database may have the same name."""
         is_starting = self.journal.staleness is Staleness.STARTING
         if not self._is_password(password):
-            # The right password is answered at once, so this is a guess. It is counted now, because
-            # the check of a token takes time and may be refused.
+            # The right password is answered at once, so even a slow answer tells an attacker that
+            # this guess was wrong. Count the failure now, because the token check below may be
+            # refused.
             self._count_failure(session)
             if is_starting:
                 raise CommandError(NOT_CAUGHT_UP)
@@ -207,7 +209,7 @@ class Logins:
             return self._use_signed(session, database, third)
         user, token = (second, third) if third else (None, second)
         stored = database.user_token(user)
-        # The time it takes must not reveal whether the user exists.
+        # Check an unknown user against a dummy hash, so that timing does not reveal who exists.
         checked = self.secrets.verify(
             token,
             self.secrets.hash_of_no_token if stored is None else stored,
@@ -231,7 +233,8 @@ class Logins:
         def select(keys: Keys | None) -> Deferred[None] | None:
             refuse_if_dropped(self.catalogue, database)
             if keys is None or database.value(SIGNING_KEYS) != kept:
-                # They cannot be unsealed here, or were changed meanwhile: no failure of the client.
+                # The keys cannot be decrypted here, or have just changed. That is not the client's
+                # fault, so it is not counted as a failed login.
                 raise CommandError(INVALID_TOKEN)
             rules = rules_of(database)
             try:
@@ -244,7 +247,7 @@ class Logins:
                 return self._refuse_forged(session, token)
             if rules is not None and claims.permissions is None:
                 user = user_ids.user_id(SIGNED_USER, claims.subject.decode())
-                # A role that no condition names would only lift the rates.
+                # Any role exempts a visitor from `rate`, so drop roles that the rules do not use.
                 roles = [role for role in claims.roles if role.encode() in rules.roles]
                 self.visitors.admit_signed_in(session, database, rules, user, roles, claims.expires)
                 return None
@@ -257,9 +260,9 @@ class Logins:
         return self.signing_keys.keys(kept, database.name).addCallback(select)
 
     def _sign_in(self, session: Session, name: bytes, text: bytes) -> Deferred[None] | None:
-        """Log in with the token of a provider; return None if it names no provider of the rules.
+        """Log in with an OpenID token; return None if its issuer is not a provider in the rules.
 
-        Only ``login`` comes here, so ``use-db`` takes no such token.
+        Only the ``login`` operation calls this; the classic ``use-db`` accepts no OpenID tokens.
         """
         database = self.catalogue.by_name.get(name)
         if database is None or self.journal.staleness is Staleness.STARTING:
@@ -288,7 +291,7 @@ class Logins:
         return (keys if keys.called else self.scheduler.in_turn(session, keys)).addCallback(select)
 
     def _refuse_forged(self, session: Session, token: bytes) -> Deferred[None]:
-        """Refuse a signed token whose signature is wrong, as late as any other wrong token."""
+        """Refuse a signed token with a wrong signature, throttled like any other wrong token."""
 
         def refuse(*_: object) -> NoReturn:
             raise self._wrong_token(session)
@@ -312,7 +315,7 @@ class Logins:
             )
 
     def _unchecked(self, reason: Failure) -> Failure:
-        """Count a login that was refused because too many wait, and log one a minute."""
+        """Count a login that the full hash queue has refused; warn at most once a minute."""
         reason.trap(CommandError)
         counters, now = self.counters, self.scheduler.seconds()
         counters.refused_logins += 1

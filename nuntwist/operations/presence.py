@@ -1,10 +1,10 @@
-"""Knows the named sessions of a node, and ends their ephemeral keys when they are gone.
+"""Tracks the named sessions of a node, and removes their ephemeral keys after they disconnect.
 
-The owner of an ephemeral key is a session on a node. That node knows whether the session is
-connected. If it is not for the grace time, the node asks the primary to remove the keys; a page
-that returns earlier, or to another node, writes them again under its new owner. The primary also
-ends the sessions of nodes that it cannot reach. A node without a primary therefore closes the
-connections that own ephemeral keys, so that their pages write those keys again, here or elsewhere.
+The *owner* of an ephemeral key is a session name plus a node address. If the owner stays
+disconnected for the grace period, its node asks the primary to remove the keys. A client that
+reconnects in time, to any node, writes the keys again and so becomes their owner. The primary also
+removes the keys of owners on nodes that it cannot reach. A node without a primary therefore closes
+the connections that own ephemeral keys, so that those clients reconnect and write their keys again.
 """
 
 from __future__ import annotations
@@ -26,22 +26,23 @@ from nuntwist.protocol.calls.call import Call, Needs, operation
 from nuntwist.sessions.session import Session
 
 NODE_SECONDS: Final = 10.0
-"""What is added to the grace time for the sessions of a node that cannot be reached."""
+"""Is added to the grace period for the sessions of a node that the primary cannot reach."""
 CROWD_SECONDS: Final = 120.0
-"""What is added to it while many clients wait for their handshake."""
+"""Is added to the grace period while many clients are waiting for their handshake."""
 SWEEP_SECONDS: Final = 1.0
 NO_PRIMARY: Final = b"this node has no primary, so it cannot keep ephemeral keys"
 SLICE: Final = 2_000
 END_COST: Final = 400
-"""Owners that are checked in one step, and how many checks ending one owner counts for."""
+"""``SLICE`` owners are checked per step; removing one owner's keys counts as ``END_COST``
+checks."""
 
 
 class Presence:
     """The named sessions of a node.
 
-    :param address: of this node.
-    :param reachable: gives the addresses of the nodes that the primary reaches; None on a node that
-        is not primary.
+    :param address: the address of this node.
+    :param reachable: returns the addresses of the nodes that this primary can reach; None if this
+        node is not the primary.
     :param has_primary: tells whether this node is the primary or is connected to the primary.
     """
 
@@ -80,7 +81,7 @@ class Presence:
             self._timer = self._pipeline.scheduler.call_later(SWEEP_SECONDS, self._sweep)
 
     def stop(self) -> None:
-        """The node stops; the other nodes end its sessions if it does not return."""
+        """Stop checking owners. If this node stays down, the primary removes its sessions' keys."""
         self._has_stopped = True
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
@@ -88,10 +89,10 @@ class Presence:
     def name(self, session: Session, secret: bytes) -> None:
         """Name a session, and close an earlier connection with the same name.
 
-        :param secret: the name in its login; empty for none.
+        :param secret: the secret session name from the login; empty for none.
         """
-        # The secret name lets others go on with the session, so only its hash is kept. The hash is
-        # the public name: every node and the client derive the same, and nobody else can claim it.
+        # Anyone who knows the secret can take over the session, so keep only its hash. The hash is
+        # the public name: every node and the client derive the same one.
         name = sha256(secret).hexdigest()[:32].encode() if secret else b""
         if self._connected.get(session.owner) is session:
             del self._connected[session.owner]
@@ -99,12 +100,13 @@ class Presence:
         if name:
             before, self._connected[session.owner] = self._connected.get(session.owner), session
             if before is not None:
-                # The new connection repeats the writes that still wait here.
+                # Drop the old connection's queued writes; the client resends them on the new one.
                 before.backlog.clear()
                 self._pipeline.connections.finish(before, b"the session has another connection")
 
     def _left(self, session: Session) -> None:
-        """A session has disconnected."""
+        """Start a disconnected owner's grace period; after a clean close, remove its keys at
+        once."""
         if self._connected.get(session.owner) is not session:
             return
         del self._connected[session.owner]
@@ -123,11 +125,11 @@ class Presence:
         self._pipeline.scheduler.work(self._check_owners()).addBoth(again)
 
     def _check_owners(self) -> Iterator[None]:
-        """End the owners that have been gone for their grace time. This runs in slices, because
-        thousands may have gone together."""
+        """Remove the keys of owners whose grace period is over. This runs in slices, because
+        thousands may have disconnected at once."""
         now, reachable = self._pipeline.scheduler.seconds(), self._reachable()
         yield from self._close_owners_without_primary(now)
-        # The owner may be among those who wait to be let in; that delay is the node's own.
+        # An owner may be reconnecting but stuck in this node's handshake queue, so wait longer.
         own_grace = self._grace + CROWD_SECONDS * self._pipeline.scheduler.keeps_clients_waiting
         # Most owners are connected here, and a set difference finds the others quickly.
         owners = [
@@ -150,14 +152,17 @@ class Presence:
                 is_alive, grace = node in reachable, self._grace + NODE_SECONDS
             else:
                 continue
-            seen = self._last_alive.setdefault(owner, now if is_alive else earlier.get(owner, now))
-            is_gone = not is_alive and now - seen >= grace
+            alive_at = self._last_alive.setdefault(
+                owner, now if is_alive else earlier.get(owner, now)
+            )
+            is_gone = not is_alive and now - alive_at >= grace
             if is_gone and self._catalogue.by_id.get(database.number) is database:
                 work += END_COST
                 self._end(database, owner)
 
     def _close_owners_without_primary(self, now: float) -> Iterator[None]:
-        """Close the connections of owners before a primary elsewhere removes their keys."""
+        """If this node has had no primary for ``NODE_SECONDS``, disconnect the owners of ephemeral
+        keys, because a primary elsewhere will soon remove those keys."""
         if self._has_primary():
             self._without_primary_since = None
         elif self._without_primary_since is None:
@@ -171,7 +176,7 @@ class Presence:
                         yield None
 
     def _end(self, database: Database, owner: bytes) -> None:
-        """Let the primary remove the keys of an owner."""
+        """Ask the primary to remove the ephemeral keys of an owner."""
         local = LocalSession(self._pipeline, "this node")
         # Skip ``select``, so that this session is not counted in ``$connections``.
         local.session.principal, local.session.database = Principal(admin=True), database
@@ -182,6 +187,6 @@ class Presence:
     def end_owner(self, session: Session, owner: bytes, index: int) -> None:
         """Remove the ephemeral keys of a session that has ended. Only nodes call this.
 
-        :param index: the last one that the node of the session had applied then.
+        :param index: the last log index that the session's node had applied when the session ended.
         """
         self._expiry.end_owner(selected(session), owner, index)

@@ -28,20 +28,20 @@ from nuntwist.watches.order_cache import OrderCache
 from nuntwist.watches.resume import position_of
 
 MOST_LISTED: Final = 10_000
-"""Entries in the answer to a query."""
+"""The maximum number of entries in the answer to a query."""
 LONGEST_ANSWER: Final = 256 << 10
-"""Bytes after which such an answer ends."""
+"""The answer to a query is cut off once it exceeds this many bytes."""
 _LONGEST_SORT_KEY: Final = len(sort_key("\0" * LONGEST_STRING))
 _EACH: Final = 50
-"""Bytes of an entry in it, beside its key and its value."""
+"""The estimated overhead of one entry in an answer, in bytes, excluding its key and value."""
 
 
 @dataclass(eq=False)
 class Reads:
     """The operations that read keys.
 
-    One that needs an order which is not built yet waits for it, and then starts again: the rights
-    or the database of its session may have changed meanwhile.
+    If an operation needs a sort order that is still being built, it waits and then restarts,
+    because the session's rights or database may have changed meanwhile.
     """
 
     journal: Journal
@@ -51,7 +51,7 @@ class Reads:
 
     @operation(Needs.DATABASE, Action.READ)
     def get(self, session: Session, key: bytes) -> LogEntry | None:
-        """Read a key; None if it has no value, or if its TTL is over."""
+        """Read a key; None if it has no value or has expired."""
         database = selected(session)
         entry = database.find(key)
         if entry is None:
@@ -64,7 +64,7 @@ class Reads:
 
     @operation(Needs.ADMIN | Needs.DATABASE)
     def lifetime(self, session: Session, key: bytes) -> KeyLifetime:
-        """Tell when a key ends by itself."""
+        """Return when a key expires, and whether it is ephemeral."""
         database = selected(session)
         depends_on_all(session, database)
         found = database.lifetimes.of(database.find(key))
@@ -75,7 +75,7 @@ class Reads:
     def keys(
         self, session: Session, pattern: bytes
     ) -> list[bytes] | Listing | Deferred[list[bytes] | Listing]:
-        """List the names of keys, sorted; many of them in slices."""
+        """List key names in sorted order. A long result is returned as a ``Listing``, in slices."""
         database, policy, now = selected(session), session.policy, self.clock.wall()
         if (unsorted := self.orders.when_sorted(database, session)) is not None:
             return unsorted.addCallback(lambda _: self.keys(session, pattern))
@@ -123,19 +123,13 @@ class Reads:
 
 
 def check_length(limits: Limits, pattern: bytes) -> None:
-    """Refuse a key or pattern that is too long.
-
-    :raise CommandError: if it is.
-    """
+    """Raise CommandError if a key or a pattern is too long."""
     if len(pattern) > limits.key:
         raise CommandError(b"key too long: the limit is %d bytes" % limits.key, ErrorKind.TOO_LARGE)
 
 
 def check_pattern(limits: Limits, session: Session, pattern: bytes) -> None:
-    """Refuse a pattern that is too long, or that can show a session no key.
-
-    :raise CommandError: if it is such a one.
-    """
+    """Raise CommandError if a pattern is too long, or the session may not list it."""
     check_length(limits, pattern)
     session.policy.check(Action.LIST, pattern)
 
@@ -147,10 +141,10 @@ def check_query(limits: Limits, session: Session, query: Query) -> None:
     """
     check_pattern(limits, session, query.pattern)
     if query.field is not None:
-        # The dialect has checked the other bounds. A cursor is a sort key, followed by a key.
+        # The parser has checked `low` and `high`. The cursor is a sort key followed by a key.
         longest = len(query.after) - _LONGEST_SORT_KEY
     else:
-        # An import may have brought a longer key, and a client must be able to page past it.
+        # An imported key may exceed the limit, and clients must be able to page past it.
         after = b"" if selected(session).value(query.after) is not None else query.after
         longest = max(len(query.low), len(query.high.removesuffix(NEXT)), len(after))
     if longest > limits.key:
@@ -161,12 +155,12 @@ def check_query(limits: Limits, session: Session, query: Query) -> None:
 def has_had_rights(session: Session, patterns: list[bytes], since: int) -> bool:
     """Whether a session is known to have had the right to some patterns ever since a log index.
 
-    Otherwise it must not resume from there: it would learn the names of keys that were removed
-    while it could not see them.
+    If not, the session must not resume from that index: it would learn the names of keys that were
+    removed while it could not see them.
     """
     principal, policy = session.principal, session.policy
     if principal.admin or principal.rights is not None:
-        # The rights in a signed token have no history, but a position is valid only with them.
+        # A position is tied to the permission list in the token, so the rights were the same.
         return True
     source = (
         RULES_KEY if principal.is_visitor else PERMISSION_PREFIX + (principal.user or ALL_USERS)

@@ -1,4 +1,4 @@
-"""Lets visitors in: anonymous ones, and those with a token that says who they are."""
+"""Logs in visitors: anonymous ones, and those with a signed token."""
 
 from __future__ import annotations
 
@@ -32,9 +32,9 @@ NO_SUBJECT: Final = Error(ErrorKind.UNAUTHORIZED, b"sub of the token is missing 
 
 @dataclass(eq=False)
 class Visitors:
-    """Selects a database for visitors; the operation ``login`` decides who is one.
+    """Selects a database for a session that the ``login`` operation has identified as a visitor.
 
-    :param random: gives so many secret random bytes.
+    :param random: returns the given number of cryptographically secure random bytes.
     """
 
     access: Access
@@ -44,12 +44,13 @@ class Visitors:
     def admit_anonymous(
         self, session: Session, database: Database, token: bytes, may_be_new: bool
     ) -> str | None:
-        """Let a visitor in who has no token, or an anonymous one.
+        """Log in a visitor who has an anonymous token, or no token.
 
-        :param may_be_new: whether a visitor without a token becomes a new anonymous user, where the
-            rules have these. Otherwise it has no user.
-        :return: the token that it should keep; None if it has no user.
-        :raise CommandError: if the database has no rules, or the address has too many new users.
+        :param may_be_new: whether to create an anonymous user for a visitor without a token, if the
+            rules allow anonymous users. Otherwise the visitor has no user.
+        :return: the token that the client should store; None if the visitor has no user.
+        :raise CommandError: if the database has no rules, or the address has created too many
+            anonymous users.
         """
         rules = rules_of(database)
         if rules is None:
@@ -58,7 +59,8 @@ class Visitors:
             self.access.select(session, database, Principal(rules=rules.digest))
             return None
         secret = user_ids.anonymous_secret(token) or self.random(16).hex().encode()
-        # The salted hash of the database's token is on all nodes, and no client is shown it.
+        # The HMAC key is the salted hash of the database's token: all nodes have it, and no client
+        # can read it.
         right = user_ids.anonymous_token(secret, database.user_token(None) or b"")
         if not hmac.compare_digest(token, right):
             address = database.number, address_of(session.peer)
@@ -79,10 +81,10 @@ class Visitors:
         roles: Iterable[str],
         expires: float,
     ) -> None:
-        """Let a visitor in whose token was verified.
+        """Log in a visitor whose signed token has been verified.
 
-        :param user: as :func:`nuntwist.access.tokens.user_ids.user_id` gives it.
-        :param expires: when the token ends, in seconds since 1970.
+        :param user: the result of :func:`nuntwist.access.tokens.user_ids.user_id`.
+        :param expires: when the token expires, in seconds since 1970.
         :raise CommandError: if there is no user, or the session is a classic one.
         """
         if not session.speaks_json:

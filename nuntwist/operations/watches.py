@@ -1,7 +1,8 @@
-"""The operations that begin and end watches.
+"""The operations that start and cancel watches.
 
-A classic watch sends each change from now on. One of the JSON dialect first sends what the client
-lacks, by the position that it names; :mod:`nuntwist.watches.send_changes` goes on from there.
+A classic watch sends only future changes. A watch in the JSON dialect first sends everything that
+the client has missed since the log position that it gives; after that,
+:mod:`nuntwist.watches.send_changes` sends each new change.
 """
 
 from __future__ import annotations
@@ -64,7 +65,7 @@ class Watches:
     def watch(self, session: Session, key: bytes) -> None:
         """Send a classic session each change of a key, or of a prefix with ``*``, from now on."""
         _refuse_other_pattern(b"watch", key)
-        # An import may have brought a longer key, which stays in use.
+        # A key above the length limit may exist from an import, and can still be watched.
         if selected(session).value(key) is None:
             check_length(self.limits, key)
         self._subscribe(session, [key])
@@ -73,21 +74,22 @@ class Watches:
     def watch_json(
         self, session: Session, wanted: list[bytes] | Query, since: str
     ) -> Deferred[Watching]:
-        """Send a session of the JSON dialect what it lacks, then each change.
+        """Start a JSON-dialect watch: send the changes that the client has missed, then new ones.
 
         :param wanted: patterns, or a live query.
-        :param since: the position up to which it knows the patterns; empty for none.
+        :param since: the position up to which the client is current for these patterns; empty if it
+            has no earlier state.
         """
         if not self.history.is_ahead(since):
             return self._watch(session, wanted, since)
 
-        # The client knows more than this node, so it must not get the older state here. Either
-        # this node is behind, or the log has lost the position. A linearizable read tells which.
+        # The client's position is ahead of this node, and it must not be sent older state. Either
+        # this node lags, or the position was lost from the log. A linearizable read tells which.
         def refuse(reason: Failure) -> Deferred[Watching]:
             reason.trap(CommandError)
             raise CommandError(NOT_CAUGHT_UP)
 
-        # The call that applies the last entry must end first, which waiting for a turn ensures.
+        # Resume in a later turn, so that the call that applies the last log entry finishes first.
         confirmed = self.scheduler.in_turn(session, self.batches.concerns.when_linearizable())
         return confirmed.addCallbacks(lambda _: self._watch(session, wanted, since), refuse)
 
@@ -104,7 +106,7 @@ class Watches:
             for pattern in wanted:
                 check_pattern(self.limits, session, pattern)
         self.batches.commit()
-        # A new watch must not bring changes from before its beginning.
+        # Send pending changes first, or the new watch would report changes from before it began.
         self.changes.update(session)
         if isinstance(wanted, Query):
             return self._watch_query(session, wanted)
@@ -133,7 +135,8 @@ class Watches:
         if not are_few:
             if (unsorted := self.orders.when_sorted(database, session)) is not None:
                 return unsorted.addCallback(lambda _: self._watch(session, wanted, position))
-            # A count would make the order keep positions, and that slows down each new key.
+            # Scan instead of counting: a count makes the sorted list maintain a positional index,
+            # which slows down every later insert.
             are_few = len(database.order.scan(patterns.ranges(), STEP_KEYS)) < STEP_KEYS
         self._subscribe(session, wanted)
         is_reset = True
@@ -149,7 +152,7 @@ class Watches:
         written = None
         if since is not None and journal.durable < until:
             written = journal.when(lambda: journal.durable >= until)
-            # A full sync closes the session.
+            # This failure needs no handling: it comes from a full sync, which closes the session.
             written.addErrback(lambda reason: reason.trap(StorageUnavailable))
         sent = self.changes.catch_up.send(session, lacking(), written, are_few)
         return sent.addCallback(lambda is_complete: self._answer(is_complete, session, is_reset))
@@ -179,9 +182,9 @@ class Watches:
         self._check_memory(session)
 
     def _check_memory(self, session: Session) -> None:
-        """Make room for the new subscriptions of a session.
+        """Enforce the node's memory limit for watches after a session has added some.
 
-        :raise CommandError: if the session itself was closed for that.
+        :raise CommandError: if this session was the one that was closed to free memory.
         """
         self.subscriptions.make_room()
         if session.revoked:
@@ -190,20 +193,21 @@ class Watches:
 
     @operation(Needs.DATABASE, reads=False)
     def unwatch(self, session: Session, *patterns: bytes) -> None:
-        """End subscriptions."""
+        """Cancel subscriptions."""
         for pattern in patterns:
             if not session.speaks_json:
                 _refuse_other_pattern(b"unwatch", pattern)
             elif self.changes.catch_up.has_collected(session) and self.subscriptions.is_guarded(
                 session, pattern
             ):
-                # The keys that were collected for it would be sent without a guard.
+                # Catch-up keys are queued for this session. Without this pattern's guard, they
+                # would still be sent if the visitor lost its right, so cancel all watches.
                 self.changes.notifications.end_watches(session)
             self.subscriptions.unsubscribe(session, selected(session), pattern)
 
     @operation(Needs.DATABASE, waits=True, reads=False)
     def unwatch_all(self, session: Session) -> Deferred[Any] | None:
-        """End all subscriptions of a session to the selected database; many of them in steps."""
+        """Cancel all subscriptions of a session to its database; in slices if there are many."""
         database = selected(session)
         if len(session.watching.get(database, ())) > AT_ONCE:
             return self.scheduler.work(self.subscriptions.unsubscribe_in_steps(session, database))

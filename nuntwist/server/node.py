@@ -188,7 +188,7 @@ class Node:
         )
         self.login_throttle = LoginThrottle(limits.failed_logins, clock)
         self.sampler, self.refusals = Sampler(pipeline, clock), Refusals(catalogue, clock)
-        batches.error_listeners.append(self.refusals.note)
+        batches.error_listeners.append(self.refusals.record)
         take_if_due = self.snapshots.take_if_due
         self.archives = Archives(
             catalogue,

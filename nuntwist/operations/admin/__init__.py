@@ -2,9 +2,10 @@
 
 - ``databases``  listing, creating, dropping and saving databases
 - ``users``      users, their permissions and tokens, and the keys of signed tokens
-- ``rules``      the rules for visitors, and bringing counts up to date
+- ``rules``      the rules for visitors, and the job that recomputes counts
 - ``archives``   backups and restores
-- ``status``     what a node shows of itself
+- ``links``      links to other sites, and their conflicts
+- ``status``     the state of the node, its log and its set
 - ``sessions``   listing sessions, and closing one
 - ``refusals``   the latest refusals of clients
 - ``figures``    the load over the last minutes

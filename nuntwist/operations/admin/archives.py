@@ -40,13 +40,13 @@ class Archives:
     begin_restore: Callable[[bytes, list[bytes]], Restore]
 
     def close(self) -> None:
-        """Abort all transfers, because the node stops."""
+        """Abort all transfers; called when the node shuts down."""
         self.backups.drop_all()
         self.restores.drop_all()
 
     @operation(Needs.ADMIN, waits=True)
     def backup_begin(self, session: Session, names: bytes) -> Deferred[tuple[int, int]]:
-        """Begin a backup of databases as they are now; of all if none is named.
+        """Begin a point-in-time backup of the named databases, or of all if none is named.
 
         :return: fires with the id of the backup, and the number of its entries.
         """
@@ -88,7 +88,7 @@ class Archives:
 
     @operation(Needs.ADMIN, writes=True, waits=True, is_local=True)
     def restore_write(self, session: Session, number: int, text: bytes) -> Deferred[None]:
-        """Take the next piece of a restore; an error ends it."""
+        """Accept the next piece of a restore; an error aborts the restore."""
         restore = self.restores.find(number)
         try:
             piece = binascii.a2b_base64(text, strict_mode=True)
@@ -99,7 +99,7 @@ class Archives:
 
     @operation(Needs.ADMIN, writes=True, waits=True, is_local=True)
     def restore_commit(self, session: Session, number: int) -> Deferred[tuple[int, int]]:
-        """Complete a restore, so that its databases appear.
+        """Complete a restore, which makes its databases visible.
 
         :return: fires with the numbers of databases and entries.
         """

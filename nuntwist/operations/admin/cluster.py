@@ -1,7 +1,7 @@
-"""The operations that change a replica set, with those that NunDB's nodes send each other.
+"""The operations that change a replica set, including NunDB's node-to-node commands.
 
-None sets a role or bypasses the log: a command that would make a node primary starts an election,
-and one that carries a write is run as that write.
+None of them sets a role or bypasses the log: a command that would make a node primary starts an
+election instead, and a command that carries a write is run as an ordinary write.
 """
 
 from __future__ import annotations
@@ -22,23 +22,23 @@ from nuntwist.sessions.session import Session
 class Cluster:
     """The operations on the replica set of a node.
 
-    :param replica_set: gives the set of this node.
+    :param replica_set: returns the replica set of this node.
     """
 
     replica_set: Callable[[], ReplicaSet]
 
     @operation(Needs.ADMIN, reads=False)
     def ignore(self, session: Session, *arguments: object) -> None:
-        """Accept a message of a node of NunDB that changes nothing here."""
+        """Accept and ignore a NunDB node-to-node command that has no meaning in nuntwist."""
 
     @operation(Needs.ADMIN, waits=True, reads=False)
     def set_primary(self, session: Session, *arguments: object) -> None:
-        """Hold an election; a node alone begins a new epoch."""
+        """Force an election; a standalone node begins a new epoch."""
         self.replica_set().force_election()
 
     @operation(Needs.ADMIN, waits=True, reads=False)
     def set_secoundary(self, session: Session, *arguments: object) -> Deferred[None]:
-        """Hand over to another member, if there is one."""
+        """Hand the primary role to another member, if there is one. The misspelling is NunDB's."""
         return self.replica_set().step_down()
 
     @operation(Needs.ADMIN, waits=True, reads=False)
@@ -48,7 +48,7 @@ class Cluster:
 
     @operation(Needs.ADMIN, waits=True, reads=False)
     def join(self, session: Session, text: bytes) -> Deferred[None]:
-        """Add a node to the set; it becomes a member when it has all operations."""
+        """Add a node to the set; it becomes a member once it has caught up with the log."""
         return self.replica_set().join(_address(text))
 
     @operation(Needs.ADMIN, waits=True, reads=False)
@@ -58,7 +58,7 @@ class Cluster:
 
     @operation(Needs.ADMIN, waits=True, reads=False)
     def election(self, session: Session, what: bytes, _: bytes) -> None:
-        """Take part in an election."""
+        """Accept NunDB's ``election`` command: ``win`` forces an election, the rest is ignored."""
         if what not in (b"candidate", b"alive", b"win"):
             raise CommandError(b"unknown election command: " + shorten(what))
         if what == b"win":

@@ -33,7 +33,7 @@ class Databases:
 
     @operation(Needs.ADMIN, waits=True)
     def databases(self, session: Session) -> DatabaseList | Deferred[DatabaseList]:
-        """List the databases. Their keys are counted by their order, which takes no scan."""
+        """List the databases. The key counts come from the key order, so no scan is needed."""
         reports = []
         for name, database in sorted(self.catalogue.by_name.items()):
             depends_on_all(session, database)
@@ -74,8 +74,8 @@ class Databases:
 
     @operation(Needs.ADMIN, writes=True, waits=True)
     def drop_db(self, session: Session, name: bytes) -> None:
-        """Remove a database. Sessions that watch a key of it are closed; others have no database
-        selected."""
+        """Drop a database. Sessions that watch any of its keys are closed; its other sessions are
+        left with no database selected."""
         database = named(self.catalogue, name)
         if database is self.catalogue.admin:
             raise CommandError(b"$admin cannot be dropped")

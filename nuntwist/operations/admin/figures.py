@@ -1,6 +1,6 @@
-"""The load of this process over the last minutes, and the operation that shows it.
+"""Samples the load of this process over the last ten minutes, for the ``figures`` operation.
 
-A sample is the difference between two readings of counters that the node keeps anyway.
+A sample is the difference between two readings of the node's existing counters.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from nuntwist.sessions.session import Session
 
 SAMPLE_SECONDS: Final = 5.0
 KEPT: Final = 120
-"""Samples that are kept: those of ten minutes."""
+"""The number of samples that are kept, which covers ten minutes."""
 _WRITES: Final = ("json-write", *(command.word for command in TABLE if command.kind))
 """The names under which requests that write keys are counted."""
 
@@ -47,7 +47,7 @@ class Sampler:
         return Figures(SAMPLE_SECONDS, [one for one in self._samples if one.time > after])
 
     def sample(self) -> None:
-        """Note the load since the last call."""
+        """Record the load since the previous call."""
         before, now = self._last, self._read()
         seconds = now.seconds - before.seconds
         if seconds <= 0.0:
@@ -67,7 +67,8 @@ class Sampler:
             sessions=self._pipeline.counters.connections,
         )
         self._samples.append(sample)
-        # A quiet node would otherwise time nothing for minutes.
+        # Latency is measured for only a sample of requests. Force a measurement, or a quiet node
+        # would report none for minutes.
         self._pipeline.time_next_read()
 
     def _read(self) -> _Reading:

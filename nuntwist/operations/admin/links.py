@@ -31,10 +31,10 @@ from nuntwist.sessions.session import Session
 
 ALL: Final = b"all"
 LONGEST_URLS: Final = 2_000
-"""Bytes of the URLs of one link."""
+"""The maximum total length of a link's URLs, in bytes."""
 LISTED: Final = 100
 LISTED_BYTES: Final = 256 << 10
-"""Conflicts, and bytes of their values, after which a listing ends."""
+"""One answer of ``conflicts`` is cut off at this many conflicts, or bytes of their values."""
 _logger = Logger()
 
 
@@ -50,7 +50,8 @@ class LinkOperations:
     def link_db(
         self, session: Session, name: bytes, urls: bytes, user: bytes, token: bytes
     ) -> Deferred[None]:
-        """Link a database with the one of its name at another site. This site dials."""
+        """Link a database to the database of the same name at another site, which this site
+        dials."""
         database, links = named(self.catalogue, name), self.links
         plain = _check_urls(urls)
         links.site_or_hello(database)
@@ -73,13 +74,13 @@ class LinkOperations:
 
     @operation(Needs.ADMIN, writes=True, waits=True)
     def unlink_db(self, session: Session, name: bytes, link: bytes) -> None:
-        """Remove one link of a database; or, with ``all``, all its links and its ids."""
+        """Remove one link of a database. ``all`` removes all links and the replication state."""
         database, links = named(self.catalogue, name), self.links
         site, text = links.parts.sites.of(database), link.decode()
         if site is None:
             raise CommandError(b"the database is not linked", ErrorKind.NOT_FOUND)
         state = site.links
-        # If the only link has never reached another site, nobody knows the ids.
+        # If the only link has never connected, no other site knows this site's ids: drop them too.
         if link == ALL or (list(state.dials) == [text] and not state.peers and site.is_alone):
             links.leave(site)
         elif text in state.dials:
@@ -92,14 +93,14 @@ class LinkOperations:
 
     @operation(Needs.ADMIN, writes=True, waits=True, only_reports=True)
     def link_state(self, session: Session, name: bytes) -> Written:
-        """Describe the links of a database, as JSON text. This counts as a write, because only the
-        primary knows the answer, and a secondary forwards nothing but writes."""
+        """Describe the links of a database, as JSON text. This is declared as a write because only
+        the primary knows the answer, and secondaries forward only writes."""
         report = self.links.report(named(self.catalogue, name))
         return Written(None, (json.encode(report).decode(),))
 
     @operation(Needs.ADMIN)
     def conflicts(self, session: Session, name: bytes, after: bytes) -> ConflictList:
-        """List the keys after a key that have concurrent values."""
+        """List the keys that have concurrent values, starting after the key ``after``."""
         database, found, size = named(self.catalogue, name), list[Conflict](), 0
         depends_on_all(session, database)
         if database.links is None or not database.links.lineage_id:
@@ -110,20 +111,20 @@ class LinkOperations:
                 return ConflictList(len(keys), found, found[-1].key)
             values, entry = ranked(record_of(database, key).entries), database.find(key)
             assert entry is not None
-            winner, *losers = (_candidate(database, one) for one in values)
+            winner, *siblings = (_candidate(database, one) for one in values)
             version = json_values.version_of(entry).decode()
-            found.append(Conflict(key.decode(), version, winner, losers))
+            found.append(Conflict(key.decode(), version, winner, siblings))
             size += sum(len(one.value or b"") for one in values)
         return ConflictList(len(keys), found, None)
 
     @operation(Needs.DATABASE, reads=False)
     def link_frame(self, session: Session, text: str) -> None:
-        """Take a frame of a site that has dialled in."""
+        """Handle a link message from a site that has connected to this one."""
         self.links.receive(session, selected(session), text)
 
 
 def _check_urls(urls: bytes) -> list[str]:
-    """Return those URLs of a link that lead to another machine without TLS.
+    """Validate a link's URLs, and return those that reach another machine without TLS.
 
     :raise CommandError: if one is not the URL of a node.
     """

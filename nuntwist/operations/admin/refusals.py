@@ -1,7 +1,7 @@
-"""The latest refusals of the clients of this process, and the operation that lists them.
+"""Keeps the latest refused requests of this process's clients, for the ``refusals`` operation.
 
-A refusal is noted when it is answered. So the node that has the client notes it, with the address
-of that client, also if the primary has decided it. Values and tokens are never noted.
+A refusal is recorded when it is sent. So the node to which the client is connected records it, with
+the client's address, even if the primary made the decision. Values and tokens are never recorded.
 """
 
 from __future__ import annotations
@@ -26,21 +26,21 @@ from nuntwist.protocol.calls.results import Refusal, RefusalList
 from nuntwist.sessions.session import Session
 
 KEPT: Final = 100
-"""Refusals that are kept. One that is repeated takes one place."""
+"""The number of distinct refusals that are kept."""
 LONGEST_REASON: Final = 500
 MOST_ROLES: Final = 10
 _KINDS: Final = (
     *(ErrorKind.UNAUTHORIZED, ErrorKind.FORBIDDEN),
     *(ErrorKind.RATE_LIMITED, ErrorKind.TOO_LARGE),
 )
-"""The errors that count as refusals, beside those of the rules and of logins."""
+"""The error kinds that count as refusals, in addition to all errors of rules and logins."""
 _REQUESTS: Final = {
     **{"use_db": "login", "query": "get", "watch_json": "watch"},
     **{"remove_matching": "remove", "link_frame": "link"},
 }
-"""The operations that clients know by another name."""
+"""Maps the internal names of operations to the names that clients use."""
 _ON_KEYS: Final = ("get", "keys", "watch", "publish", "remove_matching")
-"""The operations whose first argument is a key or a pattern. That of others may be a secret."""
+"""Operations whose first argument is a key or a pattern. In others it may be a secret."""
 
 
 @dataclass(eq=False)
@@ -49,7 +49,7 @@ class Refusals:
 
     catalogue: Catalogue
     clock: IClock
-    # How often each refusal has happened, and when it did last; the latest comes last.
+    # The count and the latest time of each refusal, with the most recent refusal last.
     _latest: dict[Refusal, tuple[int, float]] = field(default_factory=dict)
 
     @operation(Needs.ADMIN, reads=False)
@@ -58,8 +58,8 @@ class Refusals:
         latest = reversed(self._latest.items())
         return RefusalList([structs.replace(one, count=n, time=at) for one, (n, at) in latest])
 
-    def note(self, session: Session, call: Call, error: Error) -> None:
-        """Keep an error that a client is answered with, if it is a refusal."""
+    def record(self, session: Session, call: Call, error: Error) -> None:
+        """Record an error that is sent to a client, if it is a refusal."""
         is_login = call.operation in ("login", "use_db")
         is_refusal = is_login or error.details is not None or error.kind in _KINDS
         if not is_refusal or error.retry or session.admin:
@@ -92,9 +92,9 @@ class Refusals:
             del self._latest[next(iter(self._latest))]
 
     def _login(self, call: Call) -> tuple[bytes | None, bytes | None, bytes]:
-        """Return the database and the user of a login, and what to add to its error.
+        """Return the database and the user of a failed login, and a hint to append to its error.
 
-        A user is named only if it exists, because the word may be a token in the wrong place.
+        The user is reported only if it exists, because the name may really be a misplaced token.
         """
         match call.arguments:
             case (Credentials(database=name, user=user, token=token),):
@@ -114,11 +114,12 @@ class Refusals:
 
 
 def _asked(session: Session, call: Call, error: Error) -> tuple[str, bytes | None]:
-    """Return what a call has asked for, and its key or pattern if it has one."""
+    """Return the name of a call's request, and its key or pattern if it has one."""
     request = _REQUESTS.get(call.operation, call.operation.replace("_", "-"))
     first = call.arguments[0] if call.arguments else None
     if isinstance(first, Transaction) and error.index is not None:
-        # A repeated number gets its first answer, even if it comes with other writes now.
+        # The index can be out of range: a retry gets the saved answer of the first attempt, even if
+        # it carries different writes.
         first = first.writes[error.index] if error.index < len(first.writes) else None
     match first:
         case Write():

@@ -1,4 +1,4 @@
-"""The operations on the rules of a database, and the work that brings its counts up to date."""
+"""The operations on the rules of a database, and the background job that recomputes its counts."""
 
 from __future__ import annotations
 
@@ -35,9 +35,9 @@ from nuntwist.watches.order_cache import OrderCache
 
 STEP_KEYS: Final = 100
 STEP_BYTES: Final = 128 << 10
-"""Keys, and bytes of their values, that one step of a scan looks at: one or two milliseconds."""
+"""One step of a scan reads at most this many keys and value bytes: one or two milliseconds."""
 NAMED: Final = 10
-"""Invalid values that are named; the others are only counted."""
+"""How many invalid values a report lists by key; the others are only counted."""
 RETRY_SECONDS: Final = 1.0
 _DONE: Final = object()
 NO_RULES: Final = Error(ErrorKind.NOT_FOUND, b"this database has no rules")
@@ -52,7 +52,7 @@ class RuleOperations:
     orders: OrderCache
     journal: Journal
     scheduler: Scheduler
-    # The latest recount of each database; an earlier one stops.
+    # Identifies the latest recount job of each database; an older job sees this and stops.
     _recounts: dict[Database, object] = field(default_factory=dict)
 
     @operation(Needs.ADMIN | Needs.DATABASE, writes=True, waits=True)
@@ -63,7 +63,7 @@ class RuleOperations:
             raise CommandError(b"$admin has no rules")
         parser.parse(text.decode())
         stored = parser.stored_form(text.decode())
-        # The same rules again, as with each deployment, do not disturb the visitors.
+        # Storing unchanged rules, as every deployment does, must not trigger a write or a recount.
         if stored != database.value(RULES_KEY):
             self.writer.decide(database, RULES_KEY, stored)
             self.recount(database)
@@ -84,7 +84,7 @@ class RuleOperations:
 
     @operation(Needs.ADMIN | Needs.DATABASE)
     def check_access(self, session: Session, question: Question) -> Verdict:
-        """Tell whether a visitor would be allowed something now, apart from the rates."""
+        """Report whether the rules would allow a visitor an action now, ignoring rate limits."""
         database, (user, roles, action, key, value) = selected(session), question
         rules = _required(database)
         if roles and user is None:
@@ -137,10 +137,10 @@ class RuleOperations:
     # -- counts --------------------------------------------------------------------------------
 
     def recount(self, database: Database) -> None:
-        """Begin to bring all counts of a database up to date. A key marks that until it is done, so
-        that the next primary begins again.
+        """Start to recompute all counts of a database. ``RECOUNT_KEY`` exists until the job is
+        done, so that a new primary restarts it.
 
-        :raise CommandError: if the node takes no writes now.
+        :raise CommandError: if the node is not accepting writes.
         """
         rules = rules_of(database)
         if rules is not None and rules.counting:
@@ -148,19 +148,19 @@ class RuleOperations:
             self._start(database)
 
     def recount_all(self) -> None:
-        """Recount all databases after a restore, which has written keys without the writer."""
+        """Recount all databases after a restore, which bypasses the writer and its counting."""
         if self.journal.refusal is None:
             for database in tuple(self.catalogue.by_name.values()):
                 self.recount(database)
 
     def lead(self) -> None:
-        """This node has become primary: go on with the recounts that were not finished."""
+        """Restart unfinished recounts; called when this node becomes the primary."""
         for database in self.catalogue.by_name.values():
             if database.value(RECOUNT_KEY) is not None:
                 self._start(database)
 
     def stop(self) -> None:
-        """The node stops."""
+        """Cancel all recounts; called when the node shuts down."""
         self._recounts.clear()
 
     def _start(self, database: Database) -> None:
@@ -170,11 +170,11 @@ class RuleOperations:
     def _recount(self, database: Database, job: object) -> Iterator[object]:
         rules, journal = rules_of(database), self.journal
         for step in chain(self._scan(database, rules, rules.counting) if rules else (), [_DONE]):
-            while journal.refusal is not None and self._goes_on(database, job):
+            while journal.refusal is not None and self._is_current(database, job):
                 pause: Deferred[None] = Deferred()
                 self.scheduler.call_later(RETRY_SECONDS, pause.callback, None)
                 yield pause
-            if not self._goes_on(database, job):
+            if not self._is_current(database, job):
                 break
             if isinstance(step, tuple):
                 self.writer.recount(database, step[0])
@@ -185,14 +185,15 @@ class RuleOperations:
         if self._recounts.get(database) is job:
             del self._recounts[database]
 
-    def _goes_on(self, database: Database, job: object) -> bool:
+    def _is_current(self, database: Database, job: object) -> bool:
         is_there = self.catalogue.by_id.get(database.number) is database
         return is_there and self._recounts.get(database) is job and not self.journal.not_primary
 
     def _scan(
         self, database: Database, rules: Rules, wanted: Sequence[KeyRule]
     ) -> Iterator[tuple[bytes, KeyRule] | object]:
-        """Give each key of some rules with its rule; between them, the steps of a scheduler."""
+        """Yield ``(key, rule)`` for each key of the wanted rules. In between, yield None or a
+        Deferred, which the caller must pass to the scheduler."""
         while (unsorted := self.orders.when_sorted(database)) is not None:
             yield unsorted
         for keys in database.order.slices(ranges_of(wanted), STEP_KEYS):
@@ -215,7 +216,7 @@ def _required(database: Database) -> Rules:
 
 
 def _failing_terms(policy: VisitorPolicy, rule: KeyRule, action: str, segments: list[bytes]) -> str:
-    """Name the first term of each condition that does not hold, as the end of a sentence."""
+    """Return a suffix for a refusal message that names the first false term of each condition."""
     failing = []
     for text, terms in rule.conditions[action]:
         for words, term in zip(text.split(" and "), terms, strict=True):
@@ -227,7 +228,8 @@ def _failing_terms(policy: VisitorPolicy, rule: KeyRule, action: str, segments: 
 
 
 def _try(policy: VisitorPolicy, action: str, key: bytes, value: bytes | None) -> None:
-    """Check an action as the operations do. It is taken as named, whether the key exists or not.
+    """Check a visitor's action without performing it. ``create`` or ``update`` is checked as given,
+    whether or not the key exists.
 
     :raise CommandError: with details, if it is refused.
     """

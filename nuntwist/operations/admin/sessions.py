@@ -17,17 +17,17 @@ from nuntwist.sessions.lifecycle import Connections
 from nuntwist.sessions.session import Session
 
 NAMED_WATCHES: Final = 3
-"""Watches of a session that are named; the others are only counted."""
+"""How many watches of a session are listed by name; the others are only counted."""
 DISCONNECTED: Final = b"disconnected by an admin"
 
 
 class Sessions:
-    """Numbers the sessions of clients as they connect."""
+    """Assigns an id to each client session, so that an admin can list and close sessions."""
 
     def __init__(self, connections: Connections, info: NodeInfo, clock: IClock) -> None:
         self._connections, self._clock = connections, clock
-        # Each process counts from another number. An admin who was connected to another process
-        # a moment ago would otherwise close a stranger's session with an id from there.
+        # Each process starts its ids at a different number. Otherwise an admin who has just
+        # reconnected to another process could close the wrong session with an old id.
         self._ids = count((crc32(f"{info.address} {info.process_id}".encode()) >> 12 << 32) + 1)
         # The id of each session, and when it connected; the oldest session comes first.
         self._open: dict[Session, tuple[int, float]] = {}
@@ -42,14 +42,14 @@ class Sessions:
 
     @operation(Needs.ADMIN, waits=True, reads=False)
     def sessions(self, asking: Session, wanted: SessionFilter) -> SessionList:
-        """Return a page of the sessions, oldest first."""
-        page: list[SessionReport] = []
+        """Return up to ``wanted.limit`` sessions that match a filter, oldest first."""
+        reports: list[SessionReport] = []
         for session, (number, since) in self._open.items():
             if number > wanted.after and _matches(session, wanted):
-                if len(page) == wanted.limit:
-                    return SessionList(len(self._open), page, page[-1].id)
-                page.append(_report(session, number, since, session is asking))
-        return SessionList(len(self._open), page, None)
+                if len(reports) == wanted.limit:
+                    return SessionList(len(self._open), reports, reports[-1].id)
+                reports.append(_report(session, number, since, session is asking))
+        return SessionList(len(self._open), reports, None)
 
     @operation(Needs.ADMIN, waits=True, reads=False)
     def disconnect(self, asking: Session, number: int) -> None:

@@ -23,15 +23,15 @@ from nuntwist.sessions.session import Session
 from nuntwist.storage.snapshots.snapshotter import Snapshotter
 
 SLICE: Final = 10_000
-"""About so many entries are counted in one turn."""
+"""The approximate number of entries that are counted in one reactor turn."""
 
 
 @dataclass(eq=False)
 class Status:
     """The operations that show the state of a node and its set.
 
-    :param replica_set: gives the set of this node.
-    :param workers: gives the status of its workers.
+    :param replica_set: returns the replica set of this node.
+    :param workers: returns the status of this node's worker processes.
     """
 
     replica_set: Callable[[], ReplicaSet]
@@ -45,7 +45,7 @@ class Status:
 
     @operation(Needs.ADMIN, reads=False)
     def cluster_state(self, session: Session, form: bytes) -> SetState:
-        """Return the members of the set; on a node alone, the node itself."""
+        """Return the members of the set; a standalone node returns itself."""
         if form not in (b"", b"json"):
             raise CommandError(b"cluster-state takes json, or nothing: " + shorten(form))
         counters = {name: getattr(self.counters, name) for name in EVENTS}
@@ -65,7 +65,7 @@ class Status:
 
     @operation(Needs.ADMIN, reads=False)
     def metrics_state(self, session: Session) -> Metrics:
-        """Return the figures that the exporter of NunDB reads."""
+        """Return the metrics that NunDB's Prometheus exporter reads."""
         replica_set = self.replica_set()
         return Metrics(
             replica_set.pending_count(),
@@ -76,10 +76,9 @@ class Status:
         )
 
     def _operation_count(self) -> int:
-        """How many operations the log holds, without those that begin an epoch or change the
-        members of the set.
+        """Count the log entries, excluding those that begin an epoch or change the membership.
 
-        If the log has lost its beginning, at most one change of members is known.
+        If the log has been truncated, only the latest membership change can be excluded.
         """
         oplog, members = self.journal.oplog, self.catalogue.admin.find(MEMBERS_KEY)
         count: int = oplog.count
@@ -90,10 +89,10 @@ class Status:
         own: int = epochs + changes
         return max(0, count - own)
 
-    # It waits, so that earlier writes are in the log.
+    # `waits` makes the session's earlier writes reach the log before this runs.
     @operation(Needs.ADMIN, waits=True, reads=False)
     def oplog_state(self, session: Session) -> LogState:
-        """Return what the log holds, and whether it takes writes."""
+        """Return the size and the index range of the log, and whether it accepts writes."""
         oplog = self.journal.oplog
         return LogState(
             self.replica_set().pending_count(),
@@ -109,14 +108,14 @@ class Status:
 
     @operation(Needs.ADMIN, waits=True, reads=False)
     def oplog_clean(self, session: Session, keep: int) -> Deferred[int]:
-        """Drop the operations from the log that snapshots contain; fires with the freed bytes."""
+        """Delete log entries that snapshots already cover; fires with the number of freed bytes."""
         if keep < 0:
             raise CommandError(b"oplog-clean takes a number of bytes, 0 or more")
         return self.journal.log.covered(self.snapshots.covered(), keep)
 
     @operation(Needs.ADMIN, waits=True)
     def debug(self, session: Session, word: bytes, form: bytes) -> Any:
-        """Show what the node does, or hold an election."""
+        """Run a ``debug`` subcommand: report internal state, or force an election."""
         if form == b"json" and word != b"list-dbs":
             raise CommandError(b"no JSON for: " + shorten(word))
         match word:
@@ -147,7 +146,7 @@ class Status:
 
 
 def _measure(database: Database, state: DatabaseState) -> Iterator[None]:
-    """Count a slice a turn. To count with each change would cost every write."""
+    """Count a database's keys and bytes in slices. Running totals would slow down every write."""
     counted, last = 0, database.removed_stamp
     for shard in database.shards:
         held = [entry for entry in shard.values() if entry[VALUE] is not None and entry[INDEX] > 0]

@@ -68,7 +68,8 @@ class Users:
     def drop_user(self, session: Session, name: bytes) -> None:
         """Remove a user and its permissions, and close its sessions.
 
-        With signed tokens, a user need not exist, nor be connected to this node.
+        If the database has signing keys, the user need not exist: signed tokens can name any user,
+        and those sessions are closed on all nodes.
         """
         database = selected(session)
         is_there = database.user_token(name) is not None
@@ -138,7 +139,7 @@ class Users:
 
     @operation(Needs.ADMIN | Needs.DATABASE, waits=True)
     def get_signing_keys(self, session: Session) -> Deferred[list[bytes]]:
-        """The algorithms and names of the keys."""
+        """Return the algorithm and the name of each signing key."""
         database = selected(session)
         kept = database.value(SIGNING_KEYS)
         depends_on_all(session, database)

@@ -1,1 +1,7 @@
-"""The operations of plugins, and of the program that embeds a node."""
+"""Database access from inside the process: for plugins, and for the program that embeds a node.
+
+- ``local_session``    a session without a socket, which gets its results as Python values
+- ``local_database``   reads and writes on such a session
+- ``listeners``        delivers changes to the change listeners of plugins
+- ``plugin_commands``  registers the commands of plugins as operations
+"""

@@ -1,9 +1,9 @@
-"""Tells the listeners of plugins what has changed.
+"""Delivers changes to the change listeners of plugins.
 
-A listener has a session that watches its patterns, as a page does. That session is paused while
+Each listener has a session that watches its patterns, like any client. The session is paused while
 changes wait for their commit or for the listener, so :mod:`nuntwist.watches.catch_up` treats a slow
-listener like any slow watcher. However the session ends (a full sync, a restore, too many changed
-keys, an exception of the listener), the next one goes on from the last position that was handled.
+listener like any slow watcher. If the session ends (after a full sync, a restore, too many changed
+keys, or an exception in the listener), a new one resumes from the last handled position.
 """
 
 from __future__ import annotations
@@ -32,15 +32,15 @@ from nuntwist.protocol.jsonrpc.methods import WatchParams, watch
 from nuntwist.watches.resume import index_of
 
 CHECK_SECONDS: Final = 0.25
-"""How often it is checked whether a listener has to begin or to end."""
+"""The interval of the check whether a listener must be started or stopped."""
 LONGEST_DELAY: Final = 60.0
-"""Seconds to which the delay after a failure grows; it begins at one, and doubles."""
+"""The longest delay after a failure, in seconds. The delay starts at one second and doubles."""
 
 
 class _Inbox:
-    """The changes that a session was sent and the listener was not; the latest of each key.
+    """The latest change of each key that the session has received but the listener has not.
 
-    :ivar position: up to which they are complete; empty while more of them are on their way.
+    :ivar position: the position up to which the changes are complete; empty while more are coming.
     """
 
     def __init__(self) -> None:
@@ -72,7 +72,7 @@ class _Inbox:
 
 @dataclass(eq=False)
 class Listening:
-    """Runs one listener, whenever its database exists and the node has the role for it."""
+    """Runs one listener while its database exists and, if it asks for that, the node is primary."""
 
     listener: IChangeListener
     database: LocalDatabase
@@ -94,7 +94,7 @@ class Listening:
         self._timer = self.scheduler.call_later(0.0, self._check)
 
     def stop(self) -> None:
-        """End, and cancel what the listener waits for."""
+        """Stop listening, and cancel the Deferred that the listener is waiting for."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -102,7 +102,8 @@ class Listening:
             self._running.cancel()
 
     def _current_term(self) -> Epoch | None:
-        """Return a value that stays equal while the listener may go on; None if it may not run."""
+        """Return a value whose change means that the listener must restart; None if it may not run.
+        For a primary-only listener, this is the epoch."""
         if self._timer is None or (self.listener.primary_only and self.info.role != "Primary"):
             return None
         return self.journal.epoch if self.listener.primary_only else NO_EPOCH
@@ -115,7 +116,7 @@ class Listening:
         if self._running is not None:
             return
         if term != self._term:
-            # Another primary may have gone further, so the listener is asked for its position.
+            # The listener may have advanced on another primary, so ask it for its position again.
             self._term, self._position, self._not_before = term, None, 0.0
         is_there = self.database.name.encode() in self.catalogue.by_name
         is_ready = is_there and self.journal.staleness is Staleness.CURRENT
@@ -158,12 +159,12 @@ class Listening:
             local.end()
 
     async def _tell(self, local: NodeSession, changes: Changes) -> bool:
-        """Give changes to the listener once they are committed; return whether to go on."""
+        """Pass changes to the listener once they are committed; return whether to continue."""
         if local.session.closed:
-            # The log that the position belongs to may have been replaced.
+            # A full sync or a restore may have replaced the log, so the position may be invalid.
             return False
         local.pipeline.connections.set_paused(local.session, True)
-        # The journal calls back inside the pipeline, where no code of a plugin may run.
+        # The journal fires inside the pipeline, where plugins must not run; use a later turn.
         later: Deferred[object] = Deferred()
         committed = self.journal.when_committed(index_of(changes.position))
         committed.addErrback(lambda failure: failure.trap(StorageUnavailable))

@@ -1,4 +1,4 @@
-"""Reads and writes of the program that runs a node, and of its plugins."""
+"""Database access for plugins, and for the program that embeds a node."""
 
 from __future__ import annotations
 
@@ -28,15 +28,15 @@ from nuntwist.protocol.jsonrpc.encoding import result_of
 from nuntwist.protocol.jsonrpc.parser import call_of
 
 MOST_WAITING: Final = 10_000
-"""Requests for one database that may be unanswered."""
+"""The maximum number of unanswered requests per database."""
 
 
 @dataclass(eq=False)
 class LocalRequests:
-    """Runs the requests from inside the process. Those for one database share a session while any
-    of them is unanswered, so they run in order.
+    """Runs requests from inside the process. Requests for one database share a session as long as
+    any of them is unanswered, so they run in order.
 
-    :param longest: the limit of a request, in bytes.
+    :param longest: the maximum size of a request, in bytes.
     """
 
     open_session: Callable[[], NodeSession]
@@ -48,7 +48,7 @@ class LocalRequests:
     _has_stopped: bool = False
 
     def parse(self, name: str, params: bytes) -> Call:
-        """Make the call of a method; raise CommandError if it is wrong."""
+        """Build the call for a JSON-dialect method; raise CommandError if it is invalid."""
         method = self.registry.methods.get(name)
         if method is None or not (method.over_http or name == "get"):
             raise CommandError(f"there is no method {name!r} inside the process".encode())
@@ -92,8 +92,8 @@ class LocalRequests:
 class LocalDatabase:
     """One database, for code in the process of a node. ``NodeService.database`` makes it.
 
-    Requests run in order, as an admin's. On a secondary, writes are forwarded to the primary. They
-    pass validators and quotas, and are answered under the write concern of the node.
+    Requests run in order, with admin rights. On a secondary, writes are forwarded to the primary.
+    Writes are subject to validators and quotas, and use the node's write concern.
 
     Call the methods in the thread of the reactor. Each returns a Deferred, which fails with
     :class:`nuntwist.errors.RequestFailed`; or with TypeError or ValueError for a value that is not
@@ -108,7 +108,7 @@ class LocalDatabase:
     def create(self, token: str, strategy: str = "none") -> Deferred[bool]:
         """Create the database unless it exists; fires with whether it was created.
 
-        :param token: with which clients log in. An existing database keeps its own.
+        :param token: the token with which clients log in. An existing database keeps its token.
         :param strategy: for conflicts of classic versions: ``none``, ``newer`` or ``arbiter``.
         """
 
@@ -157,8 +157,8 @@ class LocalDatabase:
         return self._field("values", "transaction", operations=list(operations))
 
     def request(self, method: str, /, **params: Any) -> Deferred[dict[str, Any]]:
-        """Call ``get``, a write, ``publish`` or the command of a plugin, with the parameters that
-        it has in the JSON dialect; fires with the result that it has there."""
+        """Call ``get``, a write, ``publish`` or a plugin's command. The parameters and the result
+        are those of the JSON dialect."""
 
         def make(requests: LocalRequests) -> Call:
             text = json.dumps(params, ensure_ascii=False, allow_nan=False)

@@ -1,7 +1,8 @@
 """A session inside the process: it calls operations directly, and gets their results as values.
 
-REST, server-sent events and the node itself use it. Its calls take the same way as those of any
-client, so they are forwarded to the primary, and answered only when what they depend on is visible.
+REST, server-sent events and the node itself use such sessions. Their calls take the same path as
+any client's: they are forwarded to the primary, and answered only when the log entries that they
+depend on are visible.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from nuntwist.protocol.jsonrpc.encoding import Notify, notification_of
 from nuntwist.sessions.session import ReadScope, Session
 
 _ANSWER: Final = b"\xff"
-"""Stands for an answer in the output of the session. No text in UTF-8 has this byte."""
+"""A placeholder for an answer in the session's output. Valid UTF-8 never contains this byte."""
 
 
 def _no_bytes(method: bytes, position: bytes, fields: bytes) -> bytes:
@@ -31,12 +32,12 @@ def _no_bytes(method: bytes, position: bytes, fields: bytes) -> bytes:
 
 
 class LocalSession:
-    """Both the connection and the encoding of its session. A subclass takes what comes back.
+    """Acts as the connection and the encoding of a session. Subclasses receive the results by
+    overriding :meth:`answered` and :meth:`notified`.
 
     :param peer: the address of the client, for logs.
-    :param notify: lays out notifications for :meth:`notified`; by default they are dropped.
-    :ivar client: the session.
-    :ivar receive: takes its calls.
+    :param notify: encodes notifications for :meth:`notified`; by default they are dropped.
+    :ivar receive: the function that submits the session's calls to the pipeline.
     """
 
     is_own = False
@@ -54,10 +55,10 @@ class LocalSession:
         self.receive(self.session, (calls, False))
 
     def answered(self, call: Call, result: Any) -> None:
-        """A call has a result or an Error. The pipeline is sending, and must not be called."""
+        """Receive the result or the Error of a call. An override must not call the pipeline."""
 
     def notified(self, data: bytes) -> None:
-        """Notifications have come. The pipeline is sending, and must not be called."""
+        """Receive encoded notifications. An override must not call the pipeline."""
 
     # -- the encoding of the session -----------------------------------------------------------
 
@@ -90,8 +91,8 @@ class LocalSession:
 
     def end(self) -> None:
         self.pipeline.connections.disconnect(self.session)
-        # The session refers to this object, and a cycle might never be collected
-        # (nuntwist.base.log_entry).
+        # Break the reference cycle between the session and this object: the garbage collector
+        # ignores frozen objects, so it might never free them (see nuntwist.base.log_entry).
         self.session.encoding = LINES
 
     def abort(self, reason: str) -> None:
@@ -99,15 +100,16 @@ class LocalSession:
 
 
 def _changes_only(method: bytes, position: bytes, fields: bytes) -> bytes:
-    # No JSON text has the byte 0.
+    # A zero byte separates the messages; JSON text never contains one.
     return b'{"position":"%b",%b}\0' % (position, fields) if method == b"changes" else b""
 
 
 class NodeSession(LocalSession):
-    """A session of the node itself, for the code of plugins and of the program around the node.
+    """A session of the node itself, for plugins and for the program that embeds the node.
 
-    It is an admin's, is not counted in ``$connections``, and does not delay a stop. It reports all
-    that comes back in order, but in a later turn, so that other code never runs in the pipeline.
+    It has admin rights, is not counted in ``$connections``, and does not delay a shutdown. It
+    delivers results and notifications in order, but in a later reactor turn, so that foreign code
+    never runs inside the pipeline.
 
     :param heard: is called with the JSON parameters of each notification ``changes``, and with None
         when the session has ended.
@@ -134,8 +136,8 @@ class NodeSession(LocalSession):
     def ask(self, call: Call) -> Deferred[Any]:
         """Make a call, after all earlier ones.
 
-        :return: fires with its result; fails with RequestFailed. Cancelling it does not stop the
-            call.
+        :return: a Deferred with the result; it fails with RequestFailed. Cancelling the Deferred
+            does not stop the call.
         """
         self.unanswered.append(Deferred())
         self.session.backlog.append(((call,), 0, False))
@@ -167,7 +169,7 @@ class NodeSession(LocalSession):
         self._reports.append((function, argument))
 
     def flush(self) -> None:
-        """Report all that has come back."""
+        """Deliver all queued results and notifications."""
         reports, self._reports = self._reports, deque()
         for function, argument in reports:
             function(argument)

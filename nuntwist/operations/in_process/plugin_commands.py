@@ -1,4 +1,4 @@
-"""Makes the commands of plugins operations of the node, in both dialects and REST."""
+"""Registers the commands of plugins as operations, in both dialects and REST."""
 
 from __future__ import annotations
 
@@ -31,11 +31,12 @@ from nuntwist.sessions.session import Session
 
 _NAME: Final = re.compile(r"[a-z][a-z0-9-]{0,63}")
 _ROUTES: Final = ("events", "hello", "key")
-"""Words that REST and the TCP port use themselves, beside the names of methods and commands."""
+"""Names that plugins cannot use because REST and the TCP port reserve them."""
 
 
 class _Context:
-    """The :class:`nuntwist.plugins.CommandContext` of one run; it only collects the writes."""
+    """The :class:`nuntwist.plugins.CommandContext` of one call. Writes are collected here, and
+    applied atomically after the command returns."""
 
     def __init__(self, reads: Reads, session: Session, policy: Policy, may_write: bool) -> None:
         self.principal, self.database = session.principal, selected(session).name.decode()
@@ -83,7 +84,7 @@ class PluginCommands:
     def add(self, provider: ICommandProvider) -> None:
         """Add the commands of a plugin.
 
-        :raise StartError: if one has a name that is taken or is no word, or an unknown right.
+        :raise StartError: if a command's name is taken or malformed, or its right is unknown.
         """
         registry = self.registry
         for command in provider.commands:

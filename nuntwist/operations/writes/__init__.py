@@ -1,13 +1,16 @@
-"""All writes of keys. They take one road, whatever dialect, plugin or timer they come from::
+"""All writes of keys. They pass the same steps, whatever dialect, plugin or timer they come from::
 
     authorise ──▶ condition ──▶ compute ──▶ validate ──▶ quota ──▶ apply
 
-- ``writer``       that road; a ``merge`` is authorised here, like every other write
+- ``writer``       runs these steps
+- ``plan``         the author of a write, and the changes that are planned before any is applied
+- ``conditions``   versions, and whether a key must exist
 - ``write_kinds``  ``set``, ``merge``, ``increment``, ``remove``: their rights and new values
 - ``conventions``  where the dialects differ on purpose
+- ``rule_checks``  the checks that the rules of a database add
+- ``validators``   the checks that plugins add
 - ``write_calls``  the operations that call the writer, and ``publish``
-- ``validators``   what plugins add to that road
-- ``expiry``       the end of keys with a TTL, and of those of a session
+- ``expiry``       removes expired keys, and the ephemeral keys of ended sessions
 - ``conflicts``    arbiters and their decisions
 
 **To add a kind of write**, add its row to ``write_kinds``: it is then a method of the JSON dialect,

@@ -21,7 +21,7 @@ def check_condition(
     """Check the conditions of a write against the entry of its key.
 
     :return: the classic version to store; None if an arbiter has to decide.
-    :raise CommandError: if they do not hold.
+    :raise CommandError: if a condition is not met.
     """
     conventions, current = CONVENTIONS[write.source], version_of(old)
     if conventions.is_decided:
@@ -55,12 +55,13 @@ def _is_met(author: Author, database: Database, write: Write, old: LogEntry | No
 
 
 def _classic_version(database: Database, write: Write, current: int) -> int | None:
-    """Return the version to store by the strategy of a database; None if an arbiter decides."""
+    """Return the version to store for a classic write. A version conflict is settled by the
+    database's strategy; None means that an arbiter must decide it."""
     refuse_jump(current, write.version)
     version = next_version(current, write.version)
     if version is not None:
         return version
     if database.strategy == b"none":
         raise CommandError(b"Invalid version!", ErrorKind.CONFLICT)
-    # No arbiter may see a secure key, so there the newest write wins too.
+    # Arbiters must not see `$$` keys, so for those keys the newest write always wins.
     return current + 1 if database.strategy == b"newer" or write.key[:2] == b"$$" else None

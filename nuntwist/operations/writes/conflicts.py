@@ -1,13 +1,13 @@
 """The operations of arbiters, and the removal of decided conflicts.
 
-While a key is in conflict resolution its version is -2 and its value stays. Each write to it
-becomes a conflict key, ``$conflicts_KEY_OPID``, whose value is the message that arbiters are sent.
-Both are in one batch, so the log has both or none. The version of a conflict key is one above the
-version that the key had before its first conflict. So that version outlives a restart, whichever
-conflicts are decided by then.
+While a key is in conflict resolution, its version is -2 and its value does not change. Each write
+to it is stored as a conflict key, ``$conflicts_KEY_OPID``, whose value is the message for the
+arbiters. The conflict key and the version -2 are written in one batch, so the log has both or
+neither. Every conflict key stores, as its own version, the key's version before the first conflict
+plus one. So that version survives a restart, whichever conflicts are resolved by then.
 
-A value that has lost against that of another site is offered in the same way. Its key stays
-writable, and the answer is an ordinary write (:mod:`nuntwist.links.site`).
+A sibling (a concurrent value from another site that has not won) is offered to arbiters in the same
+way. Its key stays writable, and the answer is an ordinary write (:mod:`nuntwist.links.site`).
 
 The writer opens a conflict, and :mod:`nuntwist.pipeline.arbitration` sends it to the arbiters.
 """
@@ -52,8 +52,8 @@ class Conflicts:
 
     @operation(Needs.DATABASE)
     def arbiter(self, session: Session) -> list[LogEntry]:
-        """Make this session an arbiter, and return the first open conflicts. The next ones are sent
-        as those are decided."""
+        """Make this session an arbiter, and return the first open conflicts. Further conflicts are
+        sent as these are resolved."""
         database = selected(session)
         if not session.policy.allows_any(Action.ARBITRATE):
             raise CommandError(DENIED)
@@ -70,12 +70,12 @@ class Conflicts:
     def resolve(
         self, session: Session, number: bytes, name: bytes, key: bytes, version: int, value: bytes
     ) -> Written | Error:
-        """Apply the decision of an arbiter: settle one conflict, and the key if it was the last
-        one."""
+        """Apply an arbiter's decision. The key leaves conflict resolution with its last
+        conflict."""
         database, author = named(self.catalogue, name), Author.of(session)
         if not session.admin and database is not session.database:
             raise CommandError(NO_DATABASE)
-        # The right comes first, so that the answer does not tell others which conflicts exist.
+        # Check the right first, so that the error does not reveal which conflicts exist.
         author.policy.check(Action.ARBITRATE, key)
         conflict = b"%b%b_%b" % (CONFLICT_PREFIX, key, number)
         pending = database.conflicts.get(key, ())
@@ -94,9 +94,9 @@ class Conflicts:
 
 
 class DecidedConflicts:
-    """Removes conflicts some time after they were decided, if this node is primary.
+    """On the primary, removes conflict keys some time after they were resolved.
 
-    :param kept: for how many seconds they are kept.
+    :param kept: how long resolved conflicts are kept, in seconds.
     """
 
     def __init__(
@@ -115,11 +115,11 @@ class DecidedConflicts:
         self._loop.clock = clock
 
     def start(self) -> None:
-        """Check every second."""
+        """Start to look for old resolved conflicts every ``CHECK_SECONDS``."""
         self._loop.start(CHECK_SECONDS, now=False)
 
     def stop(self) -> None:
-        """Stop."""
+        """Stop the periodic check."""
         self._loop.stop()
 
     def _remove(self) -> None:

@@ -1,4 +1,4 @@
-"""Where the sources of writes differ on purpose. All else about a write is the same for all.
+"""The deliberate differences between the sources of writes. Everything else is shared.
 
 ======================  ================================  =====================================
                         classic                           JSON dialect and REST
@@ -15,12 +15,12 @@ conflict
 the answer              is ``ok``                         has the version, and a sum
 ======================  ================================  =====================================
 
-An arbiter and the node itself write like a classic client, but name the version to store, and have
-no quota. Only the node may write the keys that belong to the server.
+Arbiters and the node itself write like classic clients, but they specify the version to store, and
+are exempt from the quota. Only the node may write the keys that belong to the server.
 
-Reads differ too. A classic version counts the writes of a key, and one of the JSON dialect names a
-log entry. The classic ``keys cards`` lists the keys that contain that word, while a pattern of the
-JSON dialect is a key or a prefix with ``*``.
+Reads differ too. A classic version counts the writes of a key, while a version in the JSON dialect
+identifies a log entry. The classic ``keys cards`` lists the keys that contain that word, while a
+pattern in the JSON dialect is a key or a prefix with ``*``.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from nuntwist.protocol.calls.requests import Source
 
 def _check_json_key(key: bytes, gets_value: bool) -> None:
     (writable_key_of if gets_value else key_of)(key.decode())
-    # A key such as "$x", which a classic client has made, can be removed.
+    # A key such as "$x" that a classic client has created can be removed, but not set.
     is_servers = key == CONNECTIONS_KEY or key.startswith((b"$$", CONFLICT_PREFIX))
     if key.startswith(b"$") and (gets_value or is_servers):
         raise CommandError(b"keys that begin with $ belong to the server", ErrorKind.FORBIDDEN)
@@ -50,12 +50,13 @@ class Conventions:
 
     :ivar stored: returns the text to store for a value; it may raise CommandError.
     :ivar sums: the lowest and the highest result of an increment.
-    :ivar no_sum: the error for an increment that has no such result.
-    :ivar check_key: takes a key and whether it gets a value, and may raise CommandError.
+    :ivar no_sum: the error message if an increment finds no number, or its result is out of range.
+    :ivar check_key: validates a key, given whether the write stores a value; may raise
+        CommandError.
     :ivar counts_versions: whether a write carries a classic version, and may go to an arbiter.
-    :ivar is_decided: whether the write is a decision that names its version, and has no quota.
+    :ivar is_decided: whether a write specifies the version to store, and is exempt from the quota.
     :ivar shows_result: whether the answer has the new version and values.
-    :ivar right: the right that its writes need, in place of that of their kind.
+    :ivar right: the right that these writes need, overriding the right of their ``WriteKind``.
     """
 
     stored: Callable[[bytes], bytes] = bytes

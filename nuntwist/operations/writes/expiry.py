@@ -1,8 +1,8 @@
-"""Removes keys whose time is over, and those of sessions that have ended.
+"""Removes expired keys, and the ephemeral keys of sessions that have ended.
 
-Only the primary decides that a key ends: it removes the key like a client would, so every node and
-every watcher hears of it in the order of the log. The work is done in slices, because thousands of
-keys may end together.
+Only the primary expires keys. It removes them with ordinary writes, so every node and every watcher
+sees the removal in log order. The work is done in slices, because thousands of keys may expire at
+once.
 """
 
 from __future__ import annotations
@@ -28,15 +28,15 @@ from nuntwist.pipeline.state_machine import Feed
 AT_ONCE: Final = 100
 """Keys removed in one turn: about a millisecond of work."""
 SPARE: Final = 1_000
-"""Outdated times that the heap may have, beyond one for each valid one."""
+"""The heap is rebuilt when its outdated entries outnumber the valid ones by this many."""
 RETRY_SECONDS: Final = 1.0
-"""When to try again while writes are refused."""
+"""The delay before the next attempt while the node is not accepting writes."""
 LONGEST_WAIT: Final = 60.0
-"""Seconds; the wall clock, which lifetimes follow, may be set."""
+"""The longest timer, in seconds. Expiry follows the wall clock, which may jump meanwhile."""
 
 
 class Expiry:
-    """Ends the keys of a node's databases."""
+    """Removes the expired and the abandoned ephemeral keys of a node's databases."""
 
     def __init__(
         self,
@@ -56,7 +56,7 @@ class Expiry:
         feed.of_keys.append((LIFETIME_PREFIX, self._on_lifetime))
 
     def lead(self) -> None:
-        """This node has become primary: find all keys that end."""
+        """Rebuild the heap of expiry times; called when this node becomes the primary."""
         self._heap = [
             (lifetime.expires, database.number, key)
             for database in self._catalogue.by_id.values()
@@ -67,19 +67,19 @@ class Expiry:
         self._wait()
 
     def stop(self) -> None:
-        """The node stops; the next primary goes on."""
+        """Stop expiring keys; the next primary takes over."""
         self._has_stopped = True
         self._heap.clear()
         self._wait()
 
     def _on_lifetime(self, database: Database, entry: LogEntry) -> None:
-        """The lifetime of a key has changed."""
+        """Schedule the expiry of a key whose lifetime has changed."""
         key = entry[KEY].removeprefix(LIFETIME_PREFIX)
         lifetime = database.lifetimes.by_key.get(key)
         if lifetime and lifetime.expires and self._journal.not_primary is None:
             heapq.heappush(self._heap, (lifetime.expires, database.number, key))
             if len(self._heap) % SPARE == 0 and len(self._heap) > 2 * self._count() + SPARE:
-                # Each renewal of a key has left its earlier time behind.
+                # Each renewal of a TTL leaves an outdated entry in the heap, so rebuild it.
                 self.lead()
             elif self._heap[0][2] is key:
                 self._wait()
@@ -88,7 +88,7 @@ class Expiry:
         return sum(len(one.lifetimes.by_key) for one in self._catalogue.by_id.values())
 
     def _wait(self) -> None:
-        """Set the timer for the first key."""
+        """Set the timer for the key that expires first."""
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
         self._timer = None
@@ -98,7 +98,7 @@ class Expiry:
 
     def _start(self) -> None:
         if self._journal.not_primary is not None:
-            # Another node does it; ``lead`` begins anew.
+            # Only the primary expires keys; ``lead`` rebuilds the heap if this node is elected.
             self._heap.clear()
         elif self._journal.refusal is not None:
             self._timer = self._clock.callLater(RETRY_SECONDS, self._start)
@@ -112,7 +112,7 @@ class Expiry:
         return result
 
     def _due(self) -> Iterator[tuple[Database, bytes]]:
-        """The keys whose time is over."""
+        """Pop and yield the keys that have expired, skipping outdated heap entries."""
         now = int(self._clock.wall() * 1000.0)
         while self._heap and self._heap[0][0] <= now:
             expires, number, key = heapq.heappop(self._heap)
@@ -122,9 +122,9 @@ class Expiry:
                 yield database, key
 
     def end_owner(self, database: Database, owner: bytes, index: int) -> None:
-        """A session has ended: remove its keys.
+        """Remove the ephemeral keys of a session that has ended.
 
-        :param index: keys that were written after it stay, because the session may be back.
+        :param index: keys written after this log index are kept, as the session may have returned.
         """
         keys = tuple(database.lifetimes.by_owner.get(owner, ()))
         self._scheduler.work(
@@ -136,7 +136,8 @@ class Expiry:
             try:
                 self._end(database, key)
             except CommandError:
-                # Writes are refused. Owners are checked again, and so is the time.
+                # The node is not accepting writes. Put a TTL key back on the heap for a retry;
+                # ephemeral keys are retried by the next check of their owner.
                 lifetime = database.lifetimes.by_key[key]
                 if lifetime.expires:
                     heapq.heappush(self._heap, (lifetime.expires, database.number, key))
@@ -147,7 +148,7 @@ class Expiry:
     def _end(self, database: Database, key: bytes) -> None:
         lifetime = database.lifetimes.of(database.find(key))
         if lifetime is None:
-            # The key was replaced since, and only its old lifetime is left.
+            # The key has been overwritten, so remove only its outdated lifetime record.
             self._writer.decide(database, LIFETIME_PREFIX + key, None)
         elif (site := self._site_with_record(database, key)) is not None and not lifetime.owner:
             # The key may also hold concurrent writes of other sites, which must stay.

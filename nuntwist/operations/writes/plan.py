@@ -21,10 +21,10 @@ from nuntwist.sessions.session import Session
 
 
 class Author(Struct, frozen=True, gc=False):
-    """Who writes.
+    """The identity and the rights with which a write is made.
 
     :ivar name: the public name of the session; empty if it has none.
-    :ivar owner: what its ephemeral keys belong to.
+    :ivar owner: the owner that is stored with the session's ephemeral keys.
     """
 
     principal: Principal
@@ -48,16 +48,16 @@ class Author(Struct, frozen=True, gc=False):
 
 
 NODE: Final = Author(Principal(admin=True), ADMIN)
-"""The author of what the node writes by itself."""
+"""The author of the node's own writes, such as expiry."""
 
 
 class Change(Struct, gc=False):
-    """What is done to one key when all checks have passed.
+    """A planned change to one key, which is applied once all checks have passed.
 
-    :ivar old: the entry that it replaces.
-    :ivar value: None removes the key.
-    :ivar lifetime: when the key ends, and its owner.
-    :ivar write: that it follows from; None if it opens a conflict.
+    :ivar old: the key's current entry; None if the key has no value.
+    :ivar value: the new value; None removes the key.
+    :ivar lifetime: the expiry time in milliseconds since 1970 (0 for none), and the owner.
+    :ivar write: the write that has caused this change; None if the change opens a conflict.
     """
 
     key: bytes
@@ -69,13 +69,13 @@ class Change(Struct, gc=False):
 
 
 class Plan(Struct, gc=False):
-    """What is known of the writes of one call, before any is applied.
+    """The state that is collected while the writes of one request are checked.
 
     :ivar key_rules: the rule that matches each key; empty if the database has no rules.
-    :ivar allowed: by key, what :meth:`Writer.authorise` has returned.
-    :ivar sizes: by key, the bytes that count against the ``upload`` of a visitor.
-    :ivar is_counted: whether the writes were counted against the rates of a visitor.
-    :ivar read: the bytes of the old values from which new ones were computed.
+    :ivar allowed: the result of :meth:`Writer.authorise` for each key.
+    :ivar sizes: for each key, the value bytes to charge to a visitor's ``upload`` limit.
+    :ivar is_counted: whether the writes have been charged to the visitor's rate limits.
+    :ivar read: the total size of the old values that merges and increments have read.
     """
 
     rules: Rules | None

@@ -42,15 +42,15 @@ def attempt_of(write: Write, has_lifetime: bool) -> Attempt:
 
 
 def sent_size(sent: bytes) -> int:
-    """Return the bytes of a JSON text that count against ``upload``: a string has no quotes."""
+    """Return the size of a JSON text for the ``upload`` limit, without a string's quotes."""
     return len(sent) - 2 * (sent[:1] == b'"')
 
 
 def refuse_unsorted(author: Author, rules: Rules, writes: Sequence[Write]) -> None:
-    """Refuse writes that may need the order of keys, for a count or for a visitor's condition,
-    while it is being built.
+    """Call this while the key order is being built. It refuses writes that may need that order:
+    those of visitors, and those that affect a count.
 
-    :raise CommandError: if there is one.
+    :raise CommandError: a retryable error, if there is such a write.
     """
     for key in (write.key for write in writes):
         if (

@@ -1,4 +1,4 @@
-"""Asks the validators of plugins about a write."""
+"""Runs the write validators of plugins."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _logger = Logger()
 
 
 class PluginCalls:
-    """Calls the code of plugins, so that an error in it costs one request and nothing else."""
+    """Calls plugin code, so that an exception in it fails only the current request."""
 
     def __init__(self, counters: Counters, clock: IClock) -> None:
         self._counters, self._clock = counters, clock
@@ -36,8 +36,8 @@ class PluginCalls:
     def call(self, name: str, function: Callable[..., _Result], *arguments: Any) -> _Result:
         """Call a function of a plugin.
 
-        :raise CommandError: what the function has raised; for any other exception, an internal
-            error.
+        :raise CommandError: if the function has raised one; any other exception is converted to an
+            internal error.
         """
         try:
             result = function(*arguments)
@@ -55,8 +55,8 @@ class PluginCalls:
         return result
 
     def failed(self, name: str, failure: Failure, effect: str) -> None:
-        """Count an exception of a plugin, and log it; a CommandError in one line. The same
-        exception from the same line is logged once a minute."""
+        """Count and log an exception of a plugin; a CommandError is logged without a traceback. The
+        same exception from the same line is logged at most once a minute."""
         self._counters.plugin_errors += 1
         lines = [(frame.filename, frame.lineno) for frame in extract_tb(failure.tb)]
         place = name, failure.type, *lines[-1:]
@@ -80,7 +80,8 @@ class _Selected:
         self._prefixes = tuple(one[:-1] for one in patterns if one.endswith(b"*"))
 
     def validate(self, write: ProposedWrite) -> None:
-        # A validator that returns False or a value does not mean to allow the write as it is.
+        # A validator that returns False or a new value expects an effect, so fail instead of
+        # silently allowing the write.
         validate: Callable[[ProposedWrite], object] = self.validator.validate
         if validate(write) is not None:
             raise TypeError("a validator returns nothing: raise Refused, or call write.replace")
@@ -110,12 +111,12 @@ class Validators:
         held: bytes | None,
         value: bytes | None,
     ) -> bytes | None:
-        """Ask each validator of a key. None is asked about ``$admin`` or a key with ``$$``.
+        """Run the validators that cover a key. ``$admin`` and ``$$`` keys are never validated.
 
         :param held: the stored text of the key; None if it has none.
         :param value: the text to store; None for a removal.
         :return: the text to store, which a validator may have replaced.
-        :raise CommandError: if one refuses the write, or fails.
+        :raise CommandError: if a validator refuses the write, or fails.
         """
         key = asked.key
         for one in self._selected:

@@ -1,4 +1,4 @@
-"""The operations that write keys, and ``publish``. The writer does the work."""
+"""The operations that write keys, which delegate to ``Writer``, and ``publish``."""
 
 from __future__ import annotations
 
@@ -62,27 +62,27 @@ class Writes:
 
     @operation(Needs.DATABASE, writes=True)
     def write(self, session: Session, write: Write) -> Written | Error:
-        """Do one write."""
+        """Apply one write."""
         return self._write(session, selected(session), write)
 
     @operation(Needs.DATABASE, writes=True)
     def transaction(self, session: Session, transaction: Transaction) -> Written | Error:
-        """Do several writes, or none of them."""
+        """Apply several writes atomically."""
         return self.writer.write(Author.of(session), selected(session), transaction.writes)
 
     @operation(Needs.DATABASE, writes=True)
     def remove_matching(self, session: Session, pattern: bytes) -> Written | Error:
         """Remove the first ``MOST_WRITES`` keys of a pattern, as one transaction.
 
-        :return: a result whose values are the number of keys, and whether there are more. The
-            number is null for a session that may not list them all.
+        :return: a result with two values: the number of removed keys, and whether more keys match.
+            The number is null if the session may not list all keys of the pattern.
         """
         database, ranges = selected(session), matched_by(pattern)
-        # The right may not depend on the keys that exist, or a refusal would tell of them.
+        # Require the right for the whole pattern. A check per key would reveal which keys exist.
         if pattern[:1] == b"$" or session.policy.ranges(Action.REMOVE, pattern) != (ranges, True):
             raise CommandError(DENIED)
         if self.orders.when_sorted(database) is not None:
-            # A numbered write cannot wait, because the next one of its session may be running.
+            # Refuse instead of waiting: the session's next write could otherwise overtake this one.
             raise CommandError(SORTING)
         keys = database.order.scan(ranges, MOST_WRITES + 1)
         writes = [Write("json", "remove", key) for key in keys[:MOST_WRITES]]
@@ -122,7 +122,7 @@ class Writes:
         if not value:
             raise CommandError(b"a token cannot be empty")
         if b" " in value:
-            # Such a token could not be sent to log in.
+            # `use-db` splits its arguments at spaces, so this token could never be used.
             raise CommandError(b"a token cannot hold spaces")
 
         def store(hashed: bytes) -> Written | Error:
@@ -134,13 +134,13 @@ class Writes:
         if database is self.catalogue.admin:
             raise CommandError(b"$admin has no users")
         if not name or name in RESERVED_NAMES or b"," in name or b" " in name:
-            # It could not log in, or would be ambiguous in a list.
+            # A user with such a name could not log in, or would be ambiguous in a list of users.
             raise CommandError(b"no user can be called " + shorten(name))
 
     @operation(Needs.DATABASE, writes=True)
     def publish(self, session: Session, key: bytes, value: bytes) -> None:
-        """Log a message, so that each node tells those who watch the key there. A visitor needs
-        the right ``publish``; all others need what a ``set`` of that key would need.
+        """Append a message to the log, so that every node delivers it to the watchers of the key. A
+        visitor needs the right ``publish``; all others need the rights to ``set`` that key.
 
         :param value: JSON text.
         """
@@ -163,7 +163,7 @@ class Writes:
     def _checked_message(
         self, author: Author, database: Database, rules: Rules | None, as_set: Write
     ) -> bytes:
-        """Check a message, count it against the rates of a visitor, and return its stored text.
+        """Check a message, charge it to a visitor's rate limits, and return its stored text.
 
         :raise CommandError: if it is refused.
         """
@@ -200,29 +200,30 @@ class Writes:
         version: int,
         key: bytes,
         value: bytes,
-        ends: bytes,
+        stored_lifetime: bytes,
     ) -> Written | Error:
-        """Write an operation that a failover has cut off the log, unless the key has changed since.
+        """Redo a write that a failover has truncated from the log, unless its key has changed.
 
-        With the strategy ``newer`` the stamps decide, otherwise the versions, as with ``set-safe``.
-        The write gets a new version and a new stamp.
+        With the strategy ``newer``, timestamps decide whether the key has changed; otherwise
+        versions do, as in ``set-safe``. The write gets a new version and a new timestamp.
 
-        :param key: in base64, and so is ``value``.
-        :param ends: the stored lifetime of the key, in base64; empty if it has none.
+        :param key: the key in base64; ``value`` is in base64 too.
+        :param stored_lifetime: the stored lifetime of the key, in base64; empty if it has none.
         """
         database = self.catalogue.by_id.get(number)
         if database is None:
-            # One that is created again under its name has another number.
+            # A database that was dropped and created again has a new id, so it is not found either.
             raise CommandError(NO_DATABASE_TO_REPLAY, ErrorKind.NOT_FOUND)
         write = Write("classic", "set", _decoded(key), _decoded(value))
-        lifetime, entry = Lifetime.decode(_decoded(ends)), database.find(write.key)
+        lifetime, entry = Lifetime.decode(_decoded(stored_lifetime)), database.find(write.key)
         if write.key.startswith(b"$"):
             raise CommandError(b"keys that begin with $ are not replayed")
         if database.strategy != b"newer":
-            # -1 would mean any version; version 0 was written to a key that did not exist.
+            # Expect the version before the write. For version 0 that would be -1, which means "any
+            # version", so force a conflict if the key exists now.
             write.version = version - 1 if version > 0 or entry is None else CONFLICTING
         elif stamp <= (database.removed_stamp if entry is None else entry[STAMP]):
-            # Removals are forgotten, except for the time of the latest one.
+            # Only the time of the database's latest removal is kept, so use it for a missing key.
             raise CommandError(b"a later change is there", ErrorKind.CONFLICT)
         if lifetime is not None and lifetime.version == version:
             write.lifetime = lifetime.expires, lifetime.owner

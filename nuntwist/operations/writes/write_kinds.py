@@ -1,7 +1,7 @@
 """The kinds of writes: for each, the right that it needs and how its new value is computed.
 
-A row here becomes a method of the JSON dialect, an ``op`` of transactions and a route of REST.
-Conditions, lifetimes, validators and quotas apply to every kind; the writer sees to that.
+Each row of ``KINDS`` becomes a method of the JSON dialect, an ``op`` of transactions and a route of
+REST. The writer applies conditions, lifetimes, validators and quotas to every kind.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from nuntwist.protocol.calls.requests import Write
 from nuntwist.protocol.jsonrpc.methods import Method, transaction_method, write_method
 
 Compute: TypeAlias = Callable[[bytes | None, Write], bytes]
-"""Takes the stored text of the key, or None if it has none, and the write. It returns the text to
-store, or raises CommandError. A stored string is bare or quoted, depending on its content, so work
-on values: ``json.decode(to_json(text))`` gives one, and ``stored_text(value)`` the text for one
+"""Computes a new value. It takes the key's stored text (None if it has none) and the write, and
+returns the text to store or raises CommandError. A stored string may be bare or quoted, so work on
+decoded values: decode with ``json.decode(to_json(text))``, and encode with ``stored_text(value)``
 (:mod:`nuntwist.database.json_values`)."""
 
 
@@ -28,12 +28,12 @@ on values: ``json.decode(to_json(text))`` gives one, and ``stored_text(value)`` 
 class WriteKind:
     """One kind of write.
 
-    :ivar right: what it needs on its key.
-    :ivar compute: None if it gives the key no value.
-    :ivar help: one sentence for the reference; empty if it exists only inside transactions.
+    :ivar right: the right that the write needs on its key.
+    :ivar compute: computes the new value; None for a kind that stores no value.
+    :ivar help: one sentence for the reference; empty if the kind exists only in transactions.
     :ivar takes: the main parameters of its method, optional ones in brackets.
-    :ivar replaces: whether it ignores the old value; the lifetime of the key ends with that.
-    :ivar shows_value: whether the result has the new value.
+    :ivar replaces: whether the write ignores the old value, and so also clears the key's lifetime.
+    :ivar shows_value: whether the result includes the new value.
     """
 
     right: Action
@@ -47,7 +47,7 @@ class WriteKind:
 def given_text(write: Write) -> bytes:
     """Return the value of a write as it would be stored.
 
-    :raise CommandError: if it has none, or one that cannot be stored.
+    :raise CommandError: if the write has no value, or one that cannot be stored.
     """
     if write.value is None:
         raise CommandError(b"there is no `value`")

@@ -1,18 +1,18 @@
 """The one function that does all writes of keys: :meth:`Writer.write`.
 
-The writes of both dialects, REST, arbiters, expiry and plugins come here. Each is first turned into
-the changes that it would make::
+The writes of both dialects, REST, arbiters, expiry and plugins come here. Each write is first
+turned into a planned change, without touching the database::
 
     authorise ──▶ condition ──▶ compute ──▶ validate
 
-The rights of all come first, and the rules of the database check a value before the validators do.
-A visitor's values are measured, and its rates are consulted, before any value is decoded.
-Then the quota and the rates are checked for all of them together, and only then are they applied,
-in one batch with the counts that they change.
-Nothing can fail after the first change, because nothing in memory is ever undone.
+The rights for all writes of a request are checked first. For a visitor, sizes and rate limits are
+checked next, before any value is decoded. The rules check each value before the validators do. Then
+the quota and the rate limits are checked for the whole request, and only then are the changes
+applied, in one batch with the counts that they affect. Nothing may fail after the first change,
+because memory is never rolled back.
 
-In a linked database each write gets its id here. Only a restore, replication and links go around
-this: they apply entries that were decided already.
+In a linked database each write gets its dot (replica id and counter) here. Only restores,
+replication and links bypass this module: they apply entries that were already decided.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ from nuntwist.protocol.calls.requests import MOST_WRITES, Write
 from nuntwist.protocol.calls.results import Written
 
 FEW_WRITES: Final = 100
-"""Writes of a visitor's transaction above which even their rights are checked after the rates."""
+"""Above this many writes, a visitor's rate limits are checked before its rights, to save work."""
 LONGEST_TTL: Final = 100 * 366 * 86_400_000
 """A hundred years, in milliseconds."""
 _NO_ARBITER: Final = b"An conflitct happend and there is no arbiter client not connected"
@@ -72,7 +72,7 @@ _logger = Logger()
 
 @dataclass(eq=False)
 class Writer:
-    """Does the writes of a node."""
+    """Checks and applies all writes of keys on a node."""
 
     catalogue: Catalogue
     state: StateMachine
@@ -86,11 +86,11 @@ class Writer:
     clock: IClock
 
     def write(self, author: Author, database: Database, writes: Sequence[Write]) -> Written | Error:
-        """Do all writes, or none.
+        """Apply all writes atomically, or none of them.
 
-        :return: the result, or why they are refused, with the index of the write. A classic write
-            that becomes a conflict for an arbiter gives an error too, and that conflict is stored.
-        :raise CommandError: if the node takes no writes now.
+        :return: the result, or an error with the index of the refused write. A classic write that
+            becomes a conflict for an arbiter also returns an error, but the conflict is stored.
+        :raise CommandError: if the node is not accepting writes.
         """
         if len(writes) > MOST_WRITES:
             text = b"a transaction may have %d operations" % MOST_WRITES
@@ -151,7 +151,7 @@ class Writer:
         """Add the change of an authorised write to a plan.
 
         :return: the error of a classic write that has become a conflict for an arbiter.
-        :raise CommandError: if it is refused.
+        :raise CommandError: if the write is refused.
         """
         key, kind, old = write.key, KINDS[write.kind], database.find(write.key)
         if old is not None and old[VALUE] is None:
@@ -163,12 +163,14 @@ class Writer:
                 raise
             plan.allowed[key] = False
         if not plan.allowed[key]:
-            # The write goes on as if the key were missing, so that no other error tells of it.
+            # The refusal is deferred. Continue as if the key did not exist, so that no other error
+            # reveals it to the visitor.
             old, version = None, 0
         held = None if old is None else old[VALUE]
         if kind.compute is None and (old is None or not kind.replaces):
             return None
-        # To compute from old values takes time in proportion to their size.
+        # Merges and increments take time in proportion to the old values, so limit their total
+        # size.
         plan.read += 0 if kind.replaces else len(held or b"")
         if plan.read > self.limits.line:
             raise CommandError(b"the values to merge into are too long", ErrorKind.TOO_LARGE)
@@ -181,7 +183,8 @@ class Writer:
             if value is not checked:
                 value = rule_checks.apply_rule(author, database, rule, key, old, value, now)
             self.check_size(value)
-        # This follows the validators, because later they see the arbiter as the author.
+        # Run the validators before opening the conflict: when it is resolved, they see the arbiter
+        # as the author.
         if version is None:
             if old is None:  # The conflict creates the key with an empty value.
                 rule_checks.apply_rule(author, database, rule, key, None, b"", now)
@@ -194,10 +197,10 @@ class Writer:
     def decide(
         self, database: Database, key: bytes, value: bytes | None, version: int = -1
     ) -> None:
-        """Write or remove a key as the node itself, which nothing refuses but the log.
+        """Write or remove a key as the node itself, bypassing rights, rules, validators and quota.
 
         :param version: the classic version to store; by default the next one.
-        :raise CommandError: if the node takes no writes now.
+        :raise CommandError: if the node is not accepting writes.
         """
         kind = "remove" if value is None else "set"
         self.write(NODE, database, [Write("node", kind, key, value, version=version)])
@@ -207,15 +210,15 @@ class Writer:
     def authorise(self, author: Author, database: Database, write: Write) -> bool:
         """Check that an author may make a write.
 
-        :return: False if a visitor may not, but has to be told so last; see
-            :meth:`VisitorPolicy.check_write`. For all other authors it is True.
-        :raise CommandError: if the author may not.
+        :return: False if a visitor's write is refused but the refusal must be deferred, so as not
+            to reveal an unreadable key (:meth:`VisitorPolicy.check_write`). Otherwise True.
+        :raise CommandError: if the write is refused at once.
         """
         if write.source == "node":
             return True
         key, kind, conventions = write.key, KINDS[write.kind], CONVENTIONS[write.source]
         if len(key) > self.limits.key and isinstance(author.policy, VisitorPolicy):
-            # To check a huge key takes long, and it matches no template anyway.
+            # Refuse a visitor's oversized key early, because the checks below are slow for it.
             author.policy.check_template(key, "read" if kind.right is _READ else "write")
         if conventions.check_key is not None:
             conventions.check_key(key, kind.compute is not None)
@@ -235,7 +238,7 @@ class Writer:
                 raise CommandError(b"an ephemeral key needs a session, named in the login")
         if key[:1] == b"$" or database is self.catalogue.admin:
             self._refuse_reserved(database, write)
-        # An import may have brought a longer key, which stays in use.
+        # A key above the length limit may exist from an import, and stays writable.
         if len(key) > self.limits.key and kind.compute and database.value(key) is None:
             text = b"key too long: the limit is %d bytes" % self.limits.key
             raise CommandError(text, ErrorKind.TOO_LARGE)
@@ -272,14 +275,14 @@ class Writer:
     def _open_conflict(
         self, database: Database, write: Write, old: LogEntry | None, value: bytes
     ) -> Error:
-        """Turn a write into a conflict; :mod:`nuntwist.operations.writes.conflicts` has the
-        format."""
+        """Store a write as a conflict for an arbiter, in the format that
+        :mod:`nuntwist.operations.writes.conflicts` describes."""
         key, current = write.key, version_of(old)
         if current != IN_RESOLUTION and not self.arbitration.has_arbiter(database):
             return Error(ErrorKind.CONFLICT, _NO_ARBITER)
         before, shown = b"" if old is None else old[VALUE] or b"", current
         above = max(0, current + 1)
-        # The losers of a link are open conflicts too, but their key is not in resolution.
+        # Siblings from a link are open conflicts too, but they do not put the key in resolution.
         if current == IN_RESOLUTION and (pending := database.conflicts.get(key)):
             before, shown = pending[-1], write.version + len(pending)
             above = version_of(database.find(pending[-1]))
@@ -304,9 +307,9 @@ class Writer:
             self.recount(database, key)
 
     def recount(self, database: Database, key: bytes) -> None:
-        """Give a key its present counts, if it exists and has others. Its lifetime stays.
+        """Update the count fields of a key if they are outdated, keeping the key's lifetime.
 
-        :raise CommandError: if the node takes no writes now.
+        :raise CommandError: if the node is not accepting writes.
         """
         rules, entry = rules_of(database), database.find(key)
         rule = rules and rules.of_key(key)
@@ -314,7 +317,7 @@ class Writer:
             if (site := self.sites.of(database)) is not None:
                 site.recount(key, value)
                 return
-            # A key that waits for an arbiter goes on waiting.
+            # A key in conflict resolution must stay in that state.
             version = IN_RESOLUTION if version_of(entry) == IN_RESOLUTION else ANY_VERSION
             self.write(
                 NODE, database, [Write("node", "set", key, value, keep_ttl=True, version=version)]
@@ -323,18 +326,15 @@ class Writer:
     # -- limits --------------------------------------------------------------------------------
 
     def check_size(self, value: bytes | None) -> None:
-        """Refuse a value that could not be sent to a client.
-
-        :raise CommandError: if it is too long.
-        """
+        """Raise CommandError if a value is too long to be sent to a client."""
         if value is not None and len(value) > self.limits.line:
             text = b"value too long: the limit is %d bytes" % self.limits.line
             raise CommandError(text, ErrorKind.TOO_LARGE)
 
     def _over_quota(self, database: Database, changes: Sequence[Change]) -> Error | None:
-        """Return the error if a database has no room. Count it, and log one a minute."""
+        """Return an error if changes would exceed the quota; warn at most once a minute."""
         usage = database.usage
-        # The keys of the server are never refused, so an admin can act on a full database.
+        # `$$` keys are exempt from the quota, so that an admin can still manage a full database.
         writes = [
             (c.old, c.key, c.value) for c in changes if c.value is not None and c.key[:2] != b"$$"
         ]
@@ -359,7 +359,7 @@ class Writer:
     def _lifetime(
         self, author: Author, database: Database, write: Write, old: LogEntry | None
     ) -> tuple[int, bytes]:
-        """Return when the key ends after a write, and its owner."""
+        """Return the expiry time and the owner that a key has after a write."""
         expires, owner = write.lifetime or (0, b"")
         if write.ttl_ms is not None:
             expires = int(self.clock.wall() * 1000.0) + write.ttl_ms
@@ -367,7 +367,7 @@ class Writer:
             owner = author.owner
         keeps = not KINDS[write.kind].replaces or write.keep_ttl or write.renew
         if keeps and (lifetime := database.lifetimes.of(old)) is not None:
-            # The owner names a node, and the session may have moved to another one.
+            # The owner includes a node address; update it in case the session has changed nodes.
             kept_owner = author.owner if owns(author, database, old) else lifetime.owner
             return expires or lifetime.expires, owner or kept_owner
         return expires, owner
@@ -391,8 +391,8 @@ class Writer:
 
 
 def _added(change: Change) -> int | None:
-    """Return what an increment has added. For other writes it is None, and also if a validator has
-    made something of the sum that is no number."""
+    """Return the amount by which an increment has changed a number. Return None for other writes,
+    and if a validator has replaced the sum with something that is not a number."""
     if change.write is None or change.write.kind != "increment":
         return None
     lowest, highest = CONVENTIONS["classic"].sums
@@ -413,12 +413,12 @@ def _result(
             continue
         is_visitor = isinstance(policy, VisitorPolicy)
         if is_visitor and entry[VALUE] is None and not policy.allows(_READ, write.key):
-            # The version would tell that the key has existed.
+            # The version of a removal would reveal that an unreadable key existed.
             continue
         if last is None or entry[INDEX] > last[INDEX]:
             last = entry
         if KINDS[write.kind].shows_value:
-            # A visitor has needed the right to read for this write.
+            # A visitor's increment has already been checked for the right to read.
             shown = entry[VALUE] if is_visitor or policy.allows(_READ, write.key) else None
             values.append("null" if shown is None else json_values.to_json(shown).decode())
     return Written(None if last is None else json_values.version_of(last).decode(), tuple(values))
