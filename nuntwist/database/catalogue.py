@@ -1,16 +1,16 @@
-"""All databases of a node, by name and by id; ``apply`` changes them by one operation.
+"""All databases of a node, by name and by id.
 
-``apply`` is total and deterministic: all checks were made before the operation was logged. Recovery
-calls it, as do the log of a primary and live changes of more than one key. A live write of one key
-stores its operation in the same way.
+``apply`` applies one log entry. It is deterministic and cannot fail, because all checks were made
+before the entry was logged. Recovery replays the log through it; a running node calls the
+individual methods, such as ``create`` and ``drop``.
 
-A database that is being restored is *staged*: it has an id, and a name that no client can enter,
-and is in no list. A NAME_DATABASE operation gives it its name, and drops the database that had the
-name.
+A database that is being restored is *staged*: it has an id and a name that no client can type, and
+it appears in no listing. A NAME_DATABASE entry gives it its real name, and drops the database that
+had that name.
 
 The database ``$admin`` is the catalogue as clients see it: it has a key with the value ``{}`` for
-each database, itself included. These keys follow from the operations that create and drop
-databases.
+each database, itself included. These keys are not logged, but derived from the entries that create
+and drop databases.
 """
 
 from __future__ import annotations
@@ -36,17 +36,17 @@ from nuntwist.database.database import TOKEN_KEY, Database, local_entry
 ADMIN_NAME = b"$admin"
 NAMED = b"{}"
 STAGED = b"$restoring "
-"""The names of staged databases begin with this; a word of a command cannot contain the space."""
+"""The name prefix of staged databases. Its space keeps clients from using such a name."""
 STRATEGIES = (b"none", b"newer", b"arbiter")
 
 
 class Catalogue:
     """The databases of a node; ``$admin`` always exists.
 
-    :param quota: of each other database.
-    :ivar by_name: for commands.
-    :ivar by_id: for operations: a database that is created again under the same name has another
-        id.
+    :param quota: the quota of each database except ``$admin``.
+    :ivar by_name: the databases by name, as requests refer to them.
+    :ivar by_id: the databases by id, as log entries refer to them. A database that is dropped and
+        created again gets a new id.
     """
 
     def __init__(self, quota: Quota = UNLIMITED) -> None:
@@ -54,13 +54,13 @@ class Catalogue:
         self.admin = Database(ADMIN_ID, ADMIN_NAME, b"newer")
         self.by_name: dict[bytes, Database] = {ADMIN_NAME: self.admin}
         self.by_id: dict[int, Database] = {ADMIN_ID: self.admin}
-        # The token of $admin is the configured password. Its key is only listed, and reads as
-        # <hidden>.
+        # The token of $admin is the configured password. This placeholder key exists only so that
+        # it is listed; its value reads as <hidden>.
         self.admin.store(local_entry(self.admin, TOKEN_KEY, b"", 0))
         self._list(ADMIN_NAME, 0, 0)
 
     def apply(self, entry: LogEntry) -> None:
-        """Apply an operation while no client uses the databases, as in a recovery."""
+        """Apply a log entry while no client uses the databases, as during recovery."""
         kind = entry[KIND]
         if kind == CREATE_DATABASE:
             self.create(entry).order.discard()
@@ -76,7 +76,7 @@ class Catalogue:
                     database.purge(entry)
 
     def create(self, entry: LogEntry) -> Database:
-        """Create a database, with its token, by a CREATE_DATABASE operation."""
+        """Apply a CREATE_DATABASE entry, which also holds the database's token."""
         strategy, _, token = (entry[VALUE] or b"none ").partition(b" ")
         database = self.restore(entry[DATABASE], entry[KEY], strategy)
         index, stamp = entry[INDEX], entry[STAMP]
@@ -86,7 +86,7 @@ class Catalogue:
         return database
 
     def restore(self, number: int, name: bytes, strategy: bytes) -> Database:
-        """Create an empty database by the header of a snapshot."""
+        """Create an empty database, such as the one that the header of a snapshot describes."""
         database = Database(number, name, strategy)
         self.by_id[number] = database
         database.usage = self.quota.usage()
@@ -95,7 +95,7 @@ class Catalogue:
         return database
 
     def drop(self, entry: LogEntry) -> Database | None:
-        """Remove and return the database of a DROP_DATABASE operation."""
+        """Apply a DROP_DATABASE entry, and return the dropped database."""
         return self._remove(entry[DATABASE], entry[KEY])
 
     def _remove(self, number: int, name: bytes) -> Database | None:
@@ -107,7 +107,7 @@ class Catalogue:
         return database
 
     def name_staged(self, entry: LogEntry) -> Database | None:
-        """Give a staged database its name, by a NAME_DATABASE operation.
+        """Apply a NAME_DATABASE entry, which gives a staged database its real name.
 
         :return: the database that had the name, which is dropped.
         """
@@ -122,18 +122,18 @@ class Catalogue:
         return before
 
     def staged(self) -> list[Database]:
-        """The staged databases."""
+        """Return the databases that are being restored, and do not have their real names yet."""
         return [d for d in self.by_id.values() if d.name.startswith(STAGED)]
 
     def is_listed(self, number: int, name: bytes) -> bool:
-        """Whether ``$admin`` has a key for a database: its entry has the index of the database's
-        creation."""
+        """Whether the key for ``name`` in ``$admin`` belongs to the database with the id
+        ``number``. That key's log index equals the id of its database."""
         entry = self.admin.find(name)
         return entry is not None and entry[INDEX] == number
 
     def loaded(self) -> None:
-        """All entries were loaded: compute what follows from them. If several databases had a name
-        in turn, their snapshots may be newer than the replayed operations."""
+        """Rebuild derived state after loading. Snapshots can be newer than the replayed entries, so
+        if several databases have had the same name, the one with the highest id gets it."""
         named = [d for _, d in sorted(self.by_id.items()) if not d.name.startswith(STAGED)]
         self.by_name = {database.name: database for database in named}
         for name, database in self.by_name.items():

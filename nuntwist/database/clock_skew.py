@@ -18,14 +18,14 @@ from nuntwist.base.log_entry import STAMP, LogEntry, StampClock
 from nuntwist.base.metrics import Counters
 
 AHEAD: Final = 10_000 << 16
-"""How far a stamp may be ahead of this node's clock: 10 s."""
+"""How far a stamp may be ahead of this node's clock: 10 s (a stamp is milliseconds << 16)."""
 
 
 class ForeignStamps:
-    """Checks the stamps of operations of other nodes.
+    """Checks the timestamps of log entries from other nodes against this node's clock.
 
-    :param stamps: of this node.
-    :param counters: ``stamps_ahead`` is counted there.
+    :param stamps: this node's clock for stamps.
+    :param counters: its ``stamps_ahead`` counts the entries that are too far ahead.
     """
 
     _logger = Logger()
@@ -36,9 +36,9 @@ class ForeignStamps:
         self._is_ahead = False
 
     def observe(self, stamp: int, entries: Iterable[LogEntry] = ()) -> None:
-        """Check the highest stamp of some operations of the primary.
+        """Check the highest stamp of a batch of entries from the primary.
 
-        :param entries: these operations, used only if the stamp is too far ahead.
+        :param entries: the entries of the batch; read only if the stamp is too far ahead.
         """
         latest = self._stamps.wall() + AHEAD
         self._stamps.observe(stamp)

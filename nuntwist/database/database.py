@@ -1,12 +1,12 @@
 """One database: its keys, and the sessions that watch or have selected it.
 
-Keys are distributed over 64 dictionaries by their hash, because a single dictionary of a million
-keys stops the reactor for 100 ms when it grows; 64 stop it for less than 3 ms. An entry is the
-operation that made it (see :mod:`nuntwist.base.log_entry`), and is replaced, never changed. A
-removed key leaves its REMOVE operation as a tombstone until that is visible, so that a read of it
-knows what to wait for.
+Keys are hashed into 64 dictionaries (*shards*), because resizing one dictionary of a million keys
+blocks the reactor for 100 ms, while resizing a shard takes less than 3 ms. Each key maps to the
+immutable log entry that last set it (:mod:`nuntwist.base.log_entry`). A removed key keeps its
+REMOVE entry as a tombstone until the removal is visible, so that a read of the key knows which log
+index to wait for.
 
-``store`` applies any operation on a key. The fast path does the same in place for keys that do not
+``store`` applies any log entry for a key. The fast paths inline the same steps for keys that do not
 begin with ``$``.
 """
 
@@ -31,58 +31,58 @@ TOKEN_KEY = b"$$token"
 USER_PREFIX = b"$$user_"
 PERMISSION_PREFIX = b"$$permission_$"
 SIGNED_OUT_PREFIX = b"$$signed_out_"
-"""To set such a key signs out the user whose name follows; without a name, all sessions with the
-database's own token."""
+"""Setting this prefix plus a user name closes that user's sessions on all nodes. The bare prefix
+closes the sessions that use the database's own token."""
 SIGNING_KEYS = b"$$signing_keys"
-"""The keys that signed tokens are checked with: a JWK set, sealed if it contains a secret."""
+"""The keys that verify signed tokens: a JWK set, encrypted if it contains a secret."""
 CONNECTIONS_KEY = b"$connections"
 CONFLICT_PREFIX = b"$conflicts_"
 RESOLVED = b"resolved "
 ALL_USERS = b"all"
 SIGNED = b"jwt"
-"""In the place of a user name: all sessions with a signed token."""
+"""A reserved user name that stands for all sessions with a signed token."""
 RESERVED_NAMES = frozenset((ALL_USERS, SIGNED))
 """Names that no user can have."""
 SESSION_PREFIX = b"$$session_"
-"""Keys with the answers to numbered requests (:mod:`nuntwist.pipeline.idempotency`)."""
+"""Prefix of the saved answers for retried writes (:mod:`nuntwist.pipeline.idempotency`)."""
 LIFETIME_PREFIX = b"$$lifetime_"
-"""When a key ends; see :mod:`nuntwist.database.lifetimes`."""
+"""Prefix of the records of a key's expiry and owner (:mod:`nuntwist.database.lifetimes`)."""
 MEMBERS_KEY = b"$$members"
-"""The key of ``$admin`` with the members of the set."""
+"""The key in ``$admin`` that lists the members of the replica set."""
 RULES_KEY = b"$$rules"
 """The rules of a database, as a JSON string; see :mod:`nuntwist.access.rules.parser`."""
 HAD_RULES_KEY = b"$$had_rules"
-"""This key is set when the rules are removed. The signed tokens of former visitors are refused
-while it exists, because they would get the rights of the classic user that has their name."""
+"""This key is set when the rules are removed. While it exists, the signed tokens of former visitors
+are refused, because they would otherwise get the rights of a classic user of the same name."""
 RECOUNT_KEY = b"$$recount"
-"""This key exists while the counts of the rules are brought up to date."""
+"""This key exists while the counts that the rules define are being recomputed."""
 SERVER_PREFIXES = (SESSION_PREFIX, MEMBERS_KEY, LIFETIME_PREFIX, RECOUNT_KEY, LINK_PREFIX)
-"""Keys that only the server writes; they are valid in this set only."""
+"""Prefixes of internal keys. Only the server writes them, and they have no meaning in another
+set."""
 
 TOMBSTONE_VERSION = -1
-"""The version of a REMOVE: the next one is 0, the version of a new key."""
+"""The version of a REMOVE entry. It is -1 so that a recreated key starts at version 0."""
 
 
 Session: TypeAlias = Any
-"""A :class:`nuntwist.sessions.session.Session`. Sessions depend on databases, not the other way."""
+"""Stands for :class:`nuntwist.sessions.session.Session`; importing that class would be a cycle."""
 
 
 class OpenView(Protocol):
-    """Reads a database in slices, as it was at one moment."""
+    """A point-in-time view of a database, which must be notified before the database changes."""
 
     def before_replace(self, shard_number: int, old: LogEntry | None) -> None:
-        """An entry is about to be replaced."""
+        """Called before an entry is replaced."""
 
     def before_clear(self, shard_number: int) -> None:
-        """A shard is about to be emptied."""
+        """Called before a shard is emptied."""
 
     def move(self, database: Database) -> None:
-        """The contents have moved to another database."""
+        """Called when the contents have moved to another ``Database`` object."""
 
 
 def is_secret(key: bytes) -> bool:
-    """Whether the value of a key is never shown: the hash of a token, the keys of signed tokens,
-    or the sealed token of a link."""
+    """Whether a key's value must never be shown: token hashes, signing keys and link tokens."""
     return key in (TOKEN_KEY, SIGNING_KEYS) or key.startswith((USER_PREFIX, DIAL_PREFIX))
 
 
@@ -91,35 +91,35 @@ class Database:
     """The state of one database.
 
     :param number: its id in the log.
-    :param name: its name.
-    :param strategy: for conflicts: ``none``, ``newer`` or ``arbiter``.
+    :param strategy: how classic version conflicts are settled: ``none``, ``newer`` or ``arbiter``.
 
-    :ivar order: its keys in order, for the scan of a range.
-    :ivar watchers: by key, then by encoding or scope, the sessions that watch the key.
-    :ivar pattern_lengths: how many watched keys are patterns (``x*``), by their length.
-    :ivar selected: the sessions that have selected it, in order.
+    :ivar order: its keys in sorted order, for range scans.
+    :ivar watchers: the watching sessions, by key and then by their encoding or read scope.
+    :ivar pattern_lengths: the number of watched prefix patterns (``x*``) of each length.
+    :ivar selected: the sessions that have selected this database, oldest first.
     :ivar permissions: the permission lists, by user name.
-    :ivar rules: None if it has none. This is their stored text until their first use, when
-        :func:`nuntwist.access.rules.parser.rules_of` replaces it by the parsed rules.
-    :ivar conflicts: by key in resolution, the keys of its open conflicts, oldest first.
-    :ivar resolved: the keys of decided conflicts, until they are removed.
+    :ivar rules: None if the database has no rules. Otherwise the stored text, until
+        :func:`nuntwist.access.rules.parser.rules_of` replaces it with the parsed rules.
+    :ivar conflicts: for each key with open conflicts, its conflict keys, oldest first.
+    :ivar resolved: the conflict keys that have been resolved but not yet removed.
     :ivar arbiters: the sessions of this node that are arbiters.
-    :ivar lifetimes: the keys that end by themselves.
-    :ivar links: what it remembers of other sites; None if it is not linked.
-    :ivar sessions: the keys with answers to numbered requests, and the bytes of each; those used
-        last at the end. A plain dictionary would search for its first key after removals.
-    :ivar session_bytes: the sum of these.
-    :ivar visitor_sessions: those keys of each visitor, which are ``$$session_USER/NAME``.
+    :ivar lifetimes: the TTLs and owners of its expiring and ephemeral keys.
+    :ivar links: its replication state with other sites; None if it is not linked.
+    :ivar sessions: the size of each ``SESSION_PREFIX`` key, least recently written first. It is an
+        OrderedDict because a plain dict is slow to find its first key after many removals.
+    :ivar session_bytes: the sum of the sizes in ``sessions``.
+    :ivar visitor_sessions: each visitor's keys in ``sessions``, named ``$$session_USER/NAME``.
     :ivar usage: its size, if there is a quota.
     :ivar scans: open views, which are notified before an entry changes.
-    :ivar last_index: the index of the last operation on it.
-    :ivar saved_index: the index at which its last snapshot was begun; -1 before the first.
+    :ivar last_index: the log index of the last change to this database.
+    :ivar saved_index: the log index at which its last snapshot began; -1 before the first.
     :ivar saved_stamp: the time of that snapshot; 0 if unknown.
-    :ivar removed_stamp: when a key was last removed, as far as known.
-    :ivar selected_at: wall time in seconds when it was last selected; 0 for never since the start.
-    :ivar partitions: the number of partitions of that snapshot.
-    :ivar removed_from: the partitions from which keys were removed since. Changed entries are found
-        by their index.
+    :ivar removed_stamp: the timestamp of the latest known removal of a key.
+    :ivar selected_at: the wall time in seconds when a session last selected it; 0 if none has since
+        the node started.
+    :ivar partitions: the number of partitions of its last snapshot.
+    :ivar removed_from: the partitions that have lost a key since the last snapshot. Other changes
+        need no tracking, because the log index of an entry shows them.
     """
 
     number: int
@@ -158,10 +158,10 @@ class Database:
         return self.shards[hash(key) & MASK].get(key)
 
     def is_overdue(self, key: bytes, now: float) -> bool:
-        """Whether the TTL of a key is over, although the primary has not removed the key yet.
+        """Whether a key has expired but the primary has not removed it yet.
 
-        A key in conflict between sites is never overdue, because a loser may take the place of the
-        value that expires.
+        A key in conflict between sites is never overdue, because a sibling may replace the value
+        that expires.
 
         :param now: wall time in seconds since 1970.
         """
@@ -176,9 +176,9 @@ class Database:
         return None if entry is None else entry[VALUE]
 
     def store(self, entry: LogEntry) -> LogEntry | None:
-        """Apply an operation on a key.
+        """Apply a SET or REMOVE log entry.
 
-        :return: the entry or tombstone that it replaces.
+        :return: the entry or tombstone that the key had before.
         """
         key = entry[KEY]
         shard_number = hash(key) & MASK
@@ -218,7 +218,7 @@ class Database:
             self.removed_stamp = max(self.removed_stamp, tombstone[STAMP])
 
     def forget(self, key: bytes) -> None:
-        """Remove an entry for which the log has no REMOVE operation."""
+        """Remove a key without a REMOVE log entry, and so without a tombstone."""
         shard_number = hash(key) & MASK
         old = self.shards[shard_number].get(key)
         for scan in self.scans:
@@ -228,7 +228,8 @@ class Database:
         self.removed_from.add(partition_of(key, self.partitions))
 
     def entries(self, shard_number: int) -> list[LogEntry]:
-        """The logged entries of one shard, which a snapshot contains."""
+        """Return the entries of one shard that belong in a snapshot: no tombstones, no local
+        ones."""
         return [
             entry
             for entry in self.shards[shard_number].values()
@@ -241,7 +242,7 @@ class Database:
 
     @property
     def has_had_visitors(self) -> bool:
-        """Whether it has rules, or has had some; see ``HAD_RULES_KEY``."""
+        """Whether the database has rules, or once had them; see ``HAD_RULES_KEY``."""
         return self.rules is not None or self.value(HAD_RULES_KEY) is not None
 
     def user_token(self, user: bytes | None) -> bytes | None:
@@ -249,8 +250,8 @@ class Database:
         return self.value(TOKEN_KEY if user is None else USER_PREFIX + user)
 
     def exchange(self, other: Database) -> None:
-        """Exchange the contents with another database. Open views follow their contents; sessions
-        stay."""
+        """Swap contents with another database. Open views move with the contents, while sessions
+        stay with their ``Database`` object."""
         for name in _CONTENT:
             mine = getattr(self, name)
             setattr(self, name, getattr(other, name))
@@ -260,8 +261,7 @@ class Database:
                 scan.move(database)
 
     def free(self) -> Iterator[None]:
-        """Free the memory of a dropped database, a shard a turn: a million keys at once take 100
-        ms."""
+        """Free a dropped database one shard per step; a million keys at once would take 100 ms."""
         for number, shard in enumerate(self.shards):
             for scan in self.scans:
                 scan.before_clear(number)
@@ -271,7 +271,8 @@ class Database:
             yield from self.order.clear()
 
     def sort_by_age(self) -> None:
-        """Sort sessions and open conflicts, because a snapshot does not keep their order."""
+        """Sort ``sessions`` and ``conflicts`` by log index, as a snapshot does not keep their
+        order."""
         for key in sorted(self.sessions, key=self._age):
             self.sessions.move_to_end(key)
         for pending in self.conflicts.values():
@@ -328,11 +329,12 @@ class Database:
 _CONTENT = frozenset(Database.__slots__) - {
     *("arbiters", "number", "selected", "selected_at", "pattern_lengths", "watchers")
 }
-"""The attributes that follow from operations, and the views of them."""
+"""The attributes that ``exchange`` swaps: the state derived from the log, and its open views."""
 
 
 def partition_of(key: bytes, partitions: int) -> int:
-    """The partition of a snapshot that a key belongs to; the same in each process."""
+    """Return the snapshot partition of a key. Unlike ``hash``, this is the same in every
+    process."""
     return crc32(key) % partitions
 
 

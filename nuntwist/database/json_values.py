@@ -1,8 +1,9 @@
-"""Stored texts and JSON values; keys, patterns and versions as pages write them.
+"""Converts between stored texts and JSON values; checks the JSON dialect's keys and patterns.
 
-The classic language stores text. A text that is one JSON value is that value; any other text is a
-string. So a classic client that sets ``42`` or ``{"votes":2}`` and a page that sets the number or
-the object mean the same. A string is stored as its text, unless that would read as something else.
+The classic dialect stores text. A text that is valid JSON stands for that JSON value; any other
+text is a string. So a classic client that sets ``42`` or ``{"votes":2}`` stores the same as a JSON
+client that sets the number or the object. A string is stored without quotes, unless it would then
+be read back as a different value.
 """
 
 from __future__ import annotations
@@ -22,23 +23,23 @@ from nuntwist.database.database import CONNECTIONS_KEY, is_secret
 from nuntwist.errors import CommandError
 
 EMPTY: Final = b"<Empty>"
-"""What the classic language shows for a missing key; no string is stored as this text."""
+"""What the classic dialect shows for a missing key. A string with this text is stored quoted."""
 HIDDEN: Final = b"<hidden>"
 """What is shown in place of a secret."""
 _SHARED: Final = 1_024
-"""The longest key and value whose encoding is kept for further sessions."""
+"""Entries up to this size have their JSON encoding cached, so that sessions can share it."""
 _WHOLE_NUMBER: Final = re.compile(rb"[+-]?[0-9]{1,19}\Z")
 DEEPEST: Final = 64
-"""Levels of brackets in a value."""
+"""The maximum nesting depth of a JSON value."""
 _FIRST: Final = frozenset(b'{["-0123456789tfn')
-"""What a JSON value can begin with."""
+"""The bytes with which a JSON value can begin."""
 _SPACE: Final = b" \t\r\n"
 _CONTROL: Final = re.compile(rb"[\x00-\x1f\x7f]")
 _NOT_IN_KEYS: Final = re.compile(r"[\s\x00-\x1f\x7f]")
 _DOT_SEGMENT: Final = re.compile(r"(?:^|[/\\])(?:\.|%2[eE]){1,2}(?:[/\\]|$)")
 """Browsers and Node.js take a backslash for a slash, and ``%2e`` for a dot."""
 _DIGITS: Final = 309
-"""Only a whole number with so many digits can be beyond the range of a double."""
+"""An integer needs at least this many digits to exceed the range of a double."""
 _LONG_NUMBER: Final = re.compile(rb"(?<![0-9.eE+-])-?([0-9]{%d,}+)(?![.eE])" % _DIGITS)
 _AS_ZEROS: Final = bytes.maketrans(b"123456789", b"0" * 9)
 _AS_STEPS: Final = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")
@@ -93,8 +94,8 @@ def without_strings(text: bytes) -> bytes:
 
 
 def _is_moderate(text: bytes) -> bool:
-    """Check the depth and the whole numbers of a value by its text, as a walk over a large value
-    would hold up the node."""
+    """Whether a JSON text is within the limits for depth and integer size. This scans the text,
+    because walking a large decoded value would block the reactor."""
     bare = without_strings(text)
     steps = bare.translate(_AS_STEPS, _NO_BRACKETS)
     if len(steps) > 2 * DEEPEST and max(accumulate(array("b", steps))) > DEEPEST:
@@ -112,7 +113,7 @@ def to_json(text: bytes) -> bytes:
 
 
 def fields_of(entry: LogEntry) -> bytes:
-    """The fields ``value`` and ``version`` for an entry."""
+    """Encode the JSON fields ``value`` and ``version`` of an entry, without braces."""
     value = HIDDEN if is_secret(entry[KEY]) else entry[VALUE] or b""
     return b'"value":%b,"version":"%b"' % (to_json(value), version_of(entry))
 
@@ -139,8 +140,8 @@ def encode_key(key: bytes) -> bytes:
 def to_text(value: bytes) -> bytes:
     """The text to store for a JSON value.
 
-    :param value: as it was sent; only its structure has been checked.
-    :raise CommandError: it is no value that could be read back.
+    :param value: the JSON text as it was sent; only its syntax has been checked.
+    :raise CommandError: if the value could not be read back unchanged.
     """
     if len(value) > 1 and value[0] == _QUOTE:
         if value.isascii() and _BACKSLASH not in value and _DELETE not in value:
@@ -149,7 +150,7 @@ def to_text(value: bytes) -> bytes:
         try:
             string: str = json.decode(value, type=str)
         except (MsgspecError, ValueError):
-            raise CommandError(b"the string is no Unicode text") from None
+            raise CommandError(b"the string is not valid Unicode") from None
         text = string.encode()
         return (
             json.encode(string) if text == EMPTY or _CONTROL.search(text) or is_json(text) else text
@@ -167,7 +168,7 @@ def stored_text(value: object) -> bytes:
     :raise TypeError: if it contains something that JSON does not have, such as a set.
     :raise ValueError: if it contains NaN, or is too deep.
     """
-    # The faster encoder would change such values in silence.
+    # Use the standard library: msgspec is faster, but silently converts sets and NaN.
     text = standard_json.dumps(value, ensure_ascii=False, allow_nan=False)
     try:
         return to_text(text.encode())
@@ -182,7 +183,7 @@ def whole_number(text: bytes, low: int, high: int) -> int | None:
 
 
 def merge(value: bytes, patch: bytes) -> bytes:
-    """Merge a patch into a value, as of RFC 7396. Both are JSON that :func:`is_json` accepts."""
+    """Apply a JSON merge patch (RFC 7396). Both texts must pass :func:`is_json`."""
     if patch[:1] != b"{":
         return patch
     merged = _fields(value) if value[:1] == b"{" else {}
@@ -201,42 +202,43 @@ def merge(value: bytes, patch: bytes) -> bytes:
 
 
 def key_of(text: str) -> bytes:
-    """Return the stored form of a key to read or remove, which a classic client may have made.
+    """Encode a key for reading or removal. This is more lenient than :func:`writable_key_of`,
+    because a classic client may have created the key.
 
     :raise CommandError: if no dialect can make such a key.
     """
     if not text or " " in text or "\n" in text:
-        raise CommandError(b"a key is not empty, and has no spaces or line breaks")
+        raise CommandError(b"a key must not be empty, or contain spaces or line breaks")
     return text.encode()
 
 
 def writable_key_of(text: str) -> bytes:
-    """Return the stored form of a key that gets a value or a message.
+    """Encode a key to which the JSON dialect writes a value or publishes a message.
 
-    :raise CommandError: if this dialect does not write such a key.
+    :raise CommandError: if the JSON dialect does not allow writing to such a key.
     """
     if not text or text.endswith("*") or _NOT_IN_KEYS.search(text):
-        raise CommandError(b"a key has no spaces or control characters, and no * at its end")
+        raise CommandError(b"a key must not contain spaces or control characters, or end in *")
     # HTTP libraries resolve these segments, so the URL of such a key would name another key.
     if _DOT_SEGMENT.search(text):
-        raise CommandError(b"a key has no segment . or .. between its slashes")
+        raise CommandError(b"a key must not have a segment . or .. between its slashes")
     return text.encode()
 
 
 def pattern_of(text: str) -> bytes:
-    """A key, or a prefix and ``*``.
+    """Encode a pattern, which is either a key or a prefix followed by ``*``.
 
-    :raise CommandError: it is neither.
+    :raise CommandError: if the text is neither.
     """
     return b"*" if text == "*" else key_of(text.removesuffix("*")) + b"*" * text.endswith("*")
 
 
 def version_of(entry: LogEntry) -> bytes:
-    """The version of an entry: an opaque text that no other entry ever has.
+    """Return an entry's version in the JSON dialect: an opaque text that is unique to the entry.
 
-    An index can be used again after a failover, but not with the same stamp.
+    It includes the stamp, because a log index can be reused after a failover.
     """
     if entry[KEY] == CONNECTIONS_KEY:
-        # It is in no log, and each node counts its versions.
+        # `$connections` is local to each node and not logged, so its value serves as its version.
         return b"0-%b" % (entry[VALUE] or b"")
     return b"%d-%x" % (entry[INDEX], entry[STAMP] or entry[VERSION])

@@ -1,12 +1,12 @@
-"""The keys of a database in order.
+"""The keys of a database in sorted order.
 
-The order is a cache: it follows from the dictionaries of the database, and is in no log and no
-snapshot. An overwrite does not touch it. Keys that come or go are collected and join it in batches,
-which is faster than one by one, and a read first adds those that wait. After a snapshot was loaded
-the order is built in slices, while writes go on.
+The order is a cache: it is derived from the database's dictionaries, and is neither logged nor
+saved in snapshots. Overwriting a key does not touch it. Created and removed keys are buffered and
+merged in batches, which is faster than one by one; a read merges the buffer first. After a snapshot
+is loaded, the order is built in slices while writes continue.
 
-*Followers* are told of each write below a prefix. Orders by a member, windows and long listings
-keep themselves current that way.
+A *follower* is notified of each write to a key with a given prefix. Field orders, windows and long
+listings keep themselves current that way.
 """
 
 from __future__ import annotations
@@ -24,32 +24,32 @@ from nuntwist.database.ranges import NEXT, Ranges
 BATCH: Final = 500
 """Items that are added to an order, or read from it, in one step: one to three milliseconds."""
 _FREEZE_AFTER: Final = 10_000
-"""Growth after which the lists of an order are hidden from the garbage collector. It would take
-50 ms to walk a million items, and they hold no cycles. The number is small, because lists that fill
-at the same pace are all split, and so replaced by new ones, at about the same time."""
+"""After growing by this many items, an order freezes the heap (``gc.freeze``): the collector would
+need 50 ms to walk a million items, which contain no cycles. The number is small because sublists
+that fill evenly all split at about the same time, which creates many unfrozen lists at once."""
 _SAMPLE: Final = 4
-"""One in this many keys of the first shard begins a bucket of the build. So a bucket has 256 keys
-on average, and rarely over 2,500."""
+"""Every fourth key of the first shard becomes a bucket boundary of the sample sort. With 64 shards,
+a bucket has 256 keys on average, and rarely more than 2,500."""
 
 
 class _Items(SortedList[bytes]):
     """A sorted list with short sublists. An insertion among a million takes a quarter less time."""
 
-    # The type stubs call it final, but the library reads it from the instance.
+    # The type stubs declare this final, but sortedcontainers reads it from the instance.
     DEFAULT_LOAD_FACTOR = 250  # type: ignore[misc]
 
 
 class Follower(Protocol):
-    """Something that is told of the writes below a prefix."""
+    """An observer of the writes to keys with a given prefix."""
 
     def on_change(self, key: bytes, old: LogEntry | None, new: LogEntry | None) -> None:
-        """A key has changed; ``old`` or ``new`` is None if it had or has no value."""
+        """Called when a key changes. ``old`` is None for a creation, ``new`` for a removal."""
 
 
 class Order:
     """A sorted list of items, each of which is a byte string that stands for one key.
 
-    :ivar is_complete: whether it was built. Only then may it be read.
+    :ivar is_complete: whether the order has been built; it must not be read before.
     """
 
     def __init__(self) -> None:
@@ -79,7 +79,7 @@ class Order:
         return found
 
     def slices(self, ranges: Ranges, size: int = BATCH) -> Iterator[list[bytes]]:
-        """Return the items in some ranges, a slice a step. The order may change between steps."""
+        """Yield the items in some ranges, one slice at a time. The order may change in between."""
         for low, high in ranges:
             begin = low
             while found := self.scan(((begin, high),), size):
@@ -95,8 +95,8 @@ class Order:
             yield None
 
     def _freeze_if_grown(self, size: int) -> None:
-        # Only growth counts. A freeze also keeps the cycles of other code in the process that are
-        # alive at that moment, so it must not recur while the data stay the same size.
+        # Freeze only after growth. A freeze also leaks every reference cycle that is alive in the
+        # process at that moment, so it must not recur while the data stay the same size.
         if size > self._frozen_size + _FREEZE_AFTER:
             self._frozen_size = size
             freeze_heap()
@@ -106,10 +106,11 @@ class KeyOrder(Order):
     """The keys of one database that have a value.
 
     :param shards: the dictionaries of the database, which are empty now.
-    :param left_out: the prefixes of the keys that no client is shown.
-    :param takes: decides which of the other keys belong to it; None if all do.
-    :ivar followers: by prefix.
-    :ivar listings: how many long listings read it. They go on when the database is dropped.
+    :param left_out: the prefixes of internal keys, which are excluded.
+    :param takes: a filter that selects which of the remaining keys to include; None for all.
+    :ivar followers: the followers, by the prefix that they follow.
+    :ivar listings: the number of long listings that are reading this order. They continue even if
+        the database is dropped.
     """
 
     def __init__(
@@ -120,9 +121,9 @@ class KeyOrder(Order):
     ) -> None:
         super().__init__()
         self._shards, self._left_out, self._takes = shards, left_out, takes
-        # For each key that has not joined the list yet: True if it came, and False if it went.
+        # The buffer of changes not yet merged into the list: True if created, False if removed.
         self._waiting: dict[bytes, bool] = {}
-        # The list and the waiting keys together have all keys of this many shards.
+        # How many shards the build has read. Their keys are in the list or in the buffer.
         self._covered = len(shards)
         # The steps of the build, once it has begun. All callers of `build` share them.
         self._steps: Iterator[None] | None = None
@@ -132,7 +133,8 @@ class KeyOrder(Order):
         self.is_complete = True
 
     def on_change(self, key: bytes, old: LogEntry | None, new: LogEntry | None) -> None:
-        """An entry was replaced. Without followers, the call may be left out for an overwrite."""
+        """Record that an entry was replaced. Callers may skip overwrites if there are no
+        followers."""
         if key.startswith(self._left_out) or (self._takes is not None and not self._takes(key)):
             return
         old = None if old is None or old[VALUE] is None else old
@@ -151,12 +153,12 @@ class KeyOrder(Order):
                     follower.on_change(key, old, new)
 
     def follow(self, prefix: bytes, follower: Follower) -> None:
-        """Tell a follower of each write to a key that begins with a prefix."""
+        """Notify a follower of each write to a key that begins with a prefix."""
         self.followers.setdefault(prefix, {})[follower] = None
         self._lengths[len(prefix)] = self._lengths.get(len(prefix), 0) + 1
 
     def unfollow(self, prefix: bytes, follower: Follower) -> None:
-        """End what :meth:`follow` began."""
+        """Undo :meth:`follow`."""
         del self.followers[prefix][follower]
         if not self.followers[prefix]:
             del self.followers[prefix]
@@ -165,14 +167,13 @@ class KeyOrder(Order):
             del self._lengths[len(prefix)]
 
     def discard(self) -> None:
-        """Stop keeping the order until it is built again. A database that no client uses yet is
-        loaded faster without it."""
+        """Drop the order until :meth:`build` is called, so that loading a database is faster."""
         if self._covered:
             self._items, self._waiting = _Items(), {}
             self._covered, self._steps, self.is_complete = 0, None, False
 
     def build(self) -> Iterator[None]:
-        """Complete the order, a slice a step. Several callers may take turns."""
+        """Build the order, one slice per step. Concurrent callers advance the same build."""
         while not self.is_complete:
             self._steps = self._steps or chain(self._sort_shards(), self._add_waiting())
             if next(self._steps, True):
@@ -182,13 +183,13 @@ class KeyOrder(Order):
     def _sort_shards(self) -> Iterator[None]:
         """Fill the list by a sample sort, because appending is much faster than inserting.
 
-        The keys are dealt into buckets, and these are sorted one by one. The bounds of the buckets
-        come from the first shard, which is a random sample of the keys.
+        The keys are distributed into buckets, which are then sorted one by one. The bucket
+        boundaries come from the first shard, which is a random sample of the keys.
         """
         bounds = sorted(islice(self._shards[0], 0, None, _SAMPLE))
         buckets: list[list[bytes]] = [[] for _ in range(len(bounds) + 1)]
         while self._covered < len(self._shards):
-            # From now on, the keys that come to this shard or leave it are noted as waiting.
+            # From now on, `on_change` buffers the creations and removals in this shard.
             entries, takes = list(self._shards[self._covered].values()), self._takes
             self._covered += 1
             for start in range(0, len(entries), 2 * BATCH):
@@ -208,7 +209,8 @@ class KeyOrder(Order):
     def _add_waiting(self) -> Iterator[None]:
         left = len(self._waiting)
         while waiting := self._waiting:
-            # A step also takes what has come since the last one, so that the build ends.
+            # Each step also takes as many changes as have arrived since the last, so the build
+            # ends.
             count = min(len(waiting), BATCH + max(0, len(waiting) - left), 4 * BATCH)
             self._merge(dict([waiting.popitem() for _ in range(count)]))
             left = len(waiting)
@@ -222,7 +224,7 @@ class KeyOrder(Order):
 
     def _merge(self, changed: dict[bytes, bool]) -> None:
         add, discard = self._items.add, self._items.discard
-        # In order, the searches of neighbours find their memory in the cache.
+        # Inserting in sorted order makes consecutive searches hit the CPU cache.
         for key in sorted(changed):
             if changed[key]:
                 add(key)

@@ -1,9 +1,10 @@
-"""Keys that end by themselves: after a time, or with the session that wrote them.
+"""Keys that are removed automatically: after a TTL, or when the session that wrote them ends.
 
-The end of KEY is a key of its own, ``$$lifetime_KEY``, which replicates and is saved like any
-other. It names the entry that it is about by its classic version, which a backup keeps. So an
-entry that replaces that one is permanent, and a plain ``set`` need not know of lifetimes. Versions
-begin again after a removal, so that removes the lifetime, too.
+The lifetime of KEY is stored in a separate key, ``$$lifetime_KEY``, which is replicated and saved
+like any other. It identifies the entry to which it applies by the classic version, because backups
+preserve versions. Overwriting KEY changes the version and so makes the key permanent, without a
+plain ``set`` having to know about lifetimes. Versions restart after a removal, so removing KEY must
+also remove its lifetime.
 """
 
 from __future__ import annotations
@@ -17,11 +18,11 @@ _STORED: Final = re.compile(rb"([0-9]{1,19}) ([0-9]{1,19}) (.*)")
 
 
 class Lifetime(NamedTuple):
-    """When an entry ends.
+    """When an entry is removed automatically.
 
-    :ivar version: of the entry.
+    :ivar version: the classic version of the entry to which this lifetime applies.
     :ivar expires: wall time in milliseconds since 1970; 0 for never.
-    :ivar owner: the session with which it ends; empty for none.
+    :ivar owner: for an ephemeral key, the session that owns it; otherwise empty.
     """
 
     version: int
@@ -29,12 +30,12 @@ class Lifetime(NamedTuple):
     owner: bytes
 
     def encode(self) -> bytes:
-        """As it is stored."""
+        """Return the stored form, ``VERSION EXPIRES OWNER``."""
         return b"%d %d %b" % self
 
     @classmethod
     def decode(cls, value: bytes | None) -> Lifetime | None:
-        """Parse a stored lifetime; None if the text is not one, as an import may bring any text."""
+        """Parse a stored lifetime; None if it is malformed, which can happen after an import."""
         stored = None if value is None else _STORED.fullmatch(value)
         return None if stored is None else cls(int(stored[1]), int(stored[2]), stored[3])
 
@@ -42,8 +43,8 @@ class Lifetime(NamedTuple):
 class Lifetimes:
     """The lifetimes in one database.
 
-    :ivar by_key: each lifetime; its entry may have been replaced since.
-    :ivar by_owner: the keys of each session.
+    :ivar by_key: the lifetime of each key. It may be outdated; :meth:`of` checks the version.
+    :ivar by_owner: the ephemeral keys of each owner.
     """
 
     __slots__ = ("by_key", "by_owner")
@@ -58,7 +59,7 @@ class Lifetimes:
         return found if found and entry and found.version == entry[VERSION] else None
 
     def update(self, key: bytes, value: bytes | None) -> Lifetime | None:
-        """The lifetime of a key was written or removed; gives the new one."""
+        """Index a key's stored lifetime (None removes it), and return the parsed lifetime."""
         old = self.by_key.pop(key, None)
         if old is not None and old.owner:
             keys = self.by_owner[old.owner]

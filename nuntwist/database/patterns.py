@@ -1,4 +1,4 @@
-"""The patterns of the classic language, which ``keys`` and permission lists use."""
+"""The patterns of the classic dialect, which ``keys`` and permission lists use."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def matches(pattern: bytes, key: bytes) -> bool:
 
 
 def matching(pattern: bytes, keys: Iterable[bytes]) -> list[bytes]:
-    """The keys that match a pattern (see :func:`matches`), in a third of the time."""
+    """Return the keys that match a pattern; three times as fast as :func:`matches` on each key."""
     if pattern.endswith(b"*"):
         begin = pattern[:-1]
         return [key for key in keys if key.startswith(begin)]

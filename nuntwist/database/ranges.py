@@ -1,7 +1,7 @@
 """Ranges of keys, and of the items of other orders.
 
-A range is a pair of byte strings: the first belongs to it and the second does not. A set of ranges
-is a sorted tuple of ranges that do not overlap.
+A range is a pair of byte strings: an inclusive lower bound and an exclusive upper bound. A set of
+ranges is a sorted tuple of ranges that do not overlap.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ Range: TypeAlias = tuple[bytes, bytes]
 Ranges: TypeAlias = tuple[Range, ...]
 
 END: Final = b"\xff" * 16
-"""Sorts after each key, because no text in UTF-8 has this byte."""
+"""Sorts after every key, because valid UTF-8 never contains the byte 0xFF."""
 NEXT: Final = b"\x00"
 """``key + NEXT`` is the first byte string after a key."""
 EVERYTHING: Final[Ranges] = ((b"", END),)
@@ -29,8 +29,8 @@ def range_of(pattern: bytes) -> Range:
 
 
 def matched_by(pattern: bytes) -> Ranges:
-    """Return the keys that a pattern of a watch or a query matches. It matches keys that begin with
-    ``$`` or ``$$`` only if it begins so, too."""
+    """Return the ranges that a pattern of a watch or a query matches. Keys that begin with ``$`` or
+    ``$$`` are included only if the pattern has the same beginning."""
     low, high = range_of(pattern)
     if pattern in (b"*", b"$*"):
         return (low, low + b"$"), (low + b"%", high)

@@ -1,8 +1,8 @@
-"""Versions: which version a write gets, and when it conflicts. Pure functions.
+"""Classic versions: which version a write gets, and when it conflicts.
 
-Each value has a version. A write carries a version N; ``set`` carries -1, for any. A new key is
-stored with N+1. An existing key of version C is stored with N+1, or with C+1 if N is -1. If the
-result is not above C, the write conflicts, and the strategy of the database decides.
+Each value has a version. A write carries a version N; a plain ``set`` carries -1, which means any
+version. A new key is stored with N+1. An existing key of version C is stored with N+1, or with C+1
+if N is -1. If the result is not above C, the write conflicts, and the database's strategy decides.
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ from nuntwist.errors import CommandError
 
 ANY_VERSION = -1
 VERSION_MIN, VERSION_MAX = -(2**31), 2**53 - 1
-"""The highest version is the highest number that every reader of JSON takes as it is."""
+"""The highest version is the largest integer that every JSON parser reads exactly."""
 HIGHEST_ASKED = 1 << 52
-"""The highest version that a write may carry, unless the key has it already. Plain writes that go
-on from there never reach the highest that backups and readers of JSON take."""
+"""The highest version that a write may carry, unless the key has already reached it. This leaves so
+much room below ``VERSION_MAX`` that later writes can never get there."""
 
 
 def version_of(entry: LogEntry | None) -> int:
@@ -27,9 +27,9 @@ def version_of(entry: LogEntry | None) -> int:
 
 
 def refuse_jump(current: int, asked: int) -> None:
-    """Refuse a write that carries a version near the highest there is.
+    """Refuse a write that would make a key's version jump close to ``VERSION_MAX``.
 
-    :raise CommandError: it does, and the key has no such version.
+    :raise CommandError: if ``asked`` is above both ``HIGHEST_ASKED`` and ``current``.
     """
     if asked > HIGHEST_ASKED and asked > current:
         raise CommandError(b"version too high: the limit is %d" % HIGHEST_ASKED)
@@ -38,7 +38,7 @@ def refuse_jump(current: int, asked: int) -> None:
 def next_version(current: int, asked: int) -> int | None:
     """The version that a write is stored with.
 
-    :param current: as of :func:`version_of`.
+    :param current: the result of :func:`version_of` for the key.
     :param asked: the version that the write carries.
     :return: None if it conflicts.
     """

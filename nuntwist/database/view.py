@@ -1,14 +1,13 @@
-"""A view of a database as it was at one moment, read in slices while writes go on.
+"""A point-in-time view of a database, which is read in slices while writes continue.
 
-Entries are never changed in place, so nothing is copied in advance. For each shard that was not
-read yet, the view keeps the entries that are replaced (copy on write, by entry). An entry with an
-index up to that of the view existed then; for a later one, the replaced entry was kept, or there
-was none.
+Entries are immutable, so nothing is copied in advance. For each shard that has not been read yet,
+the view keeps the entries that get replaced (copy-on-write per entry). Reading a shard returns the
+current entries up to the view's log index, plus the kept ones.
 
-The *checksum* of a state is equal on all nodes that have applied the same operations. Each logged
-entry has a number, computed from its database, index, stamp, version, key and value. The checksum
-is the sum of them all, modulo 2**64, so the order of entries does not matter. Entries that are not
-in the log are left out: ``$connections``, tombstones, and the keys of ``$admin`` that list the
+The *checksum* of a state is equal on all nodes that have applied the same log entries. Each entry
+is hashed from its database, index, stamp, version, key and value. The checksum is the sum of these
+hashes modulo 2**64, so the order of entries does not matter. Tombstones are left out, and so are
+entries that are not in the log: ``$connections``, and the keys of ``$admin`` that list the
 databases.
 """
 
@@ -32,10 +31,10 @@ SLICE: Final = 2_000
 
 
 class View:
-    """The logged entries of a database as they are now.
+    """The logged entries of a database at the moment when the view is created.
 
     :param database: the view is registered there until :meth:`close`.
-    :param index: the index of the last operation.
+    :param index: the log index of the last applied entry.
     """
 
     def __init__(self, database: Database, index: int) -> None:
@@ -45,20 +44,20 @@ class View:
         database.scans.append(self)
 
     def before_replace(self, shard_number: int, old: LogEntry | None) -> None:
-        """An entry is about to be replaced."""
+        """Keep an entry that is about to be replaced, if the view still needs it."""
         if old is not None and 0 < old[INDEX] <= self._index and old[VALUE] is not None:
             kept = self._kept[shard_number]
             if kept is not None:
                 kept.append(old)
 
     def before_clear(self, shard_number: int) -> None:
-        """A shard is about to be emptied."""
+        """Keep the entries of a shard that is about to be emptied."""
         kept = self._kept[shard_number]
         if kept is not None:
             kept += self._still_there(shard_number)
 
     def read(self, shard_number: int) -> list[LogEntry]:
-        """The entries of one shard, which can be read once."""
+        """Return the entries of one shard. Each shard can be read only once."""
         kept, self._kept[shard_number] = self._kept[shard_number], None
         return self._still_there(shard_number) + (kept or [])
 
@@ -71,19 +70,19 @@ class View:
         ]
 
     def move(self, database: Database) -> None:
-        """The contents have moved to another database."""
+        """Follow the contents to another ``Database`` object."""
         self._database = database
 
     def close(self) -> None:
-        """End the view."""
+        """Unregister the view, and free the entries that it has kept."""
         self._kept = [None] * SHARDS
         if self in self._database.scans:
             self._database.scans.remove(self)
 
 
 def _entries_sum(entries: Sequence[LogEntry]) -> int:
-    # The checksum of key and value is multiplied, so that values which are exchanged between two
-    # entries change the sum.
+    # Multiply the CRC of key and value by the metadata, instead of adding it, so that swapping the
+    # values of two entries changes the sum.
     return sum(
         [
             (2 * crc32(value or b"", crc32(key, len(key))) + 1)
@@ -94,9 +93,9 @@ def _entries_sum(entries: Sequence[LogEntry]) -> int:
 
 
 def checksum_steps(catalogue: Catalogue, index: int) -> Iterator[int]:
-    """Compute the checksum of a state as it is at the first step, while writes go on.
+    """Compute the checksum of the state at the time of the first step, while writes continue.
 
-    :param index: of the last operation applied.
+    :param index: the log index of the last applied entry.
     :return: the sum so far after each step; the last one is the checksum.
     """
     databases = frozenset(catalogue.by_id)
@@ -107,7 +106,8 @@ def checksum_steps(catalogue: Catalogue, index: int) -> Iterator[int]:
             for shard in range(SHARDS):
                 entries = view.read(shard)
                 if number == ADMIN_ID:
-                    # No operation on a key has the index of one that created a database.
+                    # Skip the keys that list databases. Only they have a database's id as their log
+                    # index.
                     entries = [entry for entry in entries if entry[INDEX] not in databases]
                 for start in range(0, len(entries), SLICE):
                     total = total + _entries_sum(entries[start : start + SLICE]) & _MASK

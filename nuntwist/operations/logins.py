@@ -324,7 +324,7 @@ class Logins:
             _logger.warn(
                 "logins are refused because too many tokens wait to be checked ({count} since the"
                 " start): many clients log in for the first time, or tokens are being guessed; see"
-                " the addresses of wrong credentials in this log, and block them",
+                " the addresses of wrong credentials in the server log, and block them",
                 count=counters.refused_logins,
             )
         return reason

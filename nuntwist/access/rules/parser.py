@@ -273,7 +273,9 @@ def _key_rule(text: str, table: _Table, is_stored: bool) -> KeyRule:
     )
     table.finish()
     if any(_NOT_IN_FIELDS.search(one or "") for one in (rule.owner, rule.created)):
-        table.fail("", "owner and created have no quotes, backslashes or control characters")
+        table.fail(
+            "", "owner and created must not contain quotes, backslashes or control characters"
+        )
     if len(set(rule.node_fields)) < len(rule.node_fields):
         table.fail("", "owner, created and counts must name different fields")
     return rule
@@ -326,7 +328,7 @@ def _counts(template: Template, value: object) -> dict[str, KeyForm]:
         # counting key.
         if form.parts[-1] != b"*" or ME in places or len(places) < len(template.places):
             raise ValueError(
-                f'"{text}" must end in /*, and have just the variables of the template'
+                f'"{text}" must end in /*, and use exactly the variables of the template'
             )
     return counts
 

@@ -114,7 +114,7 @@ def compile_schema(schema: dict[str, Any]) -> Schema:
         why = f"at {_pointer(error) or '/'}, {error.message}"
         if error.instance_path[-1:] == ["pattern"]:
             why += " without look-around and back-references"
-        raise ValueError(f"this is no valid JSON Schema: {why}") from None
+        raise ValueError(f"this is not a valid JSON Schema: {why}") from None
 
 
 def _pointer(error: jsonschema_rs.ValidationError) -> str:

@@ -65,7 +65,7 @@ def refuse_unbounded(rule: KeyRule, action: str) -> None:
     :raise CommandError: if the time to validate a value against the rule's schema has no bound.
     """
     if rule.schema is not None and rule.schema.unbounded:
-        why = f'the schema for "{rule.template.text}" is too costly: see the log of the node'
+        why = f'the schema for "{rule.template.text}" is too costly: see the server log'
         raise CommandError(rule_error(rule, action, why))
 
 

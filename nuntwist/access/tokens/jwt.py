@@ -263,8 +263,8 @@ class SigningKeys:
                 return keys
         self._logger.error(
             "the signing keys of the database {name} cannot be used, so its signed tokens are"
-            " refused: the credentials or NUN_CLUSTER_SECRET were others when they were set, or"
-            " they came in clear; set them again (set-signing-keys)",
+            " refused: the credentials or NUN_CLUSTER_SECRET have changed since they were set, or"
+            " they were stored unencrypted; set them again (set-signing-keys)",
             name=name.decode(),
         )
         return None

@@ -80,10 +80,10 @@ def _parse(name: bytes, secret: bytes, text: bytes) -> tuple[bytes, bytes]:
     begin, found, costs, *encoded = text.split(b"$")
     match = _COSTS.fullmatch(costs)
     if begin or found != name or match is None:
-        raise ValueError("it is another string")
+        raise ValueError("it has another format")
     log_n = int(match[1])
     if not 0 < log_n <= HIGHEST_COST:
-        raise ValueError("its cost is too high, or none")
+        raise ValueError("its cost is out of range")
     salt, result = (
         base64.b64decode(one + b"=" * (-len(one) % 4), validate=True) for one in encoded
     )

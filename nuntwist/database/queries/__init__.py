@@ -1,1 +1,10 @@
-"""Queries: their parameters, the orders that answer them, and the windows of live queries."""
+"""Queries and listings, answered from sorted orders of keys.
+
+An *order* is a sorted list of *items*: byte strings that each stand for one key. A *window* is the
+answer of a live query.
+
+- ``query``        the parameters of a query, and the items that match them
+- ``field_order``  keys sorted by a field of their values
+- ``window``       keeps the answer of a live query current
+- ``listing``      the classic ``keys`` command for many keys, in slices
+"""

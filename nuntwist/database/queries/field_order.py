@@ -1,13 +1,14 @@
-"""Orders by a field of the values, such as ``votes``.
+"""Sorts keys by a field of their values, such as ``votes``.
 
 An item of such an order is the *sort key* of the field, followed by the key. Sort keys are byte
-strings that compare as the fields do, so an order is a sorted list of bytes like that of the keys,
-and an item serves as a cursor:
+strings that compare as the field values do. So a field order is a sorted list of bytes, like the
+key order, and an item can serve as a cursor. JSON types sort as follows:
 
     missing or null  <  false  <  true  <  numbers  <  strings  <  arrays and objects
 
-A number is stored as in the tuple layer of FoundationDB: the bits of its double, changed so that
-they sort. What a whole number has beyond its double follows, so counters of 64 bits sort exactly.
+A number is encoded as in the tuple layer of FoundationDB: the bits of its double, transformed so
+that they sort bytewise. The difference between an integer and its double is appended, so that
+64-bit counters sort exactly.
 """
 
 from __future__ import annotations
@@ -24,14 +25,14 @@ from nuntwist.database.key_order import Order
 from nuntwist.database.ranges import NEXT, Ranges, clip
 
 LONGEST_STRING: Final = 1_024
-"""Bytes of a string that decide its place."""
+"""Only this many bytes of a string are used for sorting."""
 EACH: Final = 48
-"""Bytes of an item beside its content."""
+"""The memory overhead of one item, in bytes."""
 _STEP_KEYS: Final = 300
 _STEP_BYTES: Final = 64 << 10
-"""Bytes of values that one step of a build parses, unless one value is longer."""
+"""One step of a build stops after it has parsed this many bytes of values."""
 _BYTES_PER_KEY: Final = 100
-"""To parse so many bytes of a value is as much work as to add a key."""
+"""Parsing this many bytes of a value costs about as much as adding one key."""
 _LONG_VALUE: Final = 1_024
 _NULL, _FALSE, _TRUE, _NUMBER, _STRING, _OTHER = (bytes([rank]) for rank in range(1, 7))
 _STRING_END: Final = b"\x00\x01"
@@ -56,29 +57,30 @@ def sort_key(value: object) -> bytes:
 
 
 _parsed: Final = lru_cache(maxsize=2)(parsed)
-"""The values of a write are parsed once for all orders."""
+"""A cache, so that the old and new value of a write are parsed once for all orders."""
 
 
 class ItemFollower(Protocol):
-    """Something that is told of the changes in an order."""
+    """An observer of the changes in a field order."""
 
     def on_item_change(self, old: bytes | None, new: bytes | None) -> None:
-        """The key of an item was written; ``old`` or ``new`` is None if it came or went."""
+        """Called when a key is written. ``old`` is None if its item is new, ``new`` if it is
+        gone."""
 
 
 class FieldOrder(Order):
     """Some keys of a database, in the order of a field of their values.
 
-    :param prefix: all its keys begin with it.
-    :param ranges: where its keys are; at least one.
-    :param shows: decides whether a key in these ranges belongs to it; None if all do.
-    :param field: the names that lead to the field; empty for the value itself. With None it is
-        in the order of the keys, which serves rights that ranges cannot express.
-    :param depth: the number of segments that make a *group*. Each item begins with its group, so
-        one order serves all prefixes of that many segments, such as the rooms of a chat. All its
-        keys must have more segments than that.
+    :param prefix: a prefix that all keys of the order share.
+    :param ranges: the key ranges that the order covers; at least one.
+    :param shows: a filter that selects the keys within these ranges; None for all.
+    :param field: the path of the field; empty for the whole value. None sorts by key, which is used
+        for permission lists that cannot be expressed as ranges.
+    :param depth: the number of leading key segments that form a *group*. Each item begins with its
+        group, so one order serves all prefixes of that depth, such as all rooms of a chat. All keys
+        must have more segments than that.
     :ivar size: the memory of its items, in bytes.
-    :ivar windows: those who are told of the changes in a group, by its prefix.
+    :ivar windows: the followers of each group, by the group's prefix.
     """
 
     def __init__(
@@ -94,9 +96,9 @@ class FieldOrder(Order):
         self.keys, self.prefix, self._find = database.order, prefix, database.find
         self._ranges, self._shows, self._field = ranges, shows, field
         self._depth = depth
-        # The keys before this one were read by the build, so a write to them counts.
+        # The build has read all keys before this one, so writes to those must update the order.
         self._built_to = b""
-        # The items of long values are kept, so that a removal does not have to parse them.
+        # The items of long values are cached by key, so that a removal need not parse the value.
         self._of_long: dict[bytes, bytes] = {}
         self.size = 0
         self.windows: dict[bytes, dict[ItemFollower, None]] = {}
@@ -115,11 +117,11 @@ class FieldOrder(Order):
         return key.removesuffix(key.split(b"/", self._depth)[-1]) if self._depth else b""
 
     def follow(self, group: bytes, window: ItemFollower) -> None:
-        """Tell a follower of the changes in a group, which is empty in an order without groups."""
+        """Notify a follower of the changes in a group; without groups, ``group`` is empty."""
         self.windows.setdefault(group, {})[window] = None
 
     def unfollow(self, group: bytes, window: ItemFollower) -> None:
-        """End what :meth:`follow` began."""
+        """Undo :meth:`follow`."""
         del self.windows[group][window]
         if not self.windows[group]:
             del self.windows[group]
@@ -128,7 +130,7 @@ class FieldOrder(Order):
         key = entry[KEY]
         if self._field is None:
             return key
-        # Bounds would let a client search for the value of a secret.
+        # Sort secrets as null, or a client could find their value by bisecting with query bounds.
         value = None if is_secret(key) else _parsed(entry[VALUE])
         for name in self._field:
             value = value.get(name) if isinstance(value, dict) else None
@@ -138,7 +140,7 @@ class FieldOrder(Order):
         return item
 
     def on_change(self, key: bytes, old: LogEntry | None, new: LogEntry | None) -> None:
-        """A key below the prefix has changed."""
+        """Move the item of a changed key, and notify the followers of its group."""
         if not (self.is_complete or key < self._built_to):
             return
         if not clip(self._ranges, key, key + NEXT) or (self._shows and not self._shows(key)):
@@ -160,10 +162,11 @@ class FieldOrder(Order):
         self._freeze_if_grown(len(self._items))
 
     def build(self, weight: int = 1) -> Iterator[int]:
-        """Read the keys, a slice a step. The order of the keys must be complete.
+        """Build the order, one slice per step. The key order must be complete.
 
-        :param weight: how many times the usual work a key takes, because of ``shows``.
-        :return: for each step, the number of keys that would be as much work as its values were.
+        :param weight: the relative cost of one key, which is above 1 if the filter ``shows`` is
+            slow.
+        :return: for each step, the cost of parsing its values, as an equivalent number of keys.
         """
         size = max(1, _STEP_KEYS // weight)
         high = self._ranges[-1][1]

@@ -1,8 +1,8 @@
-"""Lists many keys for the classic command ``keys``, in slices, as they were at one moment.
+"""Answers the classic command ``keys`` in slices, with the keys that existed at one moment.
 
-The listing reads the order of keys from left to right. Until it has read a key, it remembers
-whether that key has come or gone since the beginning, and corrects its slice by that. All slices
-are read before the first is sent, because a WebSocket message begins with its length.
+The listing scans the key order from start to end. It tracks which of the keys ahead of the scan are
+created or removed meanwhile, and corrects each slice accordingly. All slices are read before the
+first is sent, because a WebSocket message begins with its length.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ SLICE = 2_000
 
 
 class Listing:
-    """The answer to ``keys``. The order of the database must be complete when it begins.
+    """The answer to ``keys``. The database's key order must be complete when the listing begins.
 
     :param database: listed as it is at :meth:`begin`, or when the first piece is requested.
-    :param pattern: which keys; empty for all. Only a prefix and ``*`` spares it the other keys.
+    :param pattern: selects the keys; empty for all. Only a pattern ``x*`` avoids a full scan.
     :param hidden: whether to include keys that begin with ``$$``.
     :param listed: whether a key may be listed; None if all may.
-    :ivar index: the last operation that it depends on, once it has begun.
+    :ivar index: the log index of the last change that the listing reflects, once it has begun.
     :ivar length: the bytes of all keys, each with a comma; known when the first piece is returned.
     """
 
@@ -45,24 +45,24 @@ class Listing:
         self._prefix, self._end = range_of(pattern) if pattern.endswith(b"*") else (b"", END)
         self._next = self._prefix
         self._order: KeyOrder | None = None
-        # For each unread key that has come or gone: whether it was there at the beginning.
+        # For each key ahead of the scan that was created or removed: whether it existed at first.
         self._was_there: SortedDict[bytes, bool] = SortedDict()
         self.length = self.index = 0
 
     def at_once(self, most: int) -> list[bytes] | None:
-        """Return the keys now; None if it would have to read more than ``most``."""
+        """Return all keys at once; None if that would read more than ``most`` keys."""
         keys = self.database.order.scan(((self._prefix, self._end),), most + 1)
         return self._choose(keys) if len(keys) <= most else None
 
     def begin(self) -> None:
-        """Fix the moment that is listed."""
+        """Make this the moment whose keys are listed."""
         if self._order is None:
             self._order, self.index = self.database.order, self.database.last_index
             self._order.follow(self._prefix, self)
             self._order.listings += 1
 
     def on_change(self, key: bytes, old: LogEntry | None, new: LogEntry | None) -> None:
-        """A key has changed."""
+        """Record whether a created or removed key ahead of the scan existed at the beginning."""
         if key >= self._next and (old is None or new is None):
             self._was_there.setdefault(key, old is not None)
 
@@ -73,8 +73,8 @@ class Listing:
             self._order.listings -= 1
 
     def pieces(self) -> Iterator[bytes | None]:
-        """Work a slice a step: None while there is nothing to send, then the sorted keys in pieces,
-        a comma before each key."""
+        """Yield None after each scanned slice; then yield the sorted keys in pieces, with a comma
+        before each key."""
         self.begin()
         pieces: deque[bytes] = deque()
         while self._next < self._end:

@@ -1,8 +1,9 @@
-"""Queries, and the items of an order that answer one.
+"""Queries, and the items of an order that match them.
 
-A query is answered from a *selection*: an order, and the ranges in it that the session may see and
-the bounds allow. So each query is a binary search and a short scan, whatever the database holds.
-A shallow query folds the keys below a further ``/`` into one *level*, as a listing of S3 does.
+A query is answered from a *selection*: an order, plus the ranges in it that the session's rights
+and the query's bounds allow. So each query costs a binary search and a short scan, however large
+the database is. A *shallow* query collapses all keys below a further ``/`` into one *level*, like
+the common prefixes of an S3 listing.
 """
 
 from __future__ import annotations
@@ -14,21 +15,21 @@ from nuntwist.database.key_order import BATCH, Order
 from nuntwist.database.ranges import END, NEXT, Ranges, clip
 
 MOST_IN_WINDOW: Final = 1_000
-"""Keys of a live query, and keys and levels of a shallow one."""
+"""The maximum number of keys in a live query, and of keys plus levels in a shallow query."""
 
 
 @dataclass(frozen=True, slots=True)
 class Query:
-    """What a client asks for. Equal queries have the same answer under the same rights.
+    """The parameters of a query. Equal queries have the same answer under the same rights.
 
-    :ivar name: the id of its window, and the name of a subscription to that. No key can have this
-        name, because it has a space.
+    :ivar name: the id of the query's window, which also names the subscription to it. It contains a
+        space, so it cannot collide with a key.
     :ivar pattern: a key, or a prefix and ``*``.
-    :ivar field: the names that lead to the field to order by; empty for the value itself, and
-        None for the key.
-    :ivar low: the first item that the bounds allow; ``high`` is the first one beyond them.
-    :ivar after: the item or level after which the answer begins; empty for the first.
-    :ivar group: what its items begin with, in an order with groups.
+    :ivar field: the path of the field to order by; empty for the whole value, and None to order by
+        key.
+    :ivar low: the inclusive lower bound on items; ``high`` is the exclusive upper bound.
+    :ivar after: the cursor: the item or level after which the answer begins; empty at the start.
+    :ivar group: the prefix of the query's items, if its order has groups (see ``FieldOrder``).
     """
 
     name: bytes
@@ -45,11 +46,12 @@ class Query:
 
     @property
     def prefix(self) -> bytes:
-        """What all its keys begin with."""
+        """The prefix of all keys that the query can match."""
         return self.pattern.removesuffix(b"*")
 
     def grouped(self) -> Query:
-        """Return this query for an order in which its prefix is a group."""
+        """Return this query adapted to a grouped order, whose items begin with the query's
+        prefix."""
         group = self.prefix
         low, high, after = group + self.low, group + self.high, self.after and group + self.after
         return replace(self, low=low, high=high, after=after, group=group)
@@ -57,9 +59,9 @@ class Query:
 
 @dataclass(slots=True)
 class Selection:
-    """The items that match a query. A *name* is one of them, or a level.
+    """The items that match a query. A *name* is an item, or a level of a shallow query.
 
-    :param ranges: of the order, which hold just the keys that the session may see.
+    :param ranges: the ranges of the order that contain exactly the keys that the session may see.
     """
 
     query: Query
@@ -73,13 +75,13 @@ class Selection:
             self.ranges = self._beyond(self.name_of(query.after))
 
     def name_of(self, item: bytes) -> bytes:
-        """Return the level that an item is folded into, or else the item."""
+        """Return the level that contains an item in a shallow query; otherwise the item itself."""
         if not self.query.shallow or not item.startswith(self.query.prefix):
             return item
         return item[: item.find(b"/", len(self.query.prefix)) + 1] or item
 
     def is_level(self, name: bytes) -> bool:
-        """Whether a name is a level."""
+        """Whether a name stands for all keys with a prefix, as opposed to a single key."""
         return self.query.shallow and name[len(self.query.prefix) :].endswith(b"/")
 
     def end_of(self, name: bytes) -> bytes:

@@ -1,11 +1,12 @@
 """A window: the answer of a live query, kept current while the database changes.
 
-Written items are only compared with the two ends of the window, and those between them are noted.
-``refresh`` later checks the noted items, and then trims or refills the far end, so its cost follows
-the change. It runs between transactions, so a window is never short for a moment.
+A write is only compared with the two ends of the window, and queued if it lies between them.
+``refresh`` later processes the queued items, and then trims or refills the far end, so its cost is
+proportional to the change. It runs between transactions, so no client sees a half-updated window.
 
-The window remembers when each name last changed, as a sequence number that its caller gives. So
-``difference`` serves sessions that have seen different earlier states.
+A *name* is an item of the order, or a level of a shallow query. The window records the sequence
+number at which each name last changed, so ``difference`` can serve sessions that know different
+earlier states.
 """
 
 from __future__ import annotations
@@ -23,21 +24,21 @@ from nuntwist.database.queries.query import Selection
 from nuntwist.database.ranges import END
 
 UNKNOWN: Final = -1
-"""The sequence number of a session that has never seen the window."""
+"""The sequence number of a session that has never been sent the window."""
 SPARE_NAMES: Final = 32
-"""Names that have left and are remembered, beyond as many as the window has."""
+"""The history of names that have left the window may exceed the window's size by this many."""
 SPARE_ITEMS: Final = 256
-"""Noted items, beyond twice as many as the window has names; with more it is computed anew."""
+"""If more than twice the window's size plus this many writes are queued, it is recomputed."""
 _BASE: Final = 2_000
 _EACH: Final = 100
-"""Bytes of a window, and of each name in it or in its history."""
+"""The estimated memory of a window (``_BASE``) and of each name in it or its history, in bytes."""
 
 
 class Difference(NamedTuple):
     """How a window has changed.
 
-    :ivar text: what entered, moved or left, as a JSON object; empty if its order is the same.
-    :ivar keys: those that are new in it or were written.
+    :ivar text: the names that entered, moved or left, as a JSON object; empty if there are none.
+    :ivar keys: the keys that have entered the window or were written.
     """
 
     text: bytes
@@ -65,29 +66,29 @@ def _after(histories: dict[bytes, _History], known: int) -> dict[bytes, _History
 
 
 class Window:
-    """The present answer of one query, for all sessions with the same rights.
+    """The current answer of one live query, shared by all sessions with the same rights.
 
-    :ivar name: its id in messages.
-    :ivar pattern: that of its query.
-    :ivar size: the bytes that it counts for among the subscriptions of the node.
-    :ivar is_stale: whether writes were noted since the last refresh.
+    :ivar name: the id of the window in messages to clients.
+    :ivar pattern: the pattern of its query.
+    :ivar size: its estimated memory in bytes, which counts against the node's limit for watches.
+    :ivar is_stale: whether relevant writes have arrived since the last refresh.
     """
 
     def __init__(self, database: Database, selection: Selection) -> None:
         self._database, self._selection = database, selection
         self.name, self.pattern = selection.query.name, selection.query.pattern
         self._query, self._order = selection.query, selection.order
-        # The names in it, in ascending order whatever the direction of the query.
+        # The names in the window, in ascending order even if the query is reversed.
         self._names: list[bytes] = []
-        # How many items each of them has, which is 1 unless it is a level.
+        # The number of items under each name, which is 1 unless the name is a level.
         self._counts: dict[bytes, int] = {}
         self._total = selection.count() if self._query.count else 0
-        # None if there were too many to keep.
+        # The items written since the last refresh; None if there were too many to keep.
         self._pending: list[bytes] | None = []
-        # The names that have changed, and those that have left, in the order of their last change.
+        # The history of the names that have changed and of those that have left, oldest first.
         self._changed: dict[bytes, _History] = {}
         self._left: dict[bytes, _History] = {}
-        # A session that knows less than this sequence number is sent the whole window.
+        # The history begins at this sequence number; an older session is sent the whole window.
         self._remembers_from = 0
         # A write outside this range cannot change the window.
         self._low, self._high = self._query.low, self._query.high
@@ -97,7 +98,7 @@ class Window:
         self.size, self.is_stale = 0, False
 
     def on_writes(self, items: list[bytes]) -> None:
-        """Note those of some written items that may change the window; the list is sorted."""
+        """Queue those items of a sorted list of written items that may change the window."""
         first = bisect_left(items, self._low)
         if first == len(items) or items[first] >= self._high:
             return
@@ -110,7 +111,7 @@ class Window:
                 self._pending += items[first:end]
 
     def growth(self) -> int:
-        """Raise ``size`` to what the window holds now, and return by how many bytes."""
+        """Raise ``size`` to cover the window's current memory, and return the increase in bytes."""
         query = self._query
         bounds = len(query.low) + len(query.high) + len(query.after) + len(query.pattern)
         names = len(self._names) + len(self._changed) + len(self._left)
@@ -134,9 +135,9 @@ class Window:
         return whole
 
     def refresh(self, sequence: int) -> bool:
-        """Bring the window up to date with the noted writes; return whether anything has changed.
+        """Apply the queued writes to the window; return whether anything has changed.
 
-        :param sequence: the number of these changes; higher than that of all earlier ones.
+        :param sequence: the sequence number of these changes, which must increase with each call.
         """
         pending, self._pending, self.is_stale, selection = self._pending, [], False, self._selection
         if self._query.count:
@@ -175,11 +176,12 @@ class Window:
         return has_changed
 
     def _most_left(self, before: dict[bytes, int]) -> int:
-        """The names of the last refresh always fit, so a current session gets a difference."""
+        """Return how many departed names to remember. Those of the last refresh always fit, so an
+        up-to-date session never needs the whole window."""
         return max(len(before), len(self._names) + SPARE_NAMES)
 
     def difference(self, known: int) -> Difference:
-        """Return what a session lacks that knows the window as it was at a sequence number."""
+        """Return the changes of the window since the sequence number ``known``."""
         is_level, reverse = self._selection.is_level, self._query.reverse
         changed = _after(self._changed, known)
         now = self._names if known == UNKNOWN else sorted(changed, reverse=reverse)
@@ -207,7 +209,8 @@ class Window:
             del self._names[bisect_left(self._names, name)]
 
     def _fill(self, before: dict[bytes, int]) -> None:
-        """Trim or refill the far end, and find the range that writes are compared with."""
+        """Trim or refill the far end, and update the range in which writes can affect the
+        window."""
         query, names, selection = self._query, self._names, self._selection
         far = 0 if query.reverse else -1
         while len(names) > query.limit:

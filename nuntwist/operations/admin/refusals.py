@@ -105,7 +105,7 @@ class Refusals:
                 return None, None, b""
         database = self.catalogue.by_name.get(name)
         if database is None and token in self.catalogue.by_name:
-            return token, None, b" (the database and the token seem to have changed places)"
+            return token, None, b" (the database and the token seem to be swapped)"
         if database is None or user in (b"", SIGNED):
             return name, None, b""
         if database.user_token(user) is None:

@@ -129,7 +129,7 @@ class Listening:
         if failure is not None and self._current_term() == self._term:
             self._delay = min(max(1.0, 2 * self._delay), LONGEST_DELAY)
             self._not_before = self.scheduler.seconds() + self._delay
-            self.calls.failed(self.listener.name, failure, "it will be told the changes again")
+            self.calls.failed(self.listener.name, failure, "its changes will be delivered again")
 
     async def _listen(self) -> None:
         if self._position is None:

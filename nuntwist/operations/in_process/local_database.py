@@ -115,7 +115,7 @@ class LocalDatabase:
         def make(requests: LocalRequests) -> Call:
             words = [word.encode() for word in ("create-db", self.name, token, strategy)]
             if any(word.split() != [word] for word in words):
-                raise CommandError(b"a name or a token is not empty, and has no spaces")
+                raise CommandError(b"a name or a token must not be empty, or contain spaces")
             return classic.parse(b" ".join(words), requests.registry.commands)
 
         async def create() -> bool:

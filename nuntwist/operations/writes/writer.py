@@ -119,7 +119,7 @@ class Writer:
                 rule_checks.spend(self.buckets, author, database, writes, plan, dry_run=True)
             for index, write in enumerate(writes):  # noqa: B007 (the handler uses the index)
                 if write.key in plan.allowed:
-                    raise CommandError(b"a transaction may have one operation a key")
+                    raise CommandError(b"a transaction may have only one operation per key")
                 plan.allowed[write.key] = self.authorise(author, database, write)
             if is_limited:
                 meter = value_checks.Meter()

@@ -52,10 +52,13 @@ P = '[auth.providers.p]\nissuer = "https://p/"\n'
         (A + "max_bytes = 0", '[keys."a/{x}"] max_bytes: this must be a number of bytes'),
         (
             A + 'schema.type = "strin"',
-            '[keys."a/{x}"] schema: this is no valid JSON Schema: at /type',
+            '[keys."a/{x}"] schema: this is not a valid JSON Schema: at /type',
         ),
-        (A + 'schema.pattern = "(?=a)b"', '[keys."a/{x}"] schema: this is no valid JSON Schema'),
-        (A + 'schema."$ref" = "file:///etc/hosts"', '[keys."a/{x}"] schema: this is no valid JSON'),
+        (A + 'schema.pattern = "(?=a)b"', '[keys."a/{x}"] schema: this is not a valid JSON Schema'),
+        (
+            A + 'schema."$ref" = "file:///etc/hosts"',
+            '[keys."a/{x}"] schema: this is not a valid JSON',
+        ),
         (A + "schema.const = 2026-01-01", '[keys."a/{x}"] schema: JSON has no dates'),
     ],
 )

@@ -42,7 +42,7 @@ def test_a_key_with_a_dot_segment_is_not_written(node: MemoryNode, key: str) -> 
 def test_nor_is_a_key_that_a_browser_would_take_for_one(node: MemoryNode, key: str) -> None:
     page = node.page("d")
     for method in ("set", "merge", "increment", "publish"):
-        assert "no segment" in page.call(method, key=key, value=1)["message"]
+        assert "not have a segment" in page.call(method, key=key, value=1)["message"]
     assert status(node, b"PUT", "keys/" + quote(key, safe=""), "1") == 400
     assert page.call("get", pattern="*")["entries"] == []
 
