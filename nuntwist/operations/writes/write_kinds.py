@@ -76,7 +76,7 @@ def _increment(held: bytes | None, write: Write) -> bytes:
 
 KINDS: Final = {
     "set": WriteKind(Action.WRITE, _set, "Sets a key.", replaces=True),
-    "merge": WriteKind(Action.WRITE, _merge, "Sets members of an object (RFC 7396)."),
+    "merge": WriteKind(Action.WRITE, _merge, "Sets fields of an object (RFC 7396)."),
     "increment": WriteKind(
         Action.INCREMENT, _increment, "Adds to a whole number.", "key [by]", shows_value=True
     ),

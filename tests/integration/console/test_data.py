@@ -340,7 +340,7 @@ def test_live_shows_what_happens_and_not_what_is_stored(stored: Stored) -> None:
         assert [text[12:] for text in one.locator("tbody tr").all_text_contents()] == wanted
     page.get_by_label("Pattern").fill("a b")
     page.keyboard.press("Enter")
-    expect(page.locator(".empty")).to_contain_text("has no spaces")
+    expect(page.locator(".empty")).to_contain_text("contain spaces")
 
 
 def test_live_stays_short_on_a_busy_pattern_and_can_be_paused(stored: Stored) -> None:
