@@ -112,7 +112,7 @@ def websocket_url(url: str) -> str:
     except ValueError:
         is_valid = False
     if "@" in url and (not is_valid or parts.username is not None):
-        raise Invalid("the URL of a node holds no user and no password")
+        raise Invalid("the URL of a node must not contain a user or a password")
     if not is_valid or not url.isascii() or not url.isprintable() or " " in url:
         raise Invalid(f"{url!r} is not the URL of a node, as in http://127.0.0.1:3013")
     path = parts.path.rstrip("/").removesuffix("/v1/ws")
@@ -295,7 +295,7 @@ class Connection:
         try:
             message = parse(text)
         except (MsgspecError, ValueError, RecursionError):
-            self.lost("it has sent what is no message of nuntwist")
+            self.lost("it has sent a malformed message")
             return
         body = message.params
         if body is None:

@@ -193,7 +193,7 @@ class _KeyLocks:
         queue.append((ticket, reply))
         if len(queue) == 1:
             reply(None)
-        return lambda: Timeout(f"earlier updates of {key} have taken all the time")
+        return lambda: Timeout(f"timed out waiting for earlier updates of {key}")
 
     def leave(self, key: str, ticket: object) -> None:
         queue = self._queues.get(key, deque())
@@ -393,7 +393,7 @@ class Database:
         return (await self._call("merge", params, options)).version or ""
 
     async def increment(self, key: str, by: int = 1, **options: Unpack[WriteOptions]) -> int:
-        """Add to a whole number, and return the sum; 0 for a user who may not read the key."""
+        """Add to a whole number, and return the sum; 0 without the right to read the key."""
         answer = await self._call("increment", {"key": key, "by": by, **_params(options)}, options)
         return int(json.decode(answer.value) or 0)
 

@@ -102,7 +102,7 @@ class Requests:
         if len(self._waiting) + len(self._sent) < MOST_WAITING:
             self._waiting[request] = None
         else:
-            request.reply(TooLarge(f"{MOST_WAITING} requests wait for their answers already"))
+            request.reply(TooLarge(f"{MOST_WAITING} requests are already pending"))
 
     def ask(self, method: str, params: dict[str, Any], reply: Reply) -> None:
         """Send a request at once, on this connection only."""
@@ -152,7 +152,7 @@ class Requests:
             return False
         # An oversized message would make the node close the connection, at every retry.
         if self.message_limit is not None and len(text) > self.message_limit:
-            request.reply(TooLarge(f"a request may have {self.message_limit} bytes"))
+            request.reply(TooLarge(f"a request may have at most {self.message_limit} bytes"))
             return False
         request.id = self._last_id = number
         if request.sent_at is None:

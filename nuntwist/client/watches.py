@@ -227,7 +227,7 @@ class Stream(Generic[Item]):
 
         def give_up() -> NuntwistError:
             subscription.wake = lambda: None
-            return Timeout(f"nothing has come for {subscription.pattern} in time")
+            return Timeout(f"timed out waiting for {subscription.pattern}")
 
         def start(reply: Reply) -> GiveUp:
             def wake() -> None:

@@ -43,7 +43,7 @@ class Refused(CommandError):
 class ProposedWrite:
     """A write that a validator checks.
 
-    :ivar principal: who writes; see its ``name`` and ``admin``.
+    :ivar principal: the writer; see its ``name`` and ``admin``.
     :ivar database: the name of the database.
     :ivar key: the key.
     :ivar is_new: whether the key has no value yet.
@@ -99,7 +99,7 @@ class CommandContext(Protocol):
     Reads see the earlier writes of the same run. The writes are applied atomically when the command
     returns; they pass validators and quotas like those of any client.
 
-    :ivar principal: who has sent the command; see its ``name`` and ``admin``.
+    :ivar principal: the sender of the command; see its ``name`` and ``admin``.
     :ivar database: the name of the database.
     """
 

@@ -1,4 +1,7 @@
-"""What browsers get from a node: the module for pages with its types, and the console.
+"""The files that a node serves to browsers: the JavaScript client with its types, and the console.
 
-This package has no Python code; :mod:`nuntwist.net.http` serves its files.
+This package has no Python code; :mod:`nuntwist.net.http.console` serves its files. Read
+``nuntwist.js`` (the public API) first, then ``connection.js``, ``requests.js``, ``state.js`` (the
+node's data), ``pending.js`` (optimistic writes) and ``watches.js``. The console starts in
+``console/app.js``.
 """

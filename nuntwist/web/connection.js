@@ -1,42 +1,43 @@
-// The connection to a node: which URL is next, the back-off, the login, silence, and the status.
+// The connection to a node: URL rotation, back-off, login, liveness checks and the status.
 
 import { failure, isTemporary, NuntwistError, safely } from "./errors.js";
 import { decode, encode, publicName, random } from "./values.js";
 
 /** @import { Settings, Status } from "./nuntwist.js" */
-/** What a connection tells its owner.
+/** The callbacks of a connection.
  * @typedef {object} ConnectionEvents
  * @property {() => Promise<void>} onLogin A new socket has logged in. The status becomes `online`
  *   when the promise is fulfilled.
  * @property {(user: string | null, roles: string[]) => void} onUser A login was answered.
- * @property {() => void} onOtherUser A login has named another user, so the session must end.
- * @property {() => void} onRenewal A new token was sent on the same socket, so writes may go on.
- * @property {(message: any) => void} onMessage A message has come that answers no `ask`.
+ * @property {() => void} onOtherUser A login returned a different user, so the session must end.
+ * @property {() => void} onRenewal A token refresh has finished, so writes may be sent again.
+ * @property {(message: any) => void} onMessage A message has arrived that is no response to `ask`.
  * @property {(id: number) => void} onNotDone The node has not run a request, and asks for a retry.
- * @property {(position: string) => void} onPosition A silent node has told its position.
- * @property {() => void} onLosing The socket is about to be given up for another one.
+ * @property {(position: string) => void} onPosition A liveness probe has returned the position.
+ * @property {() => void} onLosing The socket is about to be dropped for a reconnect.
  * @property {() => void} onDisconnect The socket is gone.
- * @property {(error: NuntwistError, isRefused: boolean) => void} onEnd No socket will follow.
+ * @property {(error: NuntwistError, isRefused: boolean) => void} onEnd The connection has ended for
+ *   good.
  * @property {(status: Status) => void} onStatus The status has changed. */
 
-/** A socket has to open within this time in the first round over the URLs. Each round adds it. */
+/** The connect timeout in the first pass over the URLs. Each further pass adds as much again. */
 const OPEN_MS = 5_000;
-/** After this time without a message, the node is asked for one. */
+/** After this time without a message from the node, the client sends a liveness probe. */
 const SILENCE_MS = 35_000;
-/** The node has to answer that within this time. */
+/** The timeout of a liveness probe. */
 const ANSWER_MS = 10_000;
-/** The longest wait before the first new attempt. It doubles with each failure. */
+/** The back-off starts at FIRST_RETRY_MS, and doubles with each failure up to LAST_RETRY_MS. */
 const FIRST_RETRY_MS = 250;
 const LAST_RETRY_MS = 15_000;
 
 /** The token of the browser's anonymous user. Without `localStorage`, it lasts as long as this
  * object. */
 export class AnonymousToken {
-  /** The token that this page has got last. @type {string | undefined} */
+  /** The token that this page last received. @type {string | undefined} */
   own;
   #name;
 
-  /** @param {string} database It tells the databases of an origin apart. */
+  /** @param {string} database Distinguishes the databases that one origin uses. */
   constructor(database) {
     this.#name = `nuntwist user ${database}`;
   }
@@ -61,20 +62,21 @@ export class AnonymousToken {
   }
 }
 
-/** One session with a database, over one socket after another. */
+/** One session with a database, which continues across reconnects. */
 export class Connection {
-  /** The secret name of the session. */
+  /** The secret id of the session. */
   #session = random();
-  /** The public name of the session. */
+  /** The public id of the session. */
   id = publicName(this.#session);
-  /** The user of the first login. It is null for a token without one, and undefined before.
+  /** The user of the first login: undefined before that login, and null if its token has no
+   * user.
    * @type {string | null | undefined} */
   user;
   /** @type {WebSocket | undefined} */
   socket;
   /** Whether the login of this socket was answered. */
   isReady = false;
-  /** Why there will be no further socket. @type {NuntwistError | undefined} */
+  /** The error that ended the connection for good. @type {NuntwistError | undefined} */
   ended;
 
   #settings;
@@ -82,7 +84,7 @@ export class Connection {
   #anonymous;
   /** @type {Status} */
   #status = "connecting";
-  /** Whether a login is on its way. Writes wait for its answer, which may name another user. */
+  /** Whether a login is in flight. Writes wait for it, because it may return another user. */
   #isLoggingIn = false;
   /** Whether the browser has stopped the page, as in the back/forward cache. */
   #isFrozen = false;
@@ -99,7 +101,7 @@ export class Connection {
   #lastId = 0;
   /** The time of the node minus `performance.now()`, and minus `Date.now()`. */
   #ahead = [0, 0];
-  /** Bytes that a message may have. */
+  /** The node's maximum message size, in bytes. */
   #limit = Infinity;
 
   /** @param {Settings & {url: string[]}} settings @param {AnonymousToken} anonymous
@@ -108,7 +110,7 @@ export class Connection {
     this.#settings = settings;
     this.#anonymous = anonymous;
     this.#events = events;
-    // If two tabs have each stored a new user, the one whose token was overwritten follows.
+    // If two tabs each stored a new anonymous user, the tab that was overwritten logs in again.
     this.on("storage", () => {
       const isAnonymous = this.isReady && this.user?.startsWith("anon:");
       if (isAnonymous && anonymous.read() !== anonymous.own) this.reconnect();
@@ -121,13 +123,14 @@ export class Connection {
     this.#open();
   }
 
-  /** Whether a write that is sent now is certain to be done as `user`. */
+  /** Whether a write that is sent now is certain to run as `user`. */
   get canWrite() {
     return this.isReady && !this.#isLoggingIn;
   }
 
-  /** Estimate the time of the node, in milliseconds. `performance.now()` does not follow changes
-   * of the user's clock, but it stops while the device sleeps, and then the page is offline. */
+  /** Estimate the node's time, in milliseconds. While online, use `performance.now()`, which
+   * ignores changes of the system clock. While offline, use `Date.now()`, because
+   * `performance.now()` stops while the device sleeps. */
   now() {
     return this.isReady ? performance.now() + this.#ahead[0] : Date.now() + this.#ahead[1];
   }
@@ -148,7 +151,8 @@ export class Connection {
     this.socket?.send(text);
   }
 
-  /** Ask on this socket. If it is lost, the promise never settles.
+  /** Send a request on the current socket only. If the socket is lost, the promise never
+   * settles.
    * @param {string} method @param {object} params @returns {Promise<any>} */
   ask(method, params) {
     return new Promise((resolve, reject) => {
@@ -158,17 +162,17 @@ export class Connection {
     });
   }
 
-  /** Ask for an empty watch. A node that is not current refuses it, and is left.
+  /** Send an empty watch as a health check. A stale node refuses it, which causes a reconnect.
    * @returns {Promise<{position: string} | void>} */
   probe() {
     return this.ask("watch", { patterns: [] }).catch(() => this.reconnect());
   }
 
-  /** Give up the socket, and try the next URL after a while.
-   * @param {number} [least] the milliseconds that the node has asked to wait */
+  /** Drop the socket, and try the next URL after a back-off.
+   * @param {number} [least] the minimum delay that the node has requested, in milliseconds */
   reconnect(least = 0) {
     this.#events.onLosing();
-    // A watch may have closed the database.
+    // `onLosing` calls watch callbacks, which may have closed the database.
     if (this.ended) return;
     this.#disconnect();
     // With full jitter, thousands of pages come back over some seconds and not all at once.
@@ -178,7 +182,7 @@ export class Connection {
   }
 
   /** End the connection for good.
-   * @param {Status | undefined} status none if another session follows
+   * @param {Status | undefined} status the final status; undefined if another session follows
    * @param {NuntwistError} error */
   end(status, error) {
     if (this.ended) return;
@@ -193,26 +197,29 @@ export class Connection {
     clearTimeout(this.#retry);
     this.#retry = undefined;
     const { url, database } = this.#settings;
-    // The node ignores the query. A proxy chooses the set by it.
+    // The node ignores the query string; a proxy can use it to route to a replica set.
     const query = `?database=${encodeURIComponent(database)}`;
     const socket = (this.socket = new WebSocket(url[this.#attempts++ % url.length] + query));
     socket.onopen = () => this.#login(socket);
-    // Node gives several messages in one task. What awaits an answer must run before the next one.
+    // Node.js delivers several messages in one task. Chain them, so that code which awaits a
+    // response runs before the next message is handled.
     let inbox = Promise.resolve();
     socket.onmessage = ({ data }) => {
       inbox = inbox.then(() => safely(() => socket === this.socket && this.#receive(data)));
     };
     socket.onclose = socket.onerror = () => socket === this.socket && this.reconnect();
-    this.#heard(Math.min(SILENCE_MS, OPEN_MS * (1 + Math.floor(this.#failures / url.length))));
+    this.#resetIdleTimer(
+      Math.min(SILENCE_MS, OPEN_MS * (1 + Math.floor(this.#failures / url.length))),
+    );
   }
 
-  /** After a sleep, or on another network, a connection may be lost without a sign. */
+  /** After a sleep or a network change the connection may be half-open, so check it at once. */
   #wake() {
     if (this.#retry) this.#open();
     else if (this.isReady) this.#check();
   }
 
-  /** The browser keeps the connection of a stopped page open, and so its ephemeral keys. */
+  /** Disconnect, or the browser would keep a frozen page's socket and its ephemeral keys alive. */
   #freeze() {
     this.#isFrozen = true;
     this.#disconnect(1000);
@@ -225,16 +232,16 @@ export class Connection {
     this.#open();
   }
 
-  /** @param {number} [patience] the milliseconds of silence that may follow */
-  #heard(patience = SILENCE_MS) {
+  /** Restart the idle timer. @param {number} [timeout] in milliseconds */
+  #resetIdleTimer(timeout = SILENCE_MS) {
     clearTimeout(this.#silence);
-    this.#silence = setTimeout(() => (this.isReady ? this.#check() : this.reconnect()), patience);
+    this.#silence = setTimeout(() => (this.isReady ? this.#check() : this.reconnect()), timeout);
   }
 
   #check() {
     clearTimeout(this.#silence);
     this.#silence = setTimeout(() => this.reconnect(), ANSWER_MS);
-    // The answer has the position, which would grow old while other keys change.
+    // Keep the returned position, which otherwise falls behind while only unwatched keys change.
     this.probe().then((answer) => answer && this.#events.onPosition(answer.position));
   }
 
@@ -250,7 +257,7 @@ export class Connection {
       const answer = await this.ask("login", { database, token, user, session: this.#session });
       if (socket !== this.socket) return;
       if (answer.token) {
-        // Another tab has stored its user meanwhile, and the next login is as that user.
+        // If another tab has stored a different anonymous user meanwhile, reconnect as that user.
         if (![token, answer.token].includes(this.#anonymous.read())) return this.reconnect();
         this.#anonymous.keep(answer.token);
       }
@@ -266,14 +273,14 @@ export class Connection {
 
   /** @param {WebSocket} socket */
   async #login(socket) {
-    this.#heard();
+    this.#resetIdleTimer();
     try {
       await this.#sendToken(socket);
     } catch (/** @type {any} */ error) {
       if (socket !== this.socket) return;
-      console.error(`nuntwist: no login to ${this.#settings.database}:`, error);
+      console.error(`nuntwist: the login to ${this.#settings.database} failed:`, error);
       const isRefusal = error instanceof NuntwistError && !isTemporary(error);
-      // The next token of getToken may be right, but no token helps if there is no such database.
+      // `getToken` may return a valid token next time, which cannot fix a missing database.
       const isFinal = isRefusal && (!this.#settings.getToken || error.kind === "not_found");
       return isFinal ? this.end("refused", error) : this.reconnect(error.data?.retry_after_ms);
     }
@@ -291,13 +298,13 @@ export class Connection {
     try {
       message = decode(text);
     } catch {
-      // It may have stood for a change or an answer, which another connection will bring.
+      // The unreadable message may have been a change or a response; a reconnect recovers it.
       return this.reconnect();
     }
     const { id, method, params, result, error } = message;
-    this.#heard();
+    this.#resetIdleTimer();
     if (error?.data.retry && error.data.kind === "unavailable") this.#events.onNotDone(id);
-    // The rights have changed, the token has expired, or the node has no primary: begin again.
+    // The rights have changed, the token has expired, or the node has no primary: reconnect.
     if (method === "ended" || error?.data.retry) return this.reconnect();
     if (
       method === "event" &&
@@ -316,7 +323,7 @@ export class Connection {
     else asked.resolve(result);
   }
 
-  /** @param {number} [code] 1000 tells the node to end the ephemeral keys at once. */
+  /** @param {number} [code] 1000 makes the node remove the ephemeral keys at once. */
   #disconnect(code) {
     clearTimeout(this.#silence);
     clearTimeout(this.#retry);

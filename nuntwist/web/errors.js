@@ -21,7 +21,8 @@ export const failure = (kind, message) => new NuntwistError({ message, data: { k
 export const isTemporary = (error) =>
   ["unavailable", "rate_limited", "outcome_unknown", "internal"].includes(error.kind);
 
-/** Call a function of the page; an error in it is reported, and stops nothing here.
+/** Call an application callback. An exception is rethrown in a microtask, so that it is reported
+ * without interrupting the client.
  * @param {() => void} call */
 export const safely = (call) => {
   try {

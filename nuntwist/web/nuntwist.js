@@ -1,7 +1,7 @@
-// The module for pages: keeps keys of a nuntwist database in a page as they are on the server.
+// The JavaScript client: keeps a page's copy of keys in sync with a nuntwist database.
 // docs/guide/pages.md explains it. It has no dependencies, and runs in browsers, Node and Deno.
 //
-// A node serves this file and those that it imports as one, so their top-level names must differ.
+// A node serves this file and its imports concatenated, so their top-level names must be unique.
 
 import { AnonymousToken, Connection } from "./connection.js";
 import { failure, NuntwistError, safely } from "./errors.js";
@@ -30,12 +30,12 @@ export { NuntwistError, REMOVE };
  * @typedef {{order_by?: string, reverse?: boolean, limit?: number, after?: string, from?: Bound,
  *   to?: Bound, equal?: Bound, shallow?: boolean, last?: number}} Query
  * @typedef {string | number | boolean | null} Bound */
-/** The function of a watch. `changed` has the keys that differ from its last call, and `prefixes`
- * has the levels of a shallow query.
+/** The callback of a watch. `changed` has the keys that differ from its last call, and
+ * `prefixes` has the sub-prefixes of a shallow query, each with its number of keys.
  * @template S
  * @typedef {(state: S, changed: Set<string>, prefixes: Map<string, number>) => void} Tell */
 /** @typedef {(error: NuntwistError) => void} OnError */
-/** Some members of a value, at any depth; null removes a member.
+/** A merge patch: some fields of a value, at any depth; null removes a field.
  * @template T
  * @typedef {unknown extends T ? any : {[Name in keyof T]?: Patch<T[Name]> | null}} Patch */
 /** What the function of an `update` may return.
@@ -43,7 +43,7 @@ export { NuntwistError, REMOVE };
 
 /** The WebSocket addresses of the nodes. @param {Settings} settings */
 const addressesOf = ({ url }) => {
-  // A bundler puts the module elsewhere; then the node is at the root of the site.
+  // If a node serves this module, default to that node; in a bundle, to the root of the site.
   const isServed = /^(?!.*node_modules).*\/nuntwist\.js$/.test(import.meta.url);
   return [url ?? (isServed ? "." : "/")]
     .flat()
@@ -52,13 +52,13 @@ const addressesOf = ({ url }) => {
     );
 };
 
-/** Connect to a database. Calls wait until the connection is there.
+/** Connect to a database. Calls wait until the connection is established.
  * @param {Settings} settings */
 export const connect = (settings) => new Database(settings);
 
 /** A database, as a page sees it. */
 export class Database {
-  /** The public name of this page. It changes with the user. */
+  /** The public id of this page's session. It changes with the user. */
   id = "";
   /** The id of the user. It is undefined until the login, and null for a login without a user.
    * @type {string | null | undefined} */
@@ -75,7 +75,7 @@ export class Database {
   status = "connecting";
   /** Called with each new status. @type {(status: Status) => void} */
   onstatus = () => {};
-  /** The number of this page's writes that are neither done nor refused. */
+  /** The number of this page's writes that are not answered yet. */
   pending = 0;
   /** Called when `pending` has changed. @type {(pending: number) => void} */
   onpending = () => {};
@@ -86,13 +86,13 @@ export class Database {
 
   #settings;
   #anonymous;
-  /** All that belongs to one user. `settle` decides the `ready` of the session.
+  /** The state that is replaced when the user changes. `settle` resolves this session's `ready`.
    * @type {{connection: Connection, requests: Requests, presence: Presence, state: State,
    *   pending: Pending, updates: Updates, stored: StoredWrites,
    *   settle: (outcome?: Promise<void>) => void}} */
   #session;
   #watches;
-  /** Whether a call of the watches for the page's own writes is queued. */
+  /** Whether a microtask is queued that shows the page's own writes to the watches. */
   #willShow = false;
 
   /** @param {Settings} settings */
@@ -112,8 +112,8 @@ export class Database {
     this.#takeStored();
   }
 
-  /** Go on as the user of a token. The session ends at once, with its unsent writes and its
-   * ephemeral keys. The watches get an empty picture, and begin again. Gives the new `ready`.
+  /** Switch to the user of a token. The current session ends at once, with its unsent writes and
+   * its ephemeral keys. The watches get an empty result, and restart. Returns the new `ready`.
    * @param {Token | GetToken} token a token, or a function like `getToken`
    * @returns {Promise<void>} */
   signIn(token) {
@@ -125,12 +125,12 @@ export class Database {
     return this.ready;
   }
 
-  /** Go on as the anonymous user of this browser, as `signIn` does. @returns {Promise<void>} */
+  /** Switch to the anonymous user of this browser, as `signIn` does. @returns {Promise<void>} */
   signOut() {
     return this.signIn(null);
   }
 
-  /** Close the connection; the page's ephemeral keys end. */
+  /** Close the connection, which removes the page's ephemeral keys. */
   close() {
     this.#session.connection.end("closed", failure("closed", "the connection was closed"));
   }
@@ -143,8 +143,8 @@ export class Database {
     return (await this.#read({ key, ...options })).value;
   }
 
-  /** Ask a query once. `entries` are in its order. If there are more, `next` is the `after` for
-   * them.
+  /** Run a query once. `entries` are in its order. If there are more, pass `next` as `after` to
+   * get them.
    * @template [T=any]
    * @param {string} pattern @param {Omit<Query, "last"> & {signal?: AbortSignal}} [options]
    * @returns {Promise<{entries: Map<string, T>, prefixes: Map<string, number>, next?: string}>} */
@@ -164,14 +164,14 @@ export class Database {
     return (await this.#read({ pattern, ...options, count: true })).count;
   }
 
-  /** Set a key; gives its version.
+  /** Set a key; returns its version.
    * @template [T=any]
    * @param {string} key @param {T} value @param {Options} [options] @returns {Promise<string>} */
   async set(key, value, options) {
     return (await this.#write("set", { key, value, ...options })).version;
   }
 
-  /** Set members of an object, and leave the others; gives its version.
+  /** Merge fields into an object, and leave its other fields; returns its version.
    * @template {object} [T=any]
    * @param {string} key @param {Patch<NoInfer<T>>} value @param {Options} [options]
    * @returns {Promise<string>} */
@@ -179,7 +179,7 @@ export class Database {
     return (await this.#write("merge", { key, value, ...options })).version;
   }
 
-  /** Add to a whole number; gives the sum.
+  /** Add to a whole number; returns the sum.
    * @param {string} key @param {number} [by] @param {Options} [options]
    * @returns {Promise<number>} */
   async increment(key, by = 1, options) {
@@ -200,14 +200,14 @@ export class Database {
     return { removed, more };
   }
 
-  /** Do several operations, or none of them; gives the sums of its increments.
+  /** Apply several operations atomically; returns the sums of the increments.
    * @param {Operation[]} operations @param {{signal?: AbortSignal}} [options]
    * @returns {Promise<{version: string, values: number[]}>} */
   async transaction(operations, options) {
     return this.#write("transaction", { operations, ...options });
   }
 
-  /** Run the command of a plugin, once and in order with the writes; gives its result.
+  /** Run the command of a plugin, once and in order with the writes; returns its result.
    * @param {string} name @param {string} key @param {any} [value]
    * @param {{signal?: AbortSignal}} [options] @returns {Promise<any>} */
   async call(name, key, value, options) {
@@ -215,8 +215,8 @@ export class Database {
       .value;
   }
 
-  /** Call any other method of the JSON dialect; gives its result. The request waits for a
-   * connection and is sent once. If that is lost before the answer, it fails with
+  /** Call any other method of the JSON dialect; returns its result. The request waits for a
+   * connection and is sent once. If the connection is lost before the response, it fails with
    * `outcome_unknown`.
    * @param {string} method @param {object} [params] @param {{signal?: AbortSignal}} [options]
    * @returns {Promise<any>} */
@@ -225,10 +225,11 @@ export class Database {
     return this.#session.requests.call(call, options?.signal);
   }
 
-  /** Change a value by a function, again if another page was faster. The function gets a copy of
-   * the value, or undefined for a missing key. It returns the new value, or `REMOVE` to remove the
-   * key, or undefined to change nothing. Gives the new value; undefined if none was written.
-   * For a watched key, the function starts at once from what the page sees.
+  /** Change a value with compare-and-set: `change` is called again after a concurrent write. It
+   * gets a copy of the value, or undefined for a missing key. It returns the new value, or
+   * `REMOVE` to remove the key, or undefined to change nothing. The promise has the new value;
+   * undefined if none was written. For a watched key, `change` runs at once on the value that
+   * the page sees.
    *
    * It fails with `conflict` if this page sets or removes the key before it is done, so that it
    * cannot undo that later write. It fails with `invalid` if the stored value has a number that
@@ -242,7 +243,7 @@ export class Database {
     return this.#session.updates.run(key, change, options);
   }
 
-  /** Add a value under a new key that begins with a prefix; gives the key. These keys sort by the
+  /** Add a value under a new key that begins with a prefix; returns the key. These keys sort by the
    * time, on the clock of the server, at which they were added.
    * @template [T=any]
    * @param {string} prefix @param {T} value @param {Options} [options]
@@ -263,8 +264,8 @@ export class Database {
   /** Keep all keys of a pattern (`cards/*`) as they are on the server, with this page's pending
    * writes on top. `tell` is called with a Map sorted by key, now and after each change. The values
    * are copies for this watch; that of a key stays the same object until the key changes. If the
-   * server refuses the watch, now or later, it ends and `onError` is called. Gives a function that
-   * ends the watch.
+   * server refuses the watch, now or later, it ends and `onError` is called. Returns a function
+   * that ends the watch.
    * @template [T=any]
    * @overload
    * @param {`${string}*`} pattern @param {Tell<Map<string, T>>} tell @param {OnError} [onError]
@@ -279,7 +280,7 @@ export class Database {
    * @param {string} pattern @param {Query & {count: true}} query
    * @param {(count: number) => void} tell @param {OnError} [onError]
    * @returns {() => void} */
-  /** Watch a query. The Map has its answer in its order, 1,000 keys at most.
+  /** Watch a query. The Map has its result in its order, 1,000 keys at most.
    * @template [T=any]
    * @overload
    * @param {string} pattern @param {Query} query @param {Tell<Map<string, T>>} tell
@@ -291,8 +292,9 @@ export class Database {
     return this.#watches.watch(pattern, options, rest[0], rest[1]);
   }
 
-  /** Be told what other pages publish to a key or pattern. If the server refuses that, now or
-   * later, it ends and `onError` is called. Gives a function that ends it.
+  /** Receive the messages that other pages publish to a key or pattern. If the server refuses
+   * the subscription, now or later, it ends and `onError` is called. Returns a function that
+   * unsubscribes.
    * @template [T=any]
    * @param {string} pattern @param {(key: string, value: T, from: string) => void} tell
    * @param {OnError} [onError] @returns {() => void} */
@@ -310,7 +312,7 @@ export class Database {
     return this.#submit({ method, params: copyOf(params) }, signal);
   }
 
-  /** Send a write, and show it until it is done or refused.
+  /** Send a write, and apply it optimistically until it is answered.
    * @param {import("./requests.js").Call} call @param {AbortSignal} [signal] */
   async #submit(call, signal) {
     signal?.throwIfAborted();
@@ -320,7 +322,7 @@ export class Database {
       if (op === "set" || op === "remove") updates.cancel(key);
     }
     const answer = requests.call(call, signal);
-    // Only now does the write of an `add` have its key.
+    // This must follow `requests.call`, which generates the key of an `add`.
     const write = operationsOf(call).map((operation) => ({ ...operation }));
     let result;
     pending.add(write);
@@ -332,7 +334,7 @@ export class Database {
     }
   }
 
-  /** Show the page its own writes; those of one task together. @param {number} count */
+  /** Notify the watches of the page's own writes, once per task. @param {number} count */
   #showPending(count) {
     const before = this.pending;
     this.pending = count;
@@ -346,7 +348,7 @@ export class Database {
     });
   }
 
-  /** Begin to connect with the present settings. */
+  /** Create a session, and start connecting with the current settings. */
   #newSession() {
     const { url, database, user } = this.#settings;
     /** @type {(outcome?: Promise<void>) => void} */
@@ -354,7 +356,7 @@ export class Database {
     /** @type {(error: NuntwistError) => void} */
     let refuse;
     this.ready = new Promise((...both) => ([settle, refuse] = both));
-    // A page need not wait for it.
+    // Avoid an unhandled rejection in a page that does not await `ready`.
     this.ready.catch(() => {});
     /** @type {Connection} */
     const connection = new Connection(this.#settings, this.#anonymous, {
@@ -364,7 +366,7 @@ export class Database {
       },
       onOtherUser: () => this.#changeUser(),
       onLogin: async () => {
-        // In this order, what was done offline is in the first state that is shown.
+        // Send queued writes before resuming watches, so that their first results include them.
         presence.resume();
         requests.resume();
         await state.resume();
@@ -377,11 +379,11 @@ export class Database {
       onLosing: () => this.#watches.tell(),
       onDisconnect: () => state.disconnect(),
       onEnd: (error, isRefused) => {
-        // The writes of an earlier page wait for the next session if this one never logged in.
+        // If this session never logged in, store an earlier page's writes for the next session.
         if (connection.user === undefined && !stored.isLeaving) stored.store(undefined, []);
         state.clear();
         requests.end(error);
-        // After a change of user, the watches and `ready` go on in the next session.
+        // After a change of user, the watches and `ready` continue in the next session.
         const isFinal = isRefused || error.kind === "closed";
         if (!isFinal || connection !== this.#session.connection) return;
         refuse(error);
@@ -408,7 +410,7 @@ export class Database {
     return { connection, requests, presence, state, pending, updates, stored, settle };
   }
 
-  /** End the session, and begin one for whomever the settings name now. */
+  /** End the session, and start a new one with the current credentials. */
   #changeUser() {
     const { connection, settle } = this.#session;
     connection.end(undefined, failure("unauthorized", "the user has changed"));
@@ -419,7 +421,7 @@ export class Database {
     this.roles = [];
     this.#watches.restart(state, pending);
     this.#setUser(undefined, []);
-    // The functions of the page may have closed the database.
+    // The application's callbacks may have closed the database.
     if (!this.#session.connection.ended && this.status !== "connecting") {
       this.#setStatus("connecting");
     }
@@ -469,7 +471,7 @@ export class Database {
     if (!request) return;
     if (!message.error) presence.record(request, message.result);
     requests.send();
-    // The watches are told before the promise settles; of many answers that come together, once.
+    // Watches are called before a write's promise settles. Batch that while more are in flight.
     if (requests.waiting.size) this.#watches.tellSoon();
     else this.#watches.tell();
   }

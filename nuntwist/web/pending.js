@@ -1,4 +1,4 @@
-// The writes of the page that the node has not yet answered, laid over the state of the node.
+// Optimistic updates: the page's unanswered writes, applied on top of the node's state.
 
 import { failure } from "./errors.js";
 import { checkRoom } from "./requests.js";
@@ -7,8 +7,8 @@ import { copyOf, merged, REMOVE, rounded } from "./values.js";
 /** @import { Operation, Options } from "./nuntwist.js" */
 /** @import { Requests } from "./requests.js" */
 /** @import { State } from "./state.js" */
-/** The pending operations of one key, in order. While some of them are `increments`, they apply to
- * `base` in place of the node's value.
+/** The pending operations of one key, in order. While `increments` (their number of increments)
+ * is not 0, they apply to `base` in place of the node's value.
  * @typedef {{operations: Set<Operation>, increments: number, base?: any}} Overlay */
 
 /** This stands for the value of a key that was not watched when it was incremented. */
@@ -26,11 +26,11 @@ const applied = (before, { op = "set", value, by = 1 }) => {
   return canAdd ? (before ?? 0) + by : before;
 };
 
-/** Gives the values that the page sees.
+/** Computes the values that the page sees: the node's values with the pending writes applied.
  *
- * The change of a write comes before its answer, and does not say whose it is. A `set`, `merge` or
- * `remove` can be applied to its own result without harm, but an increment cannot. So a key with
- * pending increments ignores the node's changes, and follows the sums in the answers. */
+ * The change notification of a write arrives before its response, and does not name the writer.
+ * Applying a `set`, `merge` or `remove` twice is harmless, but an increment is not idempotent. So a
+ * key with pending increments ignores notifications, and uses the sums in the responses. */
 export class Pending {
   #state;
   #onChange;
@@ -38,7 +38,8 @@ export class Pending {
   #writes = new Set();
   /** @type {Map<string, Overlay>} */
   #overlays = new Map();
-  /** What the page last saw of the keys that may have changed. @type {Map<string, any>} */
+  /** For each key that may have changed, the value that the page last saw. @type {Map<string,
+   * any>} */
   #before = new Map();
 
   /** @param {State} state
@@ -70,7 +71,8 @@ export class Pending {
     return first === operation;
   }
 
-  /** Whether an increment of the same key is pending behind it. @param {Operation} operation */
+  /** Whether an increment of the same key is pending after this operation. @param {Operation}
+   * operation */
   precedesIncrement(operation) {
     const all = [...(this.#overlays.get(operation.key)?.operations ?? [])];
     return all.slice(all.indexOf(operation)).some(({ op }) => op === "increment");
@@ -81,7 +83,7 @@ export class Pending {
     return this.#writes.size;
   }
 
-  /** Show a write. @param {Operation[]} write */
+  /** Apply a write optimistically. @param {Operation[]} write */
   add(write) {
     this.#writes.add(write);
     for (const operation of write) {
@@ -100,15 +102,16 @@ export class Pending {
   }
 
   /** Change a pending operation, which keeps its place. It must not be or become an increment.
-   * @param {Operation} operation @param {Partial<Operation>} members */
-  revise(operation, members) {
+   * @param {Operation} operation @param {Partial<Operation>} fields */
+  revise(operation, fields) {
     this.touch(operation.key);
-    Object.assign(operation, members);
+    Object.assign(operation, fields);
     this.#onChange(this.#writes.size);
   }
 
-  /** Stop showing a write, because the state has it now or it has failed.
-   * @param {Operation[]} write @param {any} [result] the node's result; none if it has failed */
+  /** Remove a write from the overlay, because it is now in the node's state or has failed.
+   * @param {Operation[]} write @param {any} [result] the node's result; undefined after a failure
+   */
   drop(write, result) {
     if (!this.#writes.delete(write)) return;
     const sums = [...(result?.values ?? [result?.value])];
@@ -117,7 +120,8 @@ export class Pending {
       const overlay = this.#overlays.get(key);
       if (!overlay) continue;
       this.touch(key);
-      // Only the guesses of updates can be overtaken. They must not hide this write.
+      // An earlier operation that is still pending can only be the guess of an `update`. Apply this
+      // write to it, or the guess would hide the write.
       for (const earlier of result ? overlay.operations : []) {
         if (earlier === operation) break;
         earlier.value = applied(earlier.value, operation);
@@ -131,16 +135,16 @@ export class Pending {
     this.#onChange(this.#writes.size);
   }
 
-  /** Note that the value of a key is about to change. Gives whether `takeChanged` will decide on
-   * that key, which it does only for those that the page has written.
+  /** Remember the value of a key that is about to change, if the key has pending writes. Returns
+   * whether it is remembered, in which case `takeChanged` reports any change.
    * @param {string} key */
   touch(key) {
     if (this.#overlays.has(key) && !this.#before.has(key)) this.#before.set(key, this.valueOf(key));
     return this.#before.has(key);
   }
 
-  /** The written keys whose values differ from those at the last call. So a write that the node
-   * confirms as it was shown is no second change. */
+  /** Return the written keys whose values differ from those at the last call. So a write that
+   * the node confirms as predicted does not notify the watches a second time. */
   takeChanged() {
     const changed = [];
     for (const [key, before] of this.#before) {
@@ -151,11 +155,11 @@ export class Pending {
   }
 }
 
-/** The updates of one key that are not done. `last` is fulfilled when the last one is.
+/** The unfinished updates of one key. `last` is fulfilled when the last of them finishes.
  * @typedef {{last?: Promise<any>, guesses: Set<Operation>}} Queue */
 
-/** Runs the calls of `update`. Each shows a guess at once, from what the page sees. Then it waits
- * for its turn, and writes on the condition that the key has the version from which it started. */
+/** Runs the calls of `update`. Each shows an optimistic result (a guess) at once, then waits for
+ * earlier updates of the key, and writes with compare-and-set on the key's version. */
 export class Updates {
   #state;
   #pending;
@@ -195,13 +199,13 @@ export class Updates {
     const { last } = queue;
     const turn = (async () => {
       const isSeen = this.#state.covers(key) && !rounded.has(this.#state.known.get(key) ?? {});
-      // A failure is reported when the update has its turn, if the value is still the same.
+      // Ignore a failure here: `#write` reports it, if it starts from the same value.
       if (isSeen) compute(this.#pending.valueOf(key)).catch(() => {});
-      // Of several updates at the same time, all but one would be refused.
+      // Serialise the updates of a key: of several concurrent ones, all but one would conflict.
       if (last) await last;
       return this.#write(guess, compute, options, queue);
     })();
-    /** @param {object} [result] With one, pending increments go on from the guess. */
+    /** @param {object} [result] If given, pending increments continue from the guess. */
     const finish = (result) => {
       queue.guesses.delete(guess);
       this.#pending.drop(write, result);
@@ -230,13 +234,14 @@ export class Updates {
     /** @param {any} value */
     const compute = async (value) => {
       let next = change(structuredClone(value));
-      // Without a needless wait, the next update of the same task starts from this result.
+      // Await only a promise, so that the next update in the same task sees this result.
       if (next?.then) next = await next;
       const op = next === undefined ? "check" : next === REMOVE ? "remove" : "set";
-      const members = copyOf({ op, value: op === "set" ? next : undefined });
-      // The node's value may have that increment already, which would then be shown twice.
+      const fields = copyOf({ op, value: op === "set" ? next : undefined });
+      // Keep the old guess if an increment is pending after it: the node's value may already
+      // include that increment, which would then be counted twice.
       if (queue.guesses.has(guess) && !this.#pending.precedesIncrement(guess)) {
-        this.#pending.revise(guess, members);
+        this.#pending.revise(guess, fields);
       }
       return next;
     };
@@ -254,7 +259,7 @@ export class Updates {
     /** @param {string} method @param {object} [params] */
     const call = (method, params) =>
       this.#requests.call({ method, params: copyOf({ key, ...params }), isUpdate: true }, signal);
-    // The version after an earlier write is not known yet. A read is answered after that write.
+    // With an earlier write pending, the cached version is stale; a read is ordered after it.
     const cached = this.#pending.isFirst(guess) && this.#state.known.get(key);
     let known = cached && !rounded.has(cached) ? cached : await call("get");
     for (;;) {
@@ -264,7 +269,7 @@ export class Updates {
         throw failure("conflict", "this page has set or removed the key meanwhile");
       }
       if (next === undefined) {
-        // No condition is sent that would show the cached value to be old, so ask the node.
+        // Nothing is written, so no conflict would reveal a stale cache: check with the node.
         if (known !== cached || (known = await call("get")).version === version) return;
         continue;
       }

@@ -1,4 +1,4 @@
-// What lasts only while the page is there: its ephemeral keys, and the values that it publishes.
+// State that lasts only as long as the page: its ephemeral keys and its published messages.
 
 import { isTemporary } from "./errors.js";
 import { operationsOf } from "./requests.js";
@@ -9,7 +9,7 @@ import { matches, merged, rounded } from "./values.js";
 
 /** A renewal of an ephemeral key that failed is repeated after this time. */
 const RENEW_MS = 1000;
-/** Of the values that are published to one key, one is sent in this time. */
+/** Messages to one key are throttled to one in this interval. */
 const PUBLISH_MS = 50;
 
 /** Knows the ephemeral keys of the page, and restores them after a reconnect. */
@@ -22,7 +22,7 @@ export class Presence {
   #requests;
   /** The keys that this socket has yet to renew. @type {Set<string>} */
   #unrenewed = new Set();
-  /** The next message for each key to which one was just published. @type {Map<string, any>} */
+  /** The throttled keys, each with its next message, if any. @type {Map<string, any>} */
   #published = new Map();
 
   /** @param {Connection} connection @param {Requests} requests */
@@ -56,15 +56,15 @@ export class Presence {
       if (op === "merge") next = own?.value === undefined ? undefined : merged(own.value, value);
       const until = ttl_ms ? Date.now() + ttl_ms : (own?.until ?? 0);
       this.owned.set(key, { value: next, until });
-      // It may have run on the earlier socket, whose end would remove the key.
+      // The write may have run on the previous socket, whose loss removes the key.
       if (ephemeral && request.isRepeated) this.#unrenewed.add(key);
-      // A merge has made a key ephemeral whose other members the page does not know.
+      // A merge has made the key ephemeral. Fetch its whole value, which a renewal needs.
       if (op === "merge" && !own)
         this.#requests.call({ method: "get", params: { key } }).catch(() => {});
     }
   }
 
-  /** Restore the keys after a reconnect, each when the writes to it are answered. */
+  /** Restore the ephemeral keys after a reconnect, except those with an unanswered write. */
   renew() {
     if (!this.#unrenewed.size) return;
     const operations = [...this.#requests.waiting.values()].flatMap(operationsOf);
@@ -83,14 +83,14 @@ export class Presence {
             this.#requests.send();
           }, RENEW_MS);
         } else if (this.owned.get(key) === own) {
-          // Its time is over, or another session has written it.
+          // The key has expired, or another session has overwritten it.
           this.owned.delete(key);
         }
       });
     }
   }
 
-  /** Send a message now, or the newest one for its key a little later. Offline it is dropped.
+  /** Send a message, throttled so that the newest one for a key wins. Offline it is dropped.
    * @param {{key: string, value: any}} params */
   publish(params) {
     const { key } = params;

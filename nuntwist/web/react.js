@@ -39,13 +39,13 @@ function watchStore(db, pattern, options) {
           (error) => show({ error }),
         );
       } catch (/** @type {any} */ error) {
-        // The module throws if an option is not JSON. The component gets all errors in one way.
+        // `watch` throws if an option is not JSON. Report that like any other error.
         show({ error });
         return () => {};
       }
     };
     let end = begin();
-    // The next user may be allowed what the last one was refused.
+    // Restart the watch for each new user, who may read what the previous one could not.
     const unfollow = follow(db, "onuser", () => {
       if (db.user !== undefined) return;
       end();
@@ -76,7 +76,7 @@ export function useWatch(db, pattern, options = {}) {
 
 /** @typedef {"onstatus" | "onuser"} Callback */
 /**
- * The components that follow each database. They share its one `onstatus` and its one `onuser`.
+ * The subscribed components of each database. They share its `onstatus` and `onuser` callbacks.
  * @type {Record<Callback, WeakMap<Database, Set<() => void>>>}
  */
 const followers = { onstatus: new WeakMap(), onuser: new WeakMap() };

@@ -1,34 +1,35 @@
-// Requests that outlive a socket. Writes are numbered, so that they run once and in order.
+// Requests that survive a reconnect. Writes have sequence numbers, so they run once and in order.
 
 import { failure, NuntwistError } from "./errors.js";
 import { random } from "./values.js";
 
 /** @import { Connection } from "./connection.js" */
-/** What the page asks for.
+/** A request as the page makes it.
  * @typedef {object} Call
  * @property {string} method
- * @property {any} params They belong to the call; the page cannot change them.
- * @property {string} [prefix] The key is yet to be made from this prefix and the time.
- * @property {boolean} [isRepeated] Whether it is a write that an earlier socket has carried.
- * @property {boolean} [isPlain] Whether it has no number, so that it must not be sent twice.
+ * @property {any} params A private copy, which the page cannot change.
+ * @property {string} [prefix] For `add`: the key is generated from this prefix and the time.
+ * @property {boolean} [isRepeated] Whether it is a write that was also sent on an earlier socket.
+ * @property {boolean} [isPlain] Whether it has no sequence number, so that it cannot be retried.
  * @property {boolean} [isUpdate] Whether it is an attempt of an `update`.
  * @property {string | null} [owner] The user who made it before a reload, until a login confirms
  *   that the user is the same. */
-/** A call that waits. `once` is the number of a write, `socket` has carried it last, and `sent` is
- * the time at which it was first sent. While it `isStored`, another page may take it over.
+/** An unanswered call. `once` is the sequence number of a write, `socket` is the one on which it
+ * was last sent, and `sent` is when it was first sent. While it `isStored` in `sessionStorage`,
+ * the next page of the tab may take it over.
  * @typedef {Call & {id: number, resolve: (result: any) => void, reject: (error: any) => void,
  *   once?: number, socket?: WebSocket, sent?: number, isStored?: boolean}} Request */
 
-/** How long the node is sure to know which writes were done. */
+/** How long the node is guaranteed to recognise a retried write. */
 const UNSURE_MS = 30 * 60_000;
-/** The number of writes whose answers the node keeps. */
+/** The most writes in flight. The node keeps this many results per session for retries. */
 const UNANSWERED = 64;
 /** The number of requests, and of pending writes, that may wait. */
 const MOST_WAITING = 100_000;
 
-/** Throw `too_large` if no further call may wait. @param {number} count the calls that wait */
+/** Throw `too_large` if the queue is full. @param {number} count the number of unanswered calls */
 export const checkRoom = (count) => {
-  if (count >= MOST_WAITING) throw failure("too_large", `${count} calls wait already`);
+  if (count >= MOST_WAITING) throw failure("too_large", `${count} calls are already pending`);
 };
 
 /** The operations of a call; a call that is no transaction has one.
@@ -51,13 +52,15 @@ export class Requests {
   #answered = [];
 
   /** @param {Connection} connection
-   * @param {() => void} beforeSending It may send what has to precede the waiting requests. */
+   * @param {() => void} beforeSending Called first, to send what must precede the queued requests.
+   */
   constructor(connection, beforeSending) {
     this.#connection = connection;
     this.#beforeSending = beforeSending;
   }
 
-  /** Ask until there is an answer. The promise settles at the `settle` after that answer.
+  /** Send a request, with retries. Its promise settles in the first `settle()` after the
+   * response.
    * @param {Call} call @param {AbortSignal} [signal] @returns {Promise<any>} */
   call(call, signal) {
     return new Promise((resolve, reject) => {
@@ -76,12 +79,13 @@ export class Requests {
     });
   }
 
-  /** Give up a request, unless it is answered. @param {Request} request @param {any} error */
+  /** Reject and abandon a request, unless it is answered. @param {Request} request @param {any}
+   * error */
   fail(request, error) {
     if (this.waiting.delete(request.id)) request.reject(error);
   }
 
-  /** Go on after a login. */
+  /** Resume sending after a login. */
   resume() {
     for (const request of this.waiting.values()) {
       if (request.owner !== undefined && request.owner !== this.#connection.user) {
@@ -93,11 +97,11 @@ export class Requests {
     this.send();
   }
 
-  /** Send the requests that wait, in order, as far as the node takes them.
+  /** Send the queued requests in order, until `UNANSWERED` writes are in flight.
    *
-   * A write gets its number when it is first sent. The node runs it only if each earlier number
-   * is done or covered by `answered`. A write that was sent and then given up leaves a gap, so the
-   * writes behind it wait until those before it are answered. */
+   * A write gets its sequence number when it is first sent. The node runs it only if each earlier
+   * number has run or is covered by `answered`. A write that was sent and then abandoned leaves a
+   * gap in the numbers, so the writes after the gap wait until those before it are answered. */
   send() {
     if (!this.#connection.canWrite) return;
     this.#beforeSending();
@@ -118,13 +122,13 @@ export class Requests {
     }
   }
 
-  /** Take an answer of the node; gives its request, if that still waited.
+  /** Handle a response; returns its request, unless that was abandoned.
    * @param {{id: number, result?: any, error?: any}} answer */
   receive({ id, result, error }) {
     const request = this.waiting.get(id);
     if (!request) return;
     this.waiting.delete(id);
-    // A node that cannot write refuses without a look at what was done before.
+    // A node that cannot write refuses a retry without checking for an earlier attempt.
     if (request.isRepeated && error?.data.kind === "unavailable") {
       error.data.kind = "outcome_unknown";
     }
@@ -134,7 +138,7 @@ export class Requests {
     return request;
   }
 
-  /** Send a refused request as a new one, unless an earlier socket may have delivered it.
+  /** Mark a refused request as unsent, unless it may have run on an earlier socket.
    * @param {number} id */
   notDone(id) {
     const request = this.waiting.get(id);
@@ -149,7 +153,7 @@ export class Requests {
   /** Settle all promises, because no answer will come any more. @param {NuntwistError} error */
   end(error) {
     this.settle();
-    // A refusal would tell the page that a write was not done.
+    // For a write that was already sent, `error` would wrongly imply that it was not applied.
     const unknown = error.kind === "closed" ? error : failure("outcome_unknown", error.message);
     for (const one of this.waiting.values()) this.fail(one, one.once && one.sent ? unknown : error);
   }
@@ -161,8 +165,8 @@ export class Requests {
     params.key = prefix + this.#lastTime.toString(36).padStart(9, "0") + random().slice(0, 8);
   }
 
-  /** Send a request, or else reject it; gives whether it was sent.
-   * @param {Request} request @param {number} once its number; 0 for a read
+  /** Send a request, or else reject it; returns whether it was sent.
+   * @param {Request} request @param {number} once its sequence number; 0 if it has none
    * @param {number} answered the number up to which no write waits for an answer */
   #sendOne(request, once, answered) {
     const { id, method, params, sent, isPlain } = request;
@@ -196,7 +200,8 @@ export class StoredWrites {
   #name;
   #requests;
 
-  /** @param {string} database It tells the databases of an origin apart.
+  /**
+   * @param {string} database Distinguishes the databases that one origin uses.
    * @param {Requests} requests */
   constructor(database, requests) {
     this.#prefix = `nuntwist ${database} `;
@@ -220,7 +225,8 @@ export class StoredWrites {
   /** Store the writes that were never sent. They are not sent from here until `reclaim`.
    * @param {string | null | undefined} user the user of this page; without one, only the writes of
    *   earlier pages are stored
-   * @param {Iterable<string>} ephemeralKeys Writes to them end with the page, as the keys do. */
+   * @param {Iterable<string>} ephemeralKeys Writes to these keys are not stored, because the keys
+   *   are removed when the page is left. */
   store(user, ephemeralKeys) {
     this.isLeaving = true;
     const ephemeral = new Set(ephemeralKeys);

@@ -5,26 +5,28 @@ import { levelsOf, matches } from "./values.js";
 
 /** @import { Connection } from "./connection.js" */
 /** @import { NuntwistError } from "./errors.js" */
-/** What the node is asked to watch: a pattern, or a live query, whose window has an id. The source
- * of a listener has no state.
+/** A subscription at the node: a pattern, or a live query, whose window has an `id`. `hasState`
+ * is false for a listener, which needs no values. `isKnown` says that the initial state has
+ * arrived.
  * @typedef {{pattern: string, query?: object, id?: string, hasState: boolean,
  *   isKnown?: boolean}} Source */
-/** The answer of a live query. `keys` are in order, and those in `prefixes` are levels.
- * @typedef {{keys: string[], members: Set<string>, prefixes: Map<string, number>,
+/** The result of a live query. `keys` are in order, and `keySet` has the same keys. Those that
+ * are also in `prefixes` are the sub-prefixes of a shallow query.
+ * @typedef {{keys: string[], keySet: Set<string>, prefixes: Map<string, number>,
  *   count?: number}} Window */
-/** What a state tells its owner.
+/** The callbacks of a state.
  * @typedef {object} StateEvents
  * @property {(key: string) => void} onKey The entry of a key is about to change.
- * @property {(window: Window, moved: Set<string>, isNews: boolean) => void} onWindow Keys have
- *   entered or left a window, or have moved in it. `isNews` says that its order or count differs.
+ * @property {(window: Window, moved: Set<string>, hasChanged: boolean) => void} onWindow Keys have
+ *   entered or left a window, or have moved in it. `hasChanged`: its order or count differs.
  * @property {(name: string, error: NuntwistError) => void} onRefusal The node refuses a source.
- * @property {() => void} onFetched The node has answered for a source. */
+ * @property {() => void} onFetched The node has answered a `watch` request. */
 
 /** A copy of the watched part of the database. It knows nothing of pending writes. */
 export class State {
   /** The entries of the watched keys. @type {Map<string, {value: any, version: string}>} */
   known = new Map();
-  /** Whether changes without a position have come: a part of a transaction may be missing. */
+  /** Whether changes without a position have arrived: a part of a transaction may be missing. */
   isPartial = false;
 
   #connection;
@@ -33,13 +35,14 @@ export class State {
   #sources = new Map();
   /** By id. @type {Map<string, Window>} */
   #windows = new Map();
-  /** Known keys that perhaps no watch needs. @type {Set<string>} */
+  /** Cached keys to evict unless a watch still needs them. @type {Set<string>} */
   #spare = new Set();
-  /** Up to where the known sources are known. */
+  /** The position up to which the loaded sources have all changes. */
   #position = "";
-  /** Messages that count only when a position follows them. @type {any[]} */
+  /** Changes that are buffered until a position follows them. @type {any[]} */
   #held = [];
-  /** States on their way. @type {Set<{names: string[], keys: Set<string>, isResumed: boolean}>} */
+  /** The `watch` requests in flight, each with the keys received so far. @type {Set<{names:
+   * string[], keys: Set<string>, isResumed: boolean}>} */
   #arriving = new Set();
 
   /** @param {Connection} connection @param {StateEvents} events */
@@ -59,7 +62,7 @@ export class State {
     return this.#connection.isReady && !this.#arriving.size;
   }
 
-  /** Whether the whole state of a source has come. @param {string} name */
+  /** Whether the whole state of a source has arrived. @param {string} name */
   has(name) {
     const isArriving = [...this.#arriving].some(({ names }) => names.includes(name));
     return this.#sources.get(name)?.isKnown && !isArriving;
@@ -82,7 +85,7 @@ export class State {
   watch(name, source) {
     const before = this.#sources.get(name);
     if (before && before.hasState >= source.hasState) return;
-    // It is a new object, so an answer that is on its way does not make it known.
+    // Replacing the object keeps a response for the old source from marking this one as known.
     this.#sources.set(name, source);
     if (this.#connection.isReady) this.#fetch([name]);
   }
@@ -91,7 +94,7 @@ export class State {
   unwatch(name) {
     const { query } = this.#sources.get(name) ?? {};
     this.#sources.delete(name);
-    // Until the answer comes, the node goes on, and a state may be on its way.
+    // Keep the keys until the response, because the node may send more changes before it.
     const forget = () => this.#forget(query ? [] : [name]);
     if (this.#connection.isReady)
       this.#connection
@@ -100,7 +103,7 @@ export class State {
     else forget();
   }
 
-  /** Watch all sources on a new socket. Known patterns go on from the position. */
+  /** Subscribe to all sources on a new socket. Loaded patterns resume from the position. */
   async resume() {
     const sources = [...this.#sources];
     const known = sources
@@ -111,14 +114,14 @@ export class State {
     await Promise.all([
       known.length && this.#fetch(known, position),
       ...others.map(([name, { query }]) => this.#fetch([name], query && position)),
-      // A node that is cut off refuses watches, so a page without any asks for an empty one.
+      // A node that is cut off refuses watches, so a page without any probes with an empty one.
       sources.length || this.#connection.probe(),
     ]);
   }
 
-  /** Forget what was on its way over a socket that is gone. */
+  /** Discard the incomplete data of a lost socket. */
   disconnect() {
-    // Keys beyond the position may be from a part of the log that a failover cuts off.
+    // Changes after the position may come from log entries that a failover discards.
     this.#held = [];
     this.isPartial = false;
     this.#arriving.clear();
@@ -137,7 +140,7 @@ export class State {
     this.isPartial = !position || this.#arriving.size > 0;
     if (!position) return;
     this.#applyHeld();
-    // The position does not hold for the sources that are still catching up.
+    // The position is not valid for the sources that are still catching up.
     this.#position = this.isPartial ? "" : position;
     if (!this.isPartial) this.#dropSpare();
   }
@@ -177,18 +180,19 @@ export class State {
     if (!this.isPartial) this.#dropSpare();
   }
 
-  /** A key may come before the window that has it, so this waits until the state is whole. */
+  /** Evict unneeded keys. Call it only on a complete state: a key may arrive before its window. */
   #dropSpare() {
     const patterns = this.#patterns();
     const windows = [...this.#windows.values()];
     for (const key of this.#spare) {
       if (patterns.some(({ pattern }) => matches(pattern, key))) continue;
-      if (!windows.some(({ members }) => members.has(key))) this.known.delete(key);
+      if (!windows.some(({ keySet }) => keySet.has(key))) this.known.delete(key);
     }
     this.#spare.clear();
   }
 
-  /** Get the state of sources, or what has changed since a position, and then each change.
+  /** Subscribe to sources, and fetch their state, or only the changes after the position
+   * `since`.
    * @param {string[]} names several patterns, or one live query @param {string} [since] */
   async #fetch(names, since = "") {
     const sources = names.map((one) => /** @type {Source} */ (this.#sources.get(one)));
@@ -197,7 +201,7 @@ export class State {
     this.#arriving.add(state);
     try {
       if (!hasState && pattern.endsWith("*")) {
-        // A listener does not need the keys of its pattern, so it begins at the present position.
+        // A listener needs no keys, so fetch the current position first and watch from there.
         since = (await this.#connection.ask("watch", { patterns: [] })).position;
       }
       const patterns = query ? [] : names.filter((one) => this.#sources.has(one));
@@ -214,15 +218,15 @@ export class State {
       this.isPartial = false;
       this.#dropSpare();
     } catch (/** @type {any} */ error) {
-      // Another node may be able to answer; the picture and the position stay for it. A limit of
-      // orders is not the end of the connection, though.
+      // Try another node, and keep the keys and the position for resuming there. A rate limit (on
+      // building sort orders) is no reason to switch.
       if (isTemporary(error) && error.kind !== "rate_limited") {
         return void (this.#arriving.has(state) && this.#connection.reconnect());
       }
-      // The position will go on without them.
+      // The position will advance without these sources, so they cannot resume from it.
       for (const source of sources) source.isKnown = false;
       if (names.length > 1) {
-        // One of them may not be read any more.
+        // The error does not say which pattern was refused, so request each separately.
         await Promise.all(names.map((one) => this.#sources.has(one) && this.#fetch([one], since)));
       } else if (this.#sources.get(names[0]) === sources[0]) {
         this.#events.onRefusal(names[0], error);
@@ -242,30 +246,30 @@ export class State {
     this.#spare.add(key);
   }
 
-  /** Apply a whole window, or what has left it and was placed in it.
+  /** Apply a whole window, or the keys that have left the window or were placed in it.
    * @param {{id: string, keys?: string[], count?: number, left?: string[],
    *   placed?: [number, string][], prefixes?: {prefix: string, count: number}[]}} message */
   #move({ id, keys, count, left = [], placed = [], prefixes }) {
     /** @type {Window} */
-    const window = this.#windows.get(id) ?? { keys: [], members: new Set(), prefixes: new Map() };
-    const { members } = window,
+    const window = this.#windows.get(id) ?? { keys: [], keySet: new Set(), prefixes: new Map() };
+    const { keySet } = window,
       moved = new Set([...left, ...placed.map(([, key]) => key)]);
     const before = window.keys.join(" ");
     this.#windows.set(id, window);
     if (keys) {
       const now = new Set(keys);
       left = window.keys.filter((key) => !now.has(key));
-      for (const key of [...left, ...keys.filter((one) => !members.has(one))]) moved.add(key);
+      for (const key of [...left, ...keys.filter((one) => !keySet.has(one))]) moved.add(key);
     }
     window.keys = keys ?? window.keys.filter((key) => !moved.has(key));
     for (const [place, key] of placed) window.keys.splice(place, 0, key);
-    for (const key of moved) members.add(key);
+    for (const key of moved) keySet.add(key);
     for (const key of left) {
-      members.delete(key);
+      keySet.delete(key);
       window.prefixes.delete(key);
       this.#spare.add(key);
     }
-    // The node also places a key where it was. That is no news to the page that wrote it.
+    // The node also sends a key that keeps its place. Its writer must not be notified twice.
     const isReordered = window.keys.join(" ") !== before;
     if (!isReordered) moved.clear();
     for (const [prefix, number] of levelsOf(prefixes)) {

@@ -5,7 +5,7 @@
 /** @typedef {import("@tanstack/db").SyncConfig<Row, string>["sync"]} Sync */
 /** @typedef {import("./types/tanstack.js").CollectionSettings} CollectionSettings */
 
-/** The members of a row that are not stored: its id, and those that TanStack DB adds to it. */
+/** The fields of a row that are not stored: its id, and those that TanStack DB adds to it. */
 const NOT_STORED = new Set([
   "id",
   "$key",
@@ -28,7 +28,7 @@ const storedValueOf = (row) =>
 /**
  * Compute the merge patch (RFC 7396) that turns one object into another.
  * @param {Row} before @param {Row} after
- * @returns {Row | undefined} undefined if a member becomes null, which no patch can express
+ * @returns {Row | undefined} undefined if a field becomes null, which no patch can express
  */
 function patchBetween(before, after) {
   const patch = new Map();
@@ -59,7 +59,7 @@ function operationOf(prefix, { type, key: id, original, modified }) {
   if (type === "delete") return { op: "remove", key };
   const value = storedValueOf(modified);
   if (type === "insert") return { op: "set", key, value, if_exists: false };
-  // A patch keeps what others have changed in other members meanwhile.
+  // A patch preserves concurrent changes to other fields.
   const patch = patchBetween(storedValueOf(original), value);
   if (patch) return { op: "merge", key, value: patch, if_exists: true };
   return { op: "set", key, value, if_exists: true, keep_ttl: true };

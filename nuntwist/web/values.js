@@ -1,4 +1,4 @@
-// Functions on keys, values and JSON text. They have no state of a connection.
+// Stateless helpers for keys, values and JSON text.
 
 import { failure } from "./errors.js";
 
@@ -11,12 +11,12 @@ export const random = () =>
     byte.toString(16).padStart(2, "0"),
   ).join("");
 
-/** The JSON text of a value. Halves of characters, which no server takes, are replaced.
+/** The JSON text of a value. Lone surrogates, which the server rejects, become U+FFFD.
  * @param {any} value */
 export const encode = (value) =>
   JSON.stringify(value).replace(/\\(ud[89a-f]..|.)/g, (all, code) => (code[1] ? "\\ufffd" : all));
 
-/** Whether JSON text holds a value as it is. Its members are not checked.
+/** Whether JSON can represent a value without loss. Nested values are not checked.
  * @param {any} value */
 const isJson = (value) => {
   if (value === null || Array.isArray(value)) return true;
@@ -35,7 +35,7 @@ export const copyOf = (params) => {
   function check(name, value) {
     const given = this[name];
     if (given === undefined && !Array.isArray(this)) return value;
-    // An invalid Date gives null.
+    // `toJSON` turns an invalid Date into null, which must be refused too.
     if (isJson(value) && (value !== null || given === null)) return value;
     const what = typeof given === "number" ? given : (given?.constructor?.name ?? given);
     throw failure("invalid", `"${name}" is not a JSON value: ${what}`);
@@ -64,7 +64,8 @@ export const decode = (text) => {
   /** @param {any} message @returns {object[]} */
   const entriesOf = ({ params, result, error }) =>
     params?.changes ?? result?.entries ?? [result ?? error?.data];
-  // Not every JSON.parse shows the digits. So compare with a text that lacks the rounded numbers.
+  // Not every JSON.parse exposes the source digits. So parse a copy in which each inexact number is
+  // replaced by a marker, and compare the entries.
   const exact = entriesOf(
     JSON.parse(
       text.replace(STRING_OR_NUMBER, (token) =>
@@ -84,12 +85,12 @@ export const merged = (value, patch) => {
   /** @param {any} one */
   const isObject = (one) => one && typeof one === "object" && !Array.isArray(one);
   if (!isObject(patch)) return patch;
-  const members = new Map(isObject(value) ? Object.entries(value) : []);
-  for (const [name, member] of Object.entries(patch)) {
-    if (member === null) members.delete(name);
-    else members.set(name, merged(members.get(name), member));
+  const fields = new Map(isObject(value) ? Object.entries(value) : []);
+  for (const [name, field] of Object.entries(patch)) {
+    if (field === null) fields.delete(name);
+    else fields.set(name, merged(fields.get(name), field));
   }
-  return Object.fromEntries(members);
+  return Object.fromEntries(fields);
 };
 
 /** Compare keys by code point, as the server does. The operator `<` compares units of UTF-16.
@@ -107,13 +108,14 @@ export const matches = (pattern, key) =>
     ? key.startsWith(pattern.slice(0, -1)) && (pattern[0] === "$" || key[0] !== "$")
     : pattern === key;
 
-/** The levels of a shallow query, each with its number of keys.
+/** The sub-prefixes of a shallow query, each with its number of keys.
  * @param {{prefix: string, count: number}[]} [prefixes] */
 export const levelsOf = (prefixes = []) =>
   new Map(prefixes.map(({ prefix, count }) => [prefix, count]));
 
-/** The public name that a node gives to a session: the first half of the SHA-256 (FIPS 180-4) of
- * its secret name. `crypto.subtle` is asynchronous, and missing on plain http.
+/** The public id that a node gives to a session: the first half of the SHA-256 (FIPS 180-4) of
+ * its secret id. SHA-256 is implemented here because `crypto.subtle` is asynchronous, and
+ * missing on plain http.
  * @param {string} secret Up to 55 ASCII characters, which make one block. */
 export function publicName(secret) {
   const primes = /** @type {number[]} */ ([]);

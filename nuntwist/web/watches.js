@@ -1,4 +1,4 @@
-// The functions of the page that follow keys: when they are called, and with what.
+// The callbacks of watches and listeners: when they are called, and with which arguments.
 
 import { safely } from "./errors.js";
 import { compare, copyOf, matches } from "./values.js";
@@ -7,14 +7,14 @@ import { compare, copyOf, matches } from "./values.js";
 /** @import { OnError, Query } from "./nuntwist.js" */
 /** @import { Pending } from "./pending.js" */
 /** @import { Source, State, Window } from "./state.js" */
-/** A watch or a listener. `name` is that of its source. A watch `show`s the keys that have
- * `changed`, and a listener `hear`s messages. `reset` empties the picture of a watch, and makes it
- * begin anew.
+/** A watch or a listener. `name` is the name of its source. A watch has `show`, which passes the
+ * `changed` keys to its callback, and `reset`, which empties its result and restarts it. A
+ * listener has `hear`, its callback for messages.
  * @typedef {{name: string, pattern: string, source: Source, changed: Set<string>, isTold?: boolean,
  *   show?: (changed: Set<string>) => void, reset?: () => void, hear?: Function,
  *   onError?: OnError}} Watch */
 
-/** Pages in the background get no frames, so their watches are called after this time. */
+/** Background tabs get no animation frames, so their watches are called after this time. */
 const FRAME_MS = 100;
 
 /** The parameters of a query for the server; undefined if the options ask for all keys. Equal
@@ -25,12 +25,12 @@ const queryOf = (pattern, { last, ...given }) => {
   /** @param {string} name @param {any} value */
   const isDefault = (name, value) =>
     (value ?? false) === false || (name === "after" && value === "");
-  const members = Object.entries(given).filter(([name, value]) =>
+  const fields = Object.entries(given).filter(([name, value]) =>
     /^(from|to|equal)$/.test(name) ? value !== undefined : !isDefault(name, value),
   );
-  if (!members.length) return undefined;
+  if (!fields.length) return undefined;
   const limit = given.count ? {} : { limit: given.limit ?? 1000 };
-  return copyOf({ pattern, ...limit, ...Object.fromEntries(members.sort()) });
+  return copyOf({ pattern, ...limit, ...Object.fromEntries(fields.sort()) });
 };
 
 /** Whether an error says that the user may not see what was shown. @param {NuntwistError} error */
@@ -43,7 +43,7 @@ class SortedKeys {
   /** No key of the Map is greater than this one. */
   #last = "";
 
-  /** Bring keys up to date; gives a new Map. It sorts only if a key has come that is not the last.
+  /** Update some keys; returns a new Map. It sorts only if a new key does not belong at the end.
    * @param {Iterable<string>} keys @param {(key: string) => any} valueOf undefined if missing */
   update(keys, valueOf) {
     let isSorted = true;
@@ -77,14 +77,15 @@ export class Watches {
   #ended;
 
   /** @param {State} state @param {Pending} pending
-   * @param {() => void} onTold It is called when the watches have shown all that has come. */
+   * @param {() => void} onTold Called when the watches have been notified of all received changes.
+   */
   constructor(state, pending, onTold) {
     this.#state = state;
     this.#pending = pending;
     this.#onTold = onTold;
   }
 
-  /** Empty all pictures, and watch again in the session of another user.
+  /** Empty all results, and watch again in the session of another user.
    * @param {State} state @param {Pending} pending */
   restart(state, pending) {
     this.#state = state;
@@ -95,19 +96,19 @@ export class Watches {
     for (const watch of watches) if (this.#watches.has(watch)) watch.reset?.();
   }
 
-  /** Begin a watch; gives a function that ends it.
+  /** Begin a watch; returns a function that ends it.
    * @param {string} pattern @param {Query} options @param {Function} tell
    * @param {OnError} [onError] */
   watch(pattern, options, tell, onError) {
     const query = queryOf(pattern, options);
     // The name of a query has spaces, so it is no pattern and matches no key.
     const name = query ? JSON.stringify(query, null, " ") : pattern;
-    /** The last picture, if one was shown. @type {[any] | undefined} */
+    /** The last result, if one was shown. @type {[any] | undefined} */
     let shown;
-    /** @param {any} picture @param {any[]} rest */
-    const record = (picture, ...rest) => {
-      shown = [picture];
-      tell(picture, ...rest);
+    /** @param {any} result @param {any[]} rest */
+    const record = (result, ...rest) => {
+      shown = [result];
+      tell(result, ...rest);
     };
     const reset = () => {
       const last = shown;
@@ -131,14 +132,14 @@ export class Watches {
     return this.#add(watch);
   }
 
-  /** Begin to listen; gives a function that ends it.
+  /** Begin to listen; returns a function that ends it.
    * @param {string} pattern @param {Function} hear @param {OnError} [onError] */
   listen(pattern, hear, onError) {
     const source = { pattern, hasState: false };
     return this.#add({ name: pattern, pattern, source, changed: new Set(), hear, onError });
   }
 
-  /** Give a published value to the listeners.
+  /** Deliver a published message to the listeners.
    * @param {{key: string, value: any, from: string}} message */
   hear({ key, value, from }) {
     for (const { name, hear } of this.#watches) {
@@ -151,18 +152,18 @@ export class Watches {
   markKey(key, skipsWindows) {
     for (const { name, changed, show } of this.#watches) {
       const window = this.#state.windowOf(name);
-      if (window ? !skipsWindows && window.members.has(key) : show && matches(name, key))
+      if (window ? !skipsWindows && window.keySet.has(key) : show && matches(name, key))
         changed.add(key);
     }
   }
 
   /** Note that a window has changed.
-   * @param {Window} window @param {Set<string>} moved @param {boolean} isNews */
-  markWindow(window, moved, isNews) {
+   * @param {Window} window @param {Set<string>} moved @param {boolean} hasChanged */
+  markWindow(window, moved, hasChanged) {
     for (const watch of this.#watches) {
       if (this.#state.windowOf(watch.name) !== window) continue;
       for (const key of moved) watch.changed.add(key);
-      if (isNews) watch.isTold = false;
+      if (hasChanged) watch.isTold = false;
     }
   }
 
@@ -176,21 +177,21 @@ export class Watches {
     setTimeout(tell, FRAME_MS);
   }
 
-  /** Call the watches whose keys have changed, unless the state is not whole. */
+  /** Call the watches whose keys have changed, unless the state is incomplete. */
   tell() {
     this.#hasFrame = false;
     const state = this.#state;
     const watches = [...this.#watches].filter(({ show }) => show);
-    // After a reconnect all watches go on together, so that a transaction is seen whole.
+    // After a reconnect all watches resume together, so that a transaction appears atomically.
     if ((state.isPartial && watches.length) || state.isResuming) return;
     for (const key of this.#pending.takeChanged()) {
-      // Only the node takes a key out of a window.
+      // A pending removal leaves live queries unchanged: only the node removes keys from a window.
       this.markKey(key, this.#pending.valueOf(key) === undefined);
     }
     for (const watch of watches) {
       const { name, changed } = watch;
-      const isNews = changed.size || !watch.isTold;
-      if (!isNews || !this.#watches.has(watch) || !state.has(name)) continue;
+      const hasChanged = changed.size || !watch.isTold;
+      if (!hasChanged || !this.#watches.has(watch) || !state.has(name)) continue;
       watch.changed = new Set();
       watch.isTold = true;
       safely(() => watch.show?.(changed));
@@ -207,11 +208,12 @@ export class Watches {
     for (const { pattern, reset, onError } of refused) {
       if (isAboutRights(error)) reset?.();
       if (onError) safely(() => onError(error));
-      else console.error(`nuntwist: no watch of ${pattern}:`, error);
+      else console.error(`nuntwist: the watch of ${pattern} was refused:`, error);
     }
   }
 
-  /** End all watches. @param {NuntwistError} error @param {boolean} isRefused whether to say so */
+  /** End all watches. @param {NuntwistError} error @param {boolean} isRefused whether to call
+   * their `onError` */
   end(error, isRefused) {
     this.#ended ??= error;
     const watches = [...this.#watches];

@@ -44,7 +44,7 @@ class Node:
         self.reluctant, self.can_write = False, True
         self.handlers: dict[type, Any] = {}
         self.address_of = self.names = address_of
-        self.seen = 0
+        self.highest_number = 0
         self.election = room.kind.make(self)
 
     @property
@@ -74,8 +74,8 @@ class Node:
         number, primary = self.election.number, self.election.primary
         if primary is None:
             return
-        assert number >= self.seen, "the epoch number has decreased"
-        self.seen = number
+        assert number >= self.highest_number, "the epoch number has decreased"
+        self.highest_number = number
         assert self.room.won.setdefault(number, primary) == primary, "an epoch has one primary"
         assert primary != self.me or self.epoch.number >= number, "an epoch is stored before use"
 

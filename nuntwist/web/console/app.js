@@ -1,4 +1,5 @@
-// The shell of the console: it signs in, draws the navigation, and shows the view of the address.
+// The shell of the console: it signs in, draws the navigation, and shows the view that the URL
+// names.
 
 import { fill, h, icon } from "./ui/dom.js";
 import { brand, signIn } from "./sign-in.js";
@@ -30,7 +31,7 @@ class Shell {
   #life = new AbortController();
   /** The name of the chosen database. */
   #database = "";
-  /** The connection to it, once a view has needed one. @type {Database | undefined} */
+  /** The connection to the chosen database, once a view needs it. @type {Database | undefined} */
   #db;
   /** @type {{view: View, life: AbortController, update?: Function} | undefined} */
   #shown;
@@ -87,7 +88,7 @@ class Shell {
     addEventListener("hashchange", () => this.#route(), { signal });
     this.#route();
     this.#showStatus();
-    // A list that cannot be read stays as it is, and the status tells of the lost connection.
+    // Ignore errors: the old list stays, and the status already shows a lost connection.
     repeat(REFRESH_MS, signal, () => session.refresh().catch(() => {}));
   }
 
@@ -110,7 +111,7 @@ class Shell {
     const known = this.#session.databases.map(({ name }) => name);
     const names = [...new Set([...known, this.#database])].filter(Boolean);
     const values = names.length ? names : [""];
-    // New options would close the list while the user chooses from it.
+    // Replace the options only if they differ, because doing so closes an open dropdown.
     if (`${values}` !== `${[...this.#picker.options].map(({ value }) => value)}` || !names.length) {
       fill(
         this.#picker,

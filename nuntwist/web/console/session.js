@@ -9,22 +9,22 @@ import { connect, NuntwistError } from "../nuntwist.js";
 /** The address of the node, with a final slash. A proxy may have added a prefix to it. */
 export const NODE_URL = new URL("..", import.meta.url).href;
 
-/** Run a classic command; gives the messages of its answer.
+/** Run a classic command; returns the messages of its answer.
  * @param {Database} db @param {string} text @param {AbortSignal} [signal]
  * @returns {Promise<string[]>} */
 export const command = async (db, text, signal) =>
   (await db.request("command", { text }, { signal })).messages ?? [];
 
-/** Drop the writes that wait in the storage of this tab for a login under a name. The module would
- * send them as the admin, and any page of the public directory can put them there. The console
- * itself leaves none. @param {string} user */
+/** Delete the unsent writes that `sessionStorage` holds for a user name. The client would replay
+ * them as the admin, and any page of the public directory could have planted them. The console
+ * itself stores none. @param {string} user */
 function dropStoredWrites(user) {
   try {
     for (const name of Object.keys(sessionStorage)) {
       if (name.includes(`${JSON.stringify(user)}]`)) sessionStorage.removeItem(name);
     }
   } catch {
-    // The browser forbids storage, so the module finds nothing there either.
+    // The browser forbids storage, so the client cannot replay anything either.
   }
 }
 
@@ -41,7 +41,7 @@ export class Session {
   constructor(user, password) {
     this.user = user;
     this.#password = password;
-    /** The connection for all that needs no database. */
+    /** The connection for requests that need no database. */
     this.admin = this.connect("$admin");
   }
 
@@ -57,8 +57,8 @@ export class Session {
     this.onrefresh();
   }
 
-  /** Send a request to the REST API of a database. Unlike the module, it gives and takes JSON as
-   * text, so that long numbers keep their digits. It fails with a `NuntwistError`.
+  /** Send a request to the REST API of a database. Unlike the client, this passes JSON as text,
+   * so that long numbers keep their digits. It fails with a `NuntwistError`.
    * @param {string} database @param {string} path such as `keys?key=a`
    * @param {{body?: string, signal?: AbortSignal}} [options] With a body it is a POST. */
   async rest(database, path, { body, signal } = {}) {

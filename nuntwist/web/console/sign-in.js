@@ -4,7 +4,7 @@ import { fill, h } from "./ui/dom.js";
 import { NODE_URL, Session } from "./session.js";
 import { field, form, input, notice, submitButton } from "./ui/ui.js";
 
-/** The mark and the name of the product. */
+/** The logo and the name of the product. */
 export const brand = () =>
   h(
     "div",
@@ -13,7 +13,7 @@ export const brand = () =>
     "nuntwist",
   );
 
-/** Try a login once. The module would try again and again while the node is away.
+/** Try a login once. By itself, the client would retry for as long as the node is unreachable.
  * @param {string} user @param {string} password */
 async function logIn(user, password) {
   const session = new Session(user, password);
@@ -29,7 +29,7 @@ async function logIn(user, password) {
     if (error.kind !== "closed") throw error;
     throw new Error(
       "The node took no login. It may be down, or have had too many wrong passwords, or need " +
-        `${location.origin} in NUN_ALLOWED_ORIGINS. Its log says which`,
+        `${location.origin} in NUN_ALLOWED_ORIGINS. Its server log says which`,
     );
   }
 }

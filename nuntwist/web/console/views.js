@@ -14,7 +14,7 @@ import { nodeView } from "./admin/node.js";
  * @property {string} database The name of the chosen database; it is empty if there is none.
  * @property {import("../nuntwist.js").Database} db The admin's connection to the chosen database
  *   if the view `needsDatabase`, and otherwise to `$admin`.
- * @property {URLSearchParams} params The parameters in the address.
+ * @property {URLSearchParams} params The query parameters in the URL's fragment.
  * @property {AbortSignal} signal It is aborted when the view is left.
  * @property {(view: string, params?: Record<string, string>) => string} link Makes the address of
  *   a view of the same database. Empty parameters are left out. */

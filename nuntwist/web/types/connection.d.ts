@@ -11,15 +11,15 @@ export type ConnectionEvents = {
      */
     onUser: (user: string | null, roles: string[]) => void;
     /**
-     * A login has named another user, so the session must end.
+     * A login returned a different user, so the session must end.
      */
     onOtherUser: () => void;
     /**
-     * A new token was sent on the same socket, so writes may go on.
+     * A token refresh has finished, so writes may be sent again.
      */
     onRenewal: () => void;
     /**
-     * A message has come that answers no `ask`.
+     * A message has arrived that is no response to `ask`.
      */
     onMessage: (message: any) => void;
     /**
@@ -27,11 +27,11 @@ export type ConnectionEvents = {
      */
     onNotDone: (id: number) => void;
     /**
-     * A silent node has told its position.
+     * A liveness probe has returned the position.
      */
     onPosition: (position: string) => void;
     /**
-     * The socket is about to be given up for another one.
+     * The socket is about to be dropped for a reconnect.
      */
     onLosing: () => void;
     /**
@@ -39,7 +39,8 @@ export type ConnectionEvents = {
      */
     onDisconnect: () => void;
     /**
-     * No socket will follow.
+     * The connection has ended for
+     * good.
      */
     onEnd: (error: NuntwistError, isRefused: boolean) => void;
     /**
@@ -51,38 +52,40 @@ export type ConnectionEvents = {
  * object. */
 export declare class AnonymousToken {
     #private;
-    /** The token that this page has got last. @type {string | undefined} */
+    /** The token that this page last received. @type {string | undefined} */
     own: string | undefined;
-    /** @param {string} database It tells the databases of an origin apart. */
+    /** @param {string} database Distinguishes the databases that one origin uses. */
     constructor(database: string);
     /** The token with which to log in. Another tab may have stored it. */
     read(): string | undefined;
     /** @param {string} token */
     keep(token: string): void;
 }
-/** One session with a database, over one socket after another. */
+/** One session with a database, which continues across reconnects. */
 export declare class Connection {
     #private;
-    /** The public name of the session. */
+    /** The public id of the session. */
     id: string;
-    /** The user of the first login. It is null for a token without one, and undefined before.
+    /** The user of the first login: undefined before that login, and null if its token has no
+     * user.
      * @type {string | null | undefined} */
     user: string | null | undefined;
     /** @type {WebSocket | undefined} */
     socket: WebSocket | undefined;
     /** Whether the login of this socket was answered. */
     isReady: boolean;
-    /** Why there will be no further socket. @type {NuntwistError | undefined} */
+    /** The error that ended the connection for good. @type {NuntwistError | undefined} */
     ended: NuntwistError | undefined;
     /** @param {Settings & {url: string[]}} settings @param {AnonymousToken} anonymous
      * @param {ConnectionEvents} events */
     constructor(settings: Settings & {
         url: string[];
     }, anonymous: AnonymousToken, events: ConnectionEvents);
-    /** Whether a write that is sent now is certain to be done as `user`. */
+    /** Whether a write that is sent now is certain to run as `user`. */
     get canWrite(): boolean;
-    /** Estimate the time of the node, in milliseconds. `performance.now()` does not follow changes
-     * of the user's clock, but it stops while the device sleeps, and then the page is offline. */
+    /** Estimate the node's time, in milliseconds. While online, use `performance.now()`, which
+     * ignores changes of the system clock. While offline, use `Date.now()`, because
+     * `performance.now()` stops while the device sleeps. */
     now(): number;
     /** Listen to an event of the browser until the connection ends.
      * @param {string} type @param {() => void} call */
@@ -90,19 +93,20 @@ export declare class Connection {
     /** Send a message. It throws `too_large` if the node would close the connection for its length.
      * @param {object} message */
     send(message: object): void;
-    /** Ask on this socket. If it is lost, the promise never settles.
+    /** Send a request on the current socket only. If the socket is lost, the promise never
+     * settles.
      * @param {string} method @param {object} params @returns {Promise<any>} */
     ask(method: string, params: object): Promise<any>;
-    /** Ask for an empty watch. A node that is not current refuses it, and is left.
+    /** Send an empty watch as a health check. A stale node refuses it, which causes a reconnect.
      * @returns {Promise<{position: string} | void>} */
     probe(): Promise<{
         position: string;
     } | void>;
-    /** Give up the socket, and try the next URL after a while.
-     * @param {number} [least] the milliseconds that the node has asked to wait */
+    /** Drop the socket, and try the next URL after a back-off.
+     * @param {number} [least] the minimum delay that the node has requested, in milliseconds */
     reconnect(least?: number): void;
     /** End the connection for good.
-     * @param {Status | undefined} status none if another session follows
+     * @param {Status | undefined} status the final status; undefined if another session follows
      * @param {NuntwistError} error */
     end(status: Status | undefined, error: NuntwistError): void;
 }

@@ -15,6 +15,7 @@ export declare const failure: (kind: string, message: string) => NuntwistError;
 /** Whether an error is about the state of the node, so that the request may succeed later.
  * @param {any} error */
 export declare const isTemporary: (error: any) => boolean;
-/** Call a function of the page; an error in it is reported, and stops nothing here.
+/** Call an application callback. An exception is rethrown in a microtask, so that it is reported
+ * without interrupting the client.
  * @param {() => void} call */
 export declare const safely: (call: () => void) => void;

@@ -43,13 +43,13 @@ export type Patch<T> = unknown extends T ? any : {
     [Name in keyof T]?: Patch<T[Name]> | null;
 };
 export type Updated<T> = T | typeof REMOVE | undefined | void;
-/** Connect to a database. Calls wait until the connection is there.
+/** Connect to a database. Calls wait until the connection is established.
  * @param {Settings} settings */
 export declare const connect: (settings: Settings) => Database;
 /** A database, as a page sees it. */
 export declare class Database {
     #private;
-    /** The public name of this page. It changes with the user. */
+    /** The public id of this page's session. It changes with the user. */
     id: string;
     /** The id of the user. It is undefined until the login, and null for a login without a user.
      * @type {string | null | undefined} */
@@ -66,7 +66,7 @@ export declare class Database {
     status: Status;
     /** Called with each new status. @type {(status: Status) => void} */
     onstatus: (status: Status) => void;
-    /** The number of this page's writes that are neither done nor refused. */
+    /** The number of this page's writes that are not answered yet. */
     pending: number;
     /** Called when `pending` has changed. @type {(pending: number) => void} */
     onpending: (pending: number) => void;
@@ -81,14 +81,14 @@ export declare class Database {
     }[]) => void;
     /** @param {Settings} settings */
     constructor(settings: Settings);
-    /** Go on as the user of a token. The session ends at once, with its unsent writes and its
-     * ephemeral keys. The watches get an empty picture, and begin again. Gives the new `ready`.
+    /** Switch to the user of a token. The current session ends at once, with its unsent writes and
+     * its ephemeral keys. The watches get an empty result, and restart. Returns the new `ready`.
      * @param {Token | GetToken} token a token, or a function like `getToken`
      * @returns {Promise<void>} */
     signIn(token: Token | GetToken): Promise<void>;
-    /** Go on as the anonymous user of this browser, as `signIn` does. @returns {Promise<void>} */
+    /** Switch to the anonymous user of this browser, as `signIn` does. @returns {Promise<void>} */
     signOut(): Promise<void>;
-    /** Close the connection; the page's ephemeral keys end. */
+    /** Close the connection, which removes the page's ephemeral keys. */
     close(): void;
     /** The value of a key on the node, after this page's earlier writes; undefined if there is none.
      * @template [T=any]
@@ -97,8 +97,8 @@ export declare class Database {
     get<T = any>(key: string, options?: {
         signal?: AbortSignal;
     }): Promise<T | undefined>;
-    /** Ask a query once. `entries` are in its order. If there are more, `next` is the `after` for
-     * them.
+    /** Run a query once. `entries` are in its order. If there are more, pass `next` as `after` to
+     * get them.
      * @template [T=any]
      * @param {string} pattern @param {Omit<Query, "last"> & {signal?: AbortSignal}} [options]
      * @returns {Promise<{entries: Map<string, T>, prefixes: Map<string, number>, next?: string}>} */
@@ -116,16 +116,16 @@ export declare class Database {
     count(pattern: string, options?: Pick<Query, "order_by" | "from" | "to" | "equal"> & {
         signal?: AbortSignal;
     }): Promise<number>;
-    /** Set a key; gives its version.
+    /** Set a key; returns its version.
      * @template [T=any]
      * @param {string} key @param {T} value @param {Options} [options] @returns {Promise<string>} */
     set<T = any>(key: string, value: T, options?: Options): Promise<string>;
-    /** Set members of an object, and leave the others; gives its version.
+    /** Merge fields into an object, and leave its other fields; returns its version.
      * @template {object} [T=any]
      * @param {string} key @param {Patch<NoInfer<T>>} value @param {Options} [options]
      * @returns {Promise<string>} */
     merge<T extends object = any>(key: string, value: Patch<NoInfer<T>>, options?: Options): Promise<string>;
-    /** Add to a whole number; gives the sum.
+    /** Add to a whole number; returns the sum.
      * @param {string} key @param {number} [by] @param {Options} [options]
      * @returns {Promise<number>} */
     increment(key: string, by?: number, options?: Options): Promise<number>;
@@ -141,7 +141,7 @@ export declare class Database {
         removed: number | null;
         more: boolean;
     }>;
-    /** Do several operations, or none of them; gives the sums of its increments.
+    /** Apply several operations atomically; returns the sums of the increments.
      * @param {Operation[]} operations @param {{signal?: AbortSignal}} [options]
      * @returns {Promise<{version: string, values: number[]}>} */
     transaction(operations: Operation[], options?: {
@@ -150,24 +150,25 @@ export declare class Database {
         version: string;
         values: number[];
     }>;
-    /** Run the command of a plugin, once and in order with the writes; gives its result.
+    /** Run the command of a plugin, once and in order with the writes; returns its result.
      * @param {string} name @param {string} key @param {any} [value]
      * @param {{signal?: AbortSignal}} [options] @returns {Promise<any>} */
     call(name: string, key: string, value?: any, options?: {
         signal?: AbortSignal;
     }): Promise<any>;
-    /** Call any other method of the JSON dialect; gives its result. The request waits for a
-     * connection and is sent once. If that is lost before the answer, it fails with
+    /** Call any other method of the JSON dialect; returns its result. The request waits for a
+     * connection and is sent once. If the connection is lost before the response, it fails with
      * `outcome_unknown`.
      * @param {string} method @param {object} [params] @param {{signal?: AbortSignal}} [options]
      * @returns {Promise<any>} */
     request(method: string, params?: object, options?: {
         signal?: AbortSignal;
     }): Promise<any>;
-    /** Change a value by a function, again if another page was faster. The function gets a copy of
-     * the value, or undefined for a missing key. It returns the new value, or `REMOVE` to remove the
-     * key, or undefined to change nothing. Gives the new value; undefined if none was written.
-     * For a watched key, the function starts at once from what the page sees.
+    /** Change a value with compare-and-set: `change` is called again after a concurrent write. It
+     * gets a copy of the value, or undefined for a missing key. It returns the new value, or
+     * `REMOVE` to remove the key, or undefined to change nothing. The promise has the new value;
+     * undefined if none was written. For a watched key, `change` runs at once on the value that
+     * the page sees.
      *
      * It fails with `conflict` if this page sets or removes the key before it is done, so that it
      * cannot undo that later write. It fails with `invalid` if the stored value has a number that
@@ -178,7 +179,7 @@ export declare class Database {
      * @param {Pick<Options, "ttl_ms" | "ephemeral" | "signal">} [options]
      * @returns {Promise<T | undefined>} */
     update<T = any>(key: string, change: (value: T | undefined) => Updated<T> | Promise<Updated<T>>, options?: Pick<Options, "ttl_ms" | "ephemeral" | "signal">): Promise<T | undefined>;
-    /** Add a value under a new key that begins with a prefix; gives the key. These keys sort by the
+    /** Add a value under a new key that begins with a prefix; returns the key. These keys sort by the
      * time, on the clock of the server, at which they were added.
      * @template [T=any]
      * @param {string} prefix @param {T} value @param {Options} [options]
@@ -191,8 +192,8 @@ export declare class Database {
     /** Keep all keys of a pattern (`cards/*`) as they are on the server, with this page's pending
      * writes on top. `tell` is called with a Map sorted by key, now and after each change. The values
      * are copies for this watch; that of a key stays the same object until the key changes. If the
-     * server refuses the watch, now or later, it ends and `onError` is called. Gives a function that
-     * ends the watch.
+     * server refuses the watch, now or later, it ends and `onError` is called. Returns a function
+     * that ends the watch.
      * @template [T=any]
      * @overload
      * @param {`${string}*`} pattern @param {Tell<Map<string, T>>} tell @param {OnError} [onError]
@@ -207,7 +208,7 @@ export declare class Database {
      * @param {string} pattern @param {Query & {count: true}} query
      * @param {(count: number) => void} tell @param {OnError} [onError]
      * @returns {() => void} */
-    /** Watch a query. The Map has its answer in its order, 1,000 keys at most.
+    /** Watch a query. The Map has its result in its order, 1,000 keys at most.
      * @template [T=any]
      * @overload
      * @param {string} pattern @param {Query} query @param {Tell<Map<string, T>>} tell
@@ -218,8 +219,8 @@ export declare class Database {
     /** Keep all keys of a pattern (`cards/*`) as they are on the server, with this page's pending
      * writes on top. `tell` is called with a Map sorted by key, now and after each change. The values
      * are copies for this watch; that of a key stays the same object until the key changes. If the
-     * server refuses the watch, now or later, it ends and `onError` is called. Gives a function that
-     * ends the watch.
+     * server refuses the watch, now or later, it ends and `onError` is called. Returns a function
+     * that ends the watch.
      * @template [T=any]
      * @overload
      * @param {`${string}*`} pattern @param {Tell<Map<string, T>>} tell @param {OnError} [onError]
@@ -234,7 +235,7 @@ export declare class Database {
      * @param {string} pattern @param {Query & {count: true}} query
      * @param {(count: number) => void} tell @param {OnError} [onError]
      * @returns {() => void} */
-    /** Watch a query. The Map has its answer in its order, 1,000 keys at most.
+    /** Watch a query. The Map has its result in its order, 1,000 keys at most.
      * @template [T=any]
      * @overload
      * @param {string} pattern @param {Query} query @param {Tell<Map<string, T>>} tell
@@ -245,8 +246,8 @@ export declare class Database {
     /** Keep all keys of a pattern (`cards/*`) as they are on the server, with this page's pending
      * writes on top. `tell` is called with a Map sorted by key, now and after each change. The values
      * are copies for this watch; that of a key stays the same object until the key changes. If the
-     * server refuses the watch, now or later, it ends and `onError` is called. Gives a function that
-     * ends the watch.
+     * server refuses the watch, now or later, it ends and `onError` is called. Returns a function
+     * that ends the watch.
      * @template [T=any]
      * @overload
      * @param {`${string}*`} pattern @param {Tell<Map<string, T>>} tell @param {OnError} [onError]
@@ -261,7 +262,7 @@ export declare class Database {
      * @param {string} pattern @param {Query & {count: true}} query
      * @param {(count: number) => void} tell @param {OnError} [onError]
      * @returns {() => void} */
-    /** Watch a query. The Map has its answer in its order, 1,000 keys at most.
+    /** Watch a query. The Map has its result in its order, 1,000 keys at most.
      * @template [T=any]
      * @overload
      * @param {string} pattern @param {Query} query @param {Tell<Map<string, T>>} tell
@@ -274,8 +275,8 @@ export declare class Database {
     /** Keep all keys of a pattern (`cards/*`) as they are on the server, with this page's pending
      * writes on top. `tell` is called with a Map sorted by key, now and after each change. The values
      * are copies for this watch; that of a key stays the same object until the key changes. If the
-     * server refuses the watch, now or later, it ends and `onError` is called. Gives a function that
-     * ends the watch.
+     * server refuses the watch, now or later, it ends and `onError` is called. Returns a function
+     * that ends the watch.
      * @template [T=any]
      * @overload
      * @param {`${string}*`} pattern @param {Tell<Map<string, T>>} tell @param {OnError} [onError]
@@ -290,7 +291,7 @@ export declare class Database {
      * @param {string} pattern @param {Query & {count: true}} query
      * @param {(count: number) => void} tell @param {OnError} [onError]
      * @returns {() => void} */
-    /** Watch a query. The Map has its answer in its order, 1,000 keys at most.
+    /** Watch a query. The Map has its result in its order, 1,000 keys at most.
      * @template [T=any]
      * @overload
      * @param {string} pattern @param {Query} query @param {Tell<Map<string, T>>} tell
@@ -298,8 +299,9 @@ export declare class Database {
      * @returns {() => void} */
     /** @param {string} pattern @param {any[]} rest */
     watch<T = any>(pattern: string, query: Query, tell: Tell<Map<string, T>>, onError?: OnError): () => void;
-    /** Be told what other pages publish to a key or pattern. If the server refuses that, now or
-     * later, it ends and `onError` is called. Gives a function that ends it.
+    /** Receive the messages that other pages publish to a key or pattern. If the server refuses
+     * the subscription, now or later, it ends and `onError` is called. Returns a function that
+     * unsubscribes.
      * @template [T=any]
      * @param {string} pattern @param {(key: string, value: T, from: string) => void} tell
      * @param {OnError} [onError] @returns {() => void} */

@@ -6,11 +6,11 @@ export type Overlay = {
     increments: number;
     base?: any;
 };
-/** Gives the values that the page sees.
+/** Computes the values that the page sees: the node's values with the pending writes applied.
  *
- * The change of a write comes before its answer, and does not say whose it is. A `set`, `merge` or
- * `remove` can be applied to its own result without harm, but an increment cannot. So a key with
- * pending increments ignores the node's changes, and follows the sums in the answers. */
+ * The change notification of a write arrives before its response, and does not name the writer.
+ * Applying a `set`, `merge` or `remove` twice is harmless, but an increment is not idempotent. So a
+ * key with pending increments ignores notifications, and uses the sums in the responses. */
 export declare class Pending {
     #private;
     /** @param {State} state
@@ -23,34 +23,36 @@ export declare class Pending {
     keys(): string[];
     /** Whether no earlier operation on the same key is pending. @param {Operation} operation */
     isFirst(operation: Operation): boolean;
-    /** Whether an increment of the same key is pending behind it. @param {Operation} operation */
+    /** Whether an increment of the same key is pending after this operation. @param {Operation}
+     * operation */
     precedesIncrement(operation: Operation): boolean;
     /** The number of writes. */
     get size(): number;
-    /** Show a write. @param {Operation[]} write */
+    /** Apply a write optimistically. @param {Operation[]} write */
     add(write: Operation[]): void;
     /** Change a pending operation, which keeps its place. It must not be or become an increment.
-     * @param {Operation} operation @param {Partial<Operation>} members */
-    revise(operation: Operation, members: Partial<Operation>): void;
-    /** Stop showing a write, because the state has it now or it has failed.
-     * @param {Operation[]} write @param {any} [result] the node's result; none if it has failed */
+     * @param {Operation} operation @param {Partial<Operation>} fields */
+    revise(operation: Operation, fields: Partial<Operation>): void;
+    /** Remove a write from the overlay, because it is now in the node's state or has failed.
+     * @param {Operation[]} write @param {any} [result] the node's result; undefined after a failure
+     */
     drop(write: Operation[], result?: any): void;
-    /** Note that the value of a key is about to change. Gives whether `takeChanged` will decide on
-     * that key, which it does only for those that the page has written.
+    /** Remember the value of a key that is about to change, if the key has pending writes. Returns
+     * whether it is remembered, in which case `takeChanged` reports any change.
      * @param {string} key */
     touch(key: string): boolean;
-    /** The written keys whose values differ from those at the last call. So a write that the node
-     * confirms as it was shown is no second change. */
+    /** Return the written keys whose values differ from those at the last call. So a write that
+     * the node confirms as predicted does not notify the watches a second time. */
     takeChanged(): string[];
 }
 export type Queue = {
     last?: Promise<any>;
     guesses: Set<Operation>;
 };
-/** The updates of one key that are not done. `last` is fulfilled when the last one is.
+/** The unfinished updates of one key. `last` is fulfilled when the last of them finishes.
  * @typedef {{last?: Promise<any>, guesses: Set<Operation>}} Queue */
-/** Runs the calls of `update`. Each shows a guess at once, from what the page sees. Then it waits
- * for its turn, and writes on the condition that the key has the version from which it started. */
+/** Runs the calls of `update`. Each shows an optimistic result (a guess) at once, then waits for
+ * earlier updates of the key, and writes with compare-and-set on the key's version. */
 export declare class Updates {
     #private;
     /** @param {State} state @param {Pending} pending @param {Requests} requests */

@@ -16,9 +16,9 @@ export declare class Presence {
     /** Record what a request has done to the ephemeral keys.
      * @param {Call} request @param {any} result */
     record(request: Call, result: any): void;
-    /** Restore the keys after a reconnect, each when the writes to it are answered. */
+    /** Restore the ephemeral keys after a reconnect, except those with an unanswered write. */
     renew(): void;
-    /** Send a message now, or the newest one for its key a little later. Offline it is dropped.
+    /** Send a message, throttled so that the newest one for a key wins. Offline it is dropped.
      * @param {{key: string, value: any}} params */
     publish(params: {
         key: string;

@@ -6,11 +6,14 @@ import type { Database, NuntwistError, Query, Status } from "./nuntwist.js";
 export interface Watched<Data> {
   /** The current state. It is undefined while loading, after an error, and for a missing key. */
   data: Data | undefined;
-  /** The levels of a `shallow` query, each with its number of keys. */
+  /** The sub-prefixes of a `shallow` query, each with its number of keys. */
   prefixes: Map<string, number> | undefined;
   /** Why the watch was refused; it has then ended. A lost connection is not an error. */
   error: NuntwistError | undefined;
-  /** Whether the first state has yet to arrive. It is true on a server, unless skipped. */
+  /**
+   * Whether the first state has yet to arrive. It is true in server-side rendering, unless no
+   * pattern is given.
+   */
   loading: boolean;
 }
 
@@ -38,7 +41,7 @@ export function useWatch<Value = any>(
   pattern: `${string}*` | Nothing,
   options?: Query,
 ): Watched<Map<string, Value>>;
-/** Keep the answer of a query current, as a Map in its order. */
+/** Keep the result of a query current, as a Map in its order. */
 export function useWatch<Value = any>(
   db: Database | Nothing,
   pattern: string | Nothing,
@@ -56,13 +59,13 @@ export function useWatch<Value = any>(
 
 /**
  * Follow the status of a connection. It is `connecting` on a server and without a database.
- * The hook sets `db.onstatus`, and goes on calling the function that was there before.
+ * The hook sets `db.onstatus`, and keeps calling the function that was there before.
  */
 export function useStatus(db: Database | Nothing): Status;
 
 /**
  * Follow the user of a connection. `user` is undefined until the login, also on a server.
- * The hook sets `db.onuser`, as `useWatch` does, and goes on calling the function that was there.
+ * The hook sets `db.onuser`, as `useWatch` does, and keeps calling the function that was there.
  */
 export function useUser(db: Database | Nothing): Pick<Database, "user" | "roles">;
 

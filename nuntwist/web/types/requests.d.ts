@@ -3,19 +3,19 @@ import type { Connection } from "./connection.js";
 export type Call = {
     method: string;
     /**
-     * They belong to the call; the page cannot change them.
+     * A private copy, which the page cannot change.
      */
     params: any;
     /**
-     * The key is yet to be made from this prefix and the time.
+     * For `add`: the key is generated from this prefix and the time.
      */
     prefix?: string;
     /**
-     * Whether it is a write that an earlier socket has carried.
+     * Whether it is a write that was also sent on an earlier socket.
      */
     isRepeated?: boolean;
     /**
-     * Whether it has no number, so that it must not be sent twice.
+     * Whether it has no sequence number, so that it cannot be retried.
      */
     isPlain?: boolean;
     /**
@@ -37,7 +37,7 @@ export type Request = Call & {
     sent?: number;
     isStored?: boolean;
 };
-/** Throw `too_large` if no further call may wait. @param {number} count the calls that wait */
+/** Throw `too_large` if the queue is full. @param {number} count the number of unanswered calls */
 export declare const checkRoom: (count: number) => void;
 /** The operations of a call; a call that is no transaction has one.
  * @param {Call} call @returns {any[]} */
@@ -48,29 +48,32 @@ export declare class Requests {
     /** The requests without an answer, in order, by id. @type {Map<number, Request>} */
     waiting: Map<number, Request>;
     /** @param {Connection} connection
-     * @param {() => void} beforeSending It may send what has to precede the waiting requests. */
+     * @param {() => void} beforeSending Called first, to send what must precede the queued requests.
+     */
     constructor(connection: Connection, beforeSending: () => void);
-    /** Ask until there is an answer. The promise settles at the `settle` after that answer.
+    /** Send a request, with retries. Its promise settles in the first `settle()` after the
+     * response.
      * @param {Call} call @param {AbortSignal} [signal] @returns {Promise<any>} */
     call(call: Call, signal?: AbortSignal): Promise<any>;
-    /** Give up a request, unless it is answered. @param {Request} request @param {any} error */
+    /** Reject and abandon a request, unless it is answered. @param {Request} request @param {any}
+     * error */
     fail(request: Request, error: any): void;
-    /** Go on after a login. */
+    /** Resume sending after a login. */
     resume(): void;
-    /** Send the requests that wait, in order, as far as the node takes them.
+    /** Send the queued requests in order, until `UNANSWERED` writes are in flight.
      *
-     * A write gets its number when it is first sent. The node runs it only if each earlier number
-     * is done or covered by `answered`. A write that was sent and then given up leaves a gap, so the
-     * writes behind it wait until those before it are answered. */
+     * A write gets its sequence number when it is first sent. The node runs it only if each earlier
+     * number has run or is covered by `answered`. A write that was sent and then abandoned leaves a
+     * gap in the numbers, so the writes after the gap wait until those before it are answered. */
     send(): void;
-    /** Take an answer of the node; gives its request, if that still waited.
+    /** Handle a response; returns its request, unless that was abandoned.
      * @param {{id: number, result?: any, error?: any}} answer */
     receive({ id, result, error }: {
         id: number;
         result?: any;
         error?: any;
     }): Request | undefined;
-    /** Send a refused request as a new one, unless an earlier socket may have delivered it.
+    /** Mark a refused request as unsent, unless it may have run on an earlier socket.
      * @param {number} id */
     notDone(id: number): void;
     /** Settle the promises of the answered requests. */
@@ -86,7 +89,8 @@ export declare class StoredWrites {
     #private;
     /** Whether the page is being left, so that each new write has to be stored too. */
     isLeaving: boolean;
-    /** @param {string} database It tells the databases of an origin apart.
+    /**
+     * @param {string} database Distinguishes the databases that one origin uses.
      * @param {Requests} requests */
     constructor(database: string, requests: Requests);
     /** Take the writes of earlier pages out of the storage. @returns {Call[]} */
@@ -94,7 +98,8 @@ export declare class StoredWrites {
     /** Store the writes that were never sent. They are not sent from here until `reclaim`.
      * @param {string | null | undefined} user the user of this page; without one, only the writes of
      *   earlier pages are stored
-     * @param {Iterable<string>} ephemeralKeys Writes to them end with the page, as the keys do. */
+     * @param {Iterable<string>} ephemeralKeys Writes to these keys are not stored, because the keys
+     *   are removed when the page is left. */
     store(user: string | null | undefined, ephemeralKeys: Iterable<string>): void;
     /** Take the stored writes back after a stay in the back/forward cache. */
     reclaim(): void;

@@ -9,7 +9,7 @@ export type Source = {
 };
 export type Window = {
     keys: string[];
-    members: Set<string>;
+    keySet: Set<string>;
     prefixes: Map<string, number>;
     count?: number;
 };
@@ -20,34 +20,36 @@ export type StateEvents = {
     onKey: (key: string) => void;
     /**
      * Keys have
-     * entered or left a window, or have moved in it. `isNews` says that its order or count differs.
+     * entered or left a window, or have moved in it. `hasChanged`: its order or count differs.
      */
-    onWindow: (window: Window, moved: Set<string>, isNews: boolean) => void;
+    onWindow: (window: Window, moved: Set<string>, hasChanged: boolean) => void;
     /**
      * The node refuses a source.
      */
     onRefusal: (name: string, error: NuntwistError) => void;
     /**
-     * The node has answered for a source.
+     * The node has answered a `watch` request.
      */
     onFetched: () => void;
 };
 /** @import { Connection } from "./connection.js" */
 /** @import { NuntwistError } from "./errors.js" */
-/** What the node is asked to watch: a pattern, or a live query, whose window has an id. The source
- * of a listener has no state.
+/** A subscription at the node: a pattern, or a live query, whose window has an `id`. `hasState`
+ * is false for a listener, which needs no values. `isKnown` says that the initial state has
+ * arrived.
  * @typedef {{pattern: string, query?: object, id?: string, hasState: boolean,
  *   isKnown?: boolean}} Source */
-/** The answer of a live query. `keys` are in order, and those in `prefixes` are levels.
- * @typedef {{keys: string[], members: Set<string>, prefixes: Map<string, number>,
+/** The result of a live query. `keys` are in order, and `keySet` has the same keys. Those that
+ * are also in `prefixes` are the sub-prefixes of a shallow query.
+ * @typedef {{keys: string[], keySet: Set<string>, prefixes: Map<string, number>,
  *   count?: number}} Window */
-/** What a state tells its owner.
+/** The callbacks of a state.
  * @typedef {object} StateEvents
  * @property {(key: string) => void} onKey The entry of a key is about to change.
- * @property {(window: Window, moved: Set<string>, isNews: boolean) => void} onWindow Keys have
- *   entered or left a window, or have moved in it. `isNews` says that its order or count differs.
+ * @property {(window: Window, moved: Set<string>, hasChanged: boolean) => void} onWindow Keys have
+ *   entered or left a window, or have moved in it. `hasChanged`: its order or count differs.
  * @property {(name: string, error: NuntwistError) => void} onRefusal The node refuses a source.
- * @property {() => void} onFetched The node has answered for a source. */
+ * @property {() => void} onFetched The node has answered a `watch` request. */
 /** A copy of the watched part of the database. It knows nothing of pending writes. */
 export declare class State {
     #private;
@@ -56,7 +58,7 @@ export declare class State {
         value: any;
         version: string;
     }>;
-    /** Whether changes without a position have come: a part of a transaction may be missing. */
+    /** Whether changes without a position have arrived: a part of a transaction may be missing. */
     isPartial: boolean;
     /** @param {Connection} connection @param {StateEvents} events */
     constructor(connection: Connection, events: StateEvents);
@@ -65,7 +67,7 @@ export declare class State {
     /** Whether the state has the changes of all answered writes. After a reconnect, the change of a
      * write comes after its answer. */
     get isCurrent(): boolean;
-    /** Whether the whole state of a source has come. @param {string} name */
+    /** Whether the whole state of a source has arrived. @param {string} name */
     has(name: string): boolean | undefined;
     /** Whether the state has the value of a key, or knows that there is none. @param {string} key */
     covers(key: string): boolean;
@@ -75,9 +77,9 @@ export declare class State {
     watch(name: string, source: Source): void;
     /** @param {string} name */
     unwatch(name: string): void;
-    /** Watch all sources on a new socket. Known patterns go on from the position. */
+    /** Subscribe to all sources on a new socket. Loaded patterns resume from the position. */
     resume(): Promise<void>;
-    /** Forget what was on its way over a socket that is gone. */
+    /** Discard the incomplete data of a lost socket. */
     disconnect(): void;
     /** Forget all sources and keys. */
     clear(): void;

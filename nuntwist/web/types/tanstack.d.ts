@@ -15,9 +15,9 @@ export interface CollectionSettings {
 /**
  * Make the options for `createCollection` of TanStack DB.
  *
- * A row is the value of a key with the member `id`, which is the key without the beginning of the
+ * A row is the value of a key with the field `id`, which is the key without the beginning of the
  * pattern. Each call of `insert`, `update` or `delete` is one transaction on the node. If the node
- * refuses it, TanStack DB takes it back, and `isPersisted.promise` fails with a `NuntwistError`.
+ * refuses it, TanStack DB rolls it back, and `isPersisted.promise` fails with a `NuntwistError`.
  * If the node refuses the watch, the collection becomes empty and has the status `error`.
  *
  * @throws TypeError if the pattern does not end with `*`.

@@ -2,7 +2,7 @@
 export declare const REMOVE: unique symbol;
 /** Make 32 random hexadecimal digits. `crypto.randomUUID` is missing on plain http. */
 export declare const random: () => string;
-/** The JSON text of a value. Halves of characters, which no server takes, are replaced.
+/** The JSON text of a value. Lone surrogates, which the server rejects, become U+FFFD.
  * @param {any} value */
 export declare const encode: (value: any) => string;
 /** Copy the parameters of a request, so that the page may change its objects while it waits.
@@ -24,13 +24,14 @@ export declare const compare: (one: string, other: string) => number;
 /** Whether a key belongs to a pattern, which is a key or a prefix with `*`.
  * @param {string} pattern @param {string} key */
 export declare const matches: (pattern: string, key: string) => boolean;
-/** The levels of a shallow query, each with its number of keys.
+/** The sub-prefixes of a shallow query, each with its number of keys.
  * @param {{prefix: string, count: number}[]} [prefixes] */
 export declare const levelsOf: (prefixes?: {
     prefix: string;
     count: number;
 }[]) => Map<string, number>;
-/** The public name that a node gives to a session: the first half of the SHA-256 (FIPS 180-4) of
- * its secret name. `crypto.subtle` is asynchronous, and missing on plain http.
+/** The public id that a node gives to a session: the first half of the SHA-256 (FIPS 180-4) of
+ * its secret id. SHA-256 is implemented here because `crypto.subtle` is asynchronous, and
+ * missing on plain http.
  * @param {string} secret Up to 55 ASCII characters, which make one block. */
 export declare function publicName(secret: string): string;

@@ -17,19 +17,20 @@ export type Watch = {
 export declare class Watches {
     #private;
     /** @param {State} state @param {Pending} pending
-     * @param {() => void} onTold It is called when the watches have shown all that has come. */
+     * @param {() => void} onTold Called when the watches have been notified of all received changes.
+     */
     constructor(state: State, pending: Pending, onTold: () => void);
-    /** Empty all pictures, and watch again in the session of another user.
+    /** Empty all results, and watch again in the session of another user.
      * @param {State} state @param {Pending} pending */
     restart(state: State, pending: Pending): void;
-    /** Begin a watch; gives a function that ends it.
+    /** Begin a watch; returns a function that ends it.
      * @param {string} pattern @param {Query} options @param {Function} tell
      * @param {OnError} [onError] */
     watch(pattern: string, options: Query, tell: Function, onError?: OnError): () => void;
-    /** Begin to listen; gives a function that ends it.
+    /** Begin to listen; returns a function that ends it.
      * @param {string} pattern @param {Function} hear @param {OnError} [onError] */
     listen(pattern: string, hear: Function, onError?: OnError): () => void;
-    /** Give a published value to the listeners.
+    /** Deliver a published message to the listeners.
      * @param {{key: string, value: any, from: string}} message */
     hear({ key, value, from }: {
         key: string;
@@ -40,15 +41,16 @@ export declare class Watches {
      * @param {string} key @param {boolean} [skipsWindows] whether live queries ignore the change */
     markKey(key: string, skipsWindows?: boolean): void;
     /** Note that a window has changed.
-     * @param {Window} window @param {Set<string>} moved @param {boolean} isNews */
-    markWindow(window: Window, moved: Set<string>, isNews: boolean): void;
+     * @param {Window} window @param {Set<string>} moved @param {boolean} hasChanged */
+    markWindow(window: Window, moved: Set<string>, hasChanged: boolean): void;
     /** Call the watches before the next frame. */
     tellSoon(): void;
-    /** Call the watches whose keys have changed, unless the state is not whole. */
+    /** Call the watches whose keys have changed, unless the state is incomplete. */
     tell(): void;
     /** End the watches of a source that the node has refused, and call their `onError`.
      * @param {string} name @param {NuntwistError} error */
     refuse(name: string, error: NuntwistError): void;
-    /** End all watches. @param {NuntwistError} error @param {boolean} isRefused whether to say so */
+    /** End all watches. @param {NuntwistError} error @param {boolean} isRefused whether to call
+     * their `onError` */
     end(error: NuntwistError, isRefused: boolean): void;
 }

@@ -9,13 +9,13 @@ import { button, dialog, download, field, form, size, submitButton, toast } from
 
 /** Read a backup, a piece at a time.
  * @param {Database} db @param {string} database empty for all
- * @param {(bytes: number) => boolean} goesOn is told the progress, and may cancel
+ * @param {(bytes: number) => boolean} onProgress gets the bytes read, and returns false to cancel
  * @returns {Promise<Blob[] | undefined>} the pieces, unless it was cancelled */
-async function read(db, database, goesOn) {
+async function read(db, database, onProgress) {
   const [id] = (await ask(db, "backup-begin", database)).split(" ");
   const pieces = [];
   try {
-    for (let bytes = 0; goesOn(bytes); ) {
+    for (let bytes = 0; onProgress(bytes); ) {
       const text = atob(await ask(db, "backup-read", id));
       if (!text) return pieces;
       const piece = new Uint8Array(text.length);

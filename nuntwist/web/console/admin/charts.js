@@ -6,7 +6,7 @@ import { moment, panel } from "./panels.js";
 /** @import { Context } from "../views.js" */
 /** @typedef {{time: number, writes: number, deliveries: number, sessions: number,
  *   latency_ms: number | null, latency_p99_ms: number | null}} Sample */
-/** @typedef {{title: string, unit: string, member: keyof Sample}} Series */
+/** @typedef {{title: string, unit: string, field: keyof Sample}} Series */
 
 const REFRESH_MS = 2_500;
 const SECONDS = 600;
@@ -15,10 +15,10 @@ const CURRENT_SECONDS = 15;
 const HEIGHT = 100;
 /** @type {Series[]} */
 const SERIES = [
-  { title: "Writes", unit: "a second", member: "writes" },
-  { title: "Deliveries", unit: "a second", member: "deliveries" },
-  { title: "Latency", unit: "ms", member: "latency_ms" },
-  { title: "Sessions", unit: "open", member: "sessions" },
+  { title: "Writes", unit: "a second", field: "writes" },
+  { title: "Deliveries", unit: "a second", field: "deliveries" },
+  { title: "Latency", unit: "ms", field: "latency_ms" },
+  { title: "Sessions", unit: "open", field: "sessions" },
 ];
 
 /** @param {number | null | undefined} value */
@@ -32,12 +32,12 @@ function ceiling(value) {
 }
 
 /** @param {Series} series @param {Sample[]} samples */
-function chart({ title, unit, member }, samples) {
+function chart({ title, unit, field }, samples) {
   const end = samples.at(-1)?.time ?? 0;
-  // After a start the samples fill the width sooner, in whole minutes.
+  // The time axis spans whole minutes, and is shorter after a start, so that the samples fill it.
   const minutes = Math.max(1, Math.ceil((end - (samples[0]?.time ?? 0)) / 60));
   const points = samples.flatMap((sample) => {
-    const value = sample[member];
+    const value = sample[field];
     const x = SECONDS * (1 - (end - sample.time) / (60 * minutes));
     return value === null ? [] : [{ sample, value, x }];
   });
@@ -51,7 +51,7 @@ function chart({ title, unit, member }, samples) {
     const { value, sample } =
       point ?? points.findLast(({ sample }) => sample.time > end - CURRENT_SECONDS) ?? {};
     const slowest =
-      member === "latency_ms" && sample && `99 % under ${short(sample.latency_p99_ms)} ms`;
+      field === "latency_ms" && sample && `99 % under ${short(sample.latency_p99_ms)} ms`;
     const note = point ? moment(point.sample.time) : slowest || (sample && `peak ${short(most)}`);
     fill(
       reading,

@@ -1,11 +1,21 @@
 // Open conflicts: those between linked sites, and those that wait for an arbiter.
-// Values stay text from the node to the decision, so that long numbers keep their digits.
+// Values are never parsed into JavaScript values, so that long numbers keep their digits.
 
 import { h } from "../ui/dom.js";
 import { coloured, faultOf, indented } from "../ui/json.js";
 import { ask, moment, panel, withId } from "./panels.js";
 import { command } from "../session.js";
-import { badge, button, dialog, empty, field, form, number, submitButton, toast } from "../ui/ui.js";
+import {
+  badge,
+  button,
+  dialog,
+  empty,
+  field,
+  form,
+  number,
+  submitButton,
+  toast,
+} from "../ui/ui.js";
 
 /** @import { Database } from "../../nuntwist.js" */
 /** @import { Context } from "../views.js" */
@@ -36,8 +46,8 @@ function withValuesAsText(text) {
 }
 
 /** Read the first conflicts between the sites of a database.
- * @param {Database} admin @param {string} database @returns {Promise<[Conflict[], boolean]>} them,
- *   and whether there are more */
+ * @param {Database} admin @param {string} database @returns {Promise<[Conflict[], boolean]>} the
+ *   conflicts, and whether there are more */
 async function ofLinks(admin, database) {
   /** @typedef {{value: string, time: number, local: boolean}} Candidate */
   /** @type {{total: number, conflicts: {key: string, version: string, winner: Candidate,
@@ -62,15 +72,16 @@ async function ofArbiter(db, database) {
     const page = await db.request("get", { pattern: "$conflicts_*", limit: SHOWN, after });
     [after, more] = [page.next, page.more];
     for (const { value } of page.entries) {
-      // Both values follow the key with a space between them. A decided conflict does not match.
+      // The record ends with the old and the new value, separated by a space. A resolved conflict
+      // does not match.
       const [, id, version, key, both] =
         `${value}`.match(/^resolve (\d+) [^ ]+ (-?\d+) ([^ ]+) (.*)/s) ?? [];
       if (!id || found.has(key)) continue;
       if (found.size === SHOWN) return [[...found.values()], true];
       const [, state, current] = (await ask(db, "get-safe", key)).match(/^(\S+) ?(.*)/s) ?? [];
-      // The conflicts of a link are offered to arbiters too, and are listed already.
+      // Skip conflicts between sites: arbiters see them too, but `ofLinks` has listed them.
       if (state !== IN_RESOLUTION) continue;
-      // A later conflict names the one before it in the place of the first value.
+      // In a further conflict of a key, the previous conflict's key stands in for the old value.
       const first = both.startsWith(`$conflicts_${key}_`) ? both.split(" ", 1)[0] : current;
       const isKnown = both.startsWith(`${first} `);
       const choices = [
@@ -94,7 +105,7 @@ async function decide({ session }, { database, key, version, id }, text) {
     if (/\n|;$/.test(text)) throw new Error("An arbiter's value is one line, with no ; at its end");
     await command(session.admin, `resolve ${id} ${database} ${key} ${version} ${text}`);
   } else {
-    // The text must be one value, or it could add members to the request.
+    // The text must be exactly one JSON value, or it could inject fields into the request.
     const fault = faultOf(text);
     if (fault) throw new Error(`The value is not JSON. ${fault.message}`);
     const rest = JSON.stringify({ key, if_version: version, keep_ttl: true }).slice(1);

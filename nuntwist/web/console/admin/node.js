@@ -30,14 +30,14 @@ function memberRow(state, one) {
   const reached = one.connected ? badge("Connected", "good") : badge("Not reached", "bad");
   return [
     h("span", { class: "line" }, clipped(one.address), one.is_self && badge("This node")),
-    // A node that is not reached may have any role.
+    // The role of an unreachable node is unknown.
     one.connected ? badge(one.role.replace("Up", ""), isPrimary ? "info" : undefined) : "–",
     [
       reached,
       isJoining && badge("No vote yet", "warn"),
       one.differs && badge("Data differ", "bad"),
     ],
-    // Without a lag, the index of another node is only that at which it has connected.
+    // If the lag of another node is unknown, its index dates from when it connected, so hide it.
     one.index === null || (lag === null && !one.is_self) ? "–" : number(one.index),
     h(
       "span",
@@ -101,7 +101,7 @@ function linksCard({ link }, reports) {
 
 /** @param {SetState} state */
 function troubles({ not_serving, obstacle, stopped, log_failing }) {
-  const disk = "The disk is full or broken, so writes fail. See the log of the node.";
+  const disk = "The disk is full or broken, so writes fail. See the server log.";
   return [
     not_serving && notice("bad", `The data here may be out of date: ${not_serving}.`),
     obstacle && !not_serving && !log_failing && notice("bad", `Writes fail: ${obstacle}.`),
@@ -118,7 +118,7 @@ function overview(context) {
     /** @type {SetState} */
     const state = JSON.parse(await ask(db, "cluster-state", "json"));
     const linked = session.databases.filter((one) => one.is_linked);
-    // This command goes to the primary, and would wait for one.
+    // `link-state` is forwarded to the primary, and would block while there is none.
     if (linked.length && !state.primary) return { state, reports: null };
     const texts = await Promise.all(linked.map(({ name }) => ask(db, "link-state", name)));
     return { state, reports: texts.map((text) => /** @type {Links} */ (JSON.parse(text))) };

@@ -1,4 +1,4 @@
-// The parts that the views Access and Node share: tabs, and panels that ask the node again and again.
+// The parts that the Access and Node views share: tabs, and panels that poll the node.
 
 import { fill, h } from "../ui/dom.js";
 import { command } from "../session.js";
@@ -8,7 +8,7 @@ import { badge, explain, isCancelled, notice, repeat, table } from "../ui/ui.js"
 /** @import { Child } from "../ui/dom.js" */
 /** @import { Context } from "../views.js" */
 
-/** Run a classic command that takes only words; gives its answer without the first word.
+/** Run a classic command that takes only words; returns its answer without the first word.
  * @param {Database} db @param {string[]} words */
 export async function ask(db, ...words) {
   if (words.some((word) => /[ \n]/.test(word))) throw new Error("A name cannot have spaces");
@@ -36,8 +36,8 @@ export function tabs(context, view, all) {
   ].flat();
 }
 
-/** Make a box that loads its data now and then, and is drawn again when they have changed. It
- * keeps its scroll position, and the focus on a control with the same `data-id`.
+/** Make a box that polls its data, and is redrawn when they change. It keeps its scroll
+ * position, and the focus on a control with the same `data-id`.
  * @template T
  * @param {AbortSignal} signal ends it @param {number} ms the time between two loads
  * @param {() => Promise<T>} load @param {(data: T) => Child | Child[]} draw */
@@ -68,10 +68,10 @@ export function panel(signal, ms, load, draw) {
       if (text !== shown) redraw(data);
       shown = text;
     } catch (/** @type {any} */ error) {
-      // The shell tells of a lost connection.
+      // `outcome_unknown` means a lost connection, which the shell already shows.
       if (isCancelled(error) || error.kind === "outcome_unknown" || turn !== latest) return;
       if (!shown) fill(content);
-      // A screen reader would announce each new notice.
+      // Replace the notice only if it differs, because a screen reader announces each new one.
       if (problem.textContent !== explain(error)) fill(problem, notice("bad", explain(error)));
     }
   };

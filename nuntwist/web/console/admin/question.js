@@ -50,7 +50,7 @@ export function question({ db, link }, given) {
   };
   const element = form(
     submit,
-    // Whoever comes from a refusal wants the answer first.
+    // When the form is prefilled from a refusal, show the verdict first.
     given && verdict,
     h("div", { class: "action-and-key" }, field("Action", action), field("Key or pattern", key)),
     field("User", user, "An id such as anon:… or signed:ann. Leave it empty for no user."),

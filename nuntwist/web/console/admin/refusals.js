@@ -13,8 +13,9 @@ import { badge, button, card, counted, dialog, empty, explain, notice } from "..
 
 const REFRESH_MS = 3_000;
 
-/** Find the action to ask about. The rules say only `write` to a visitor who may not know whether
- * the key exists. @param {Context} context @param {Refusal} refusal */
+/** Find the action to pass to `check_access`. A refusal says only `write`, not `create` or
+ * `update`, if the visitor may not know whether the key exists. @param {Context} context @param
+ * {Refusal} refusal */
 async function actionOf({ db }, { action, request, key }) {
   if (action && ACTIONS.includes(action)) return action;
   if (request === "remove") return "delete";
@@ -33,7 +34,7 @@ function brokenLimit({ kind, reason }) {
   return ["The visitor has written too much in a short time, and may try again later.", setting];
 }
 
-/** Say what decides a refusal that no condition of the rules has caused.
+/** Explain a refusal that was not caused by a condition in the rules.
  * @param {Context} context @param {Refusal} refusal */
 async function advice({ db, link }, refusal) {
   const { request, standing, user, kind, database, template } = refusal;
@@ -83,7 +84,7 @@ export function refusalsCard(context) {
     /** @type {{refusals: Refusal[]}} */
     const { refusals } = await db.request("refusals", {}, { signal });
     const { counters, replicas } = JSON.parse(await ask(db, "cluster-state", "json"));
-    // A client that has misspelt the database may be the one that the user is looking for.
+    // Also keep refusals for unknown databases: the client may have misspelt this one's name.
     const others = session.databases.map(({ name }) => name).filter((name) => name !== database);
     const own = refusals.filter((one) => !others.includes(one.database ?? ""));
     return { own, pages: counters.pages_refused, isAlone: replicas.length < 2 };
@@ -108,7 +109,7 @@ export function refusalsCard(context) {
     ),
   ];
   const origins =
-    "because of their origin or host. The log of the node names them; see NUN_ALLOWED_ORIGINS.";
+    "because of their origin or host. The server log names them; see NUN_ALLOWED_ORIGINS.";
   const nothing = "When a login, a read or a write is refused, it appears here with its reason.";
   const elsewhere = "Each node and each worker lists only the refusals of its own clients.";
   const { element } = panel(signal, REFRESH_MS, load, ({ own, pages, isAlone }) => [

@@ -1,4 +1,4 @@
-// The editor of the rules. The node checks them when they are saved, and its error names a place.
+// The editor of the rules. The node validates them on saving, and its error gives the location.
 
 import { fill, h } from "../ui/dom.js";
 import {
@@ -135,7 +135,7 @@ export function rulesCard(context) {
   area.setAttribute("aria-describedby", outcome.id);
   let saved = "";
 
-  /** A text area has no carriage returns. @returns {Promise<string>} */
+  /** Read the rules, with line breaks normalised as in a text area. @returns {Promise<string>} */
   const read = async () =>
     ((await db.request("get_rules", {}, { signal })).text ?? "").replaceAll("\r\n", "\n");
   const showState = () => {
@@ -155,7 +155,7 @@ export function rulesCard(context) {
     const none = "This database has no rules, so it has no visitors: each client needs a token.";
     fill(outcome, !saved && notice("info", none));
   };
-  /** Ask before rules are lost that the user may not mean to lose. @param {string} text */
+  /** Confirm before overwriting newer rules, or removing all rules. @param {string} text */
   const mayReplace = async (text) => {
     if ((await read()) !== saved) {
       const why =

@@ -1,8 +1,19 @@
-// The sessions of the node, a page at a time.
+// A table to page through the sessions of the node.
 
 import { h } from "../ui/dom.js";
 import { below, clipped, moment, panel, records, who, withId } from "./panels.js";
-import { badge, button, card, confirm, counted, empty, input, number, size, toast } from "../ui/ui.js";
+import {
+  badge,
+  button,
+  card,
+  confirm,
+  counted,
+  empty,
+  input,
+  number,
+  size,
+  toast,
+} from "../ui/ui.js";
 
 /** @import { Client } from "./panels.js" */
 /** @import { Context } from "../views.js" */

@@ -60,9 +60,9 @@ function create({ db, refresh }) {
   const list = input({ required: true, value: "rl *", class: "mono" });
   const token = newToken();
   const submit = async () => {
-    // After wrong permissions the user exists already, and the form only sets them again.
+    // If the permissions were refused, the user already exists, so a retry only sets them.
     if (!name.disabled) {
-      // The command would give an existing user a new token.
+      // Check first, because `create-user` would replace the token of an existing user.
       const { version } = await db.request("get", { key: USER_PREFIX + name.value });
       if (version) throw new Error("There is a user of that name already");
       await ask(db, "create-user", name.value, token);
@@ -179,7 +179,7 @@ export function usersCard(context) {
   const users = { ...context, refresh };
   const listed = panel(signal, REFRESH_MS, load, ({ holders, more, isSearch }) => {
     const none = isSearch
-      ? "No name begins so."
+      ? "No name begins with that text."
       : "There are no users yet. Give each program its own.";
     const note = more ? `These are the first ${PAGE} users. Type a name to find others.` : none;
     return [

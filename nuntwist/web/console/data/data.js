@@ -1,5 +1,5 @@
-// The view Data: the tree of prefixes, and one live page of keys. All its state is in the address:
-// `prefix`, `order`, `reverse`, the cursor `after`, and the `key` that is open in the editor.
+// The Data view: the tree of prefixes, and a live table to page through the keys. Its state is in
+// the URL: `prefix`, `order`, `reverse`, the cursor `after`, and the `key` that is being edited.
 
 import { fill, h, icon } from "../ui/dom.js";
 import { Editor } from "./editor.js";
@@ -20,7 +20,7 @@ class Data {
   #tree;
   /** @type {Place} */
   #place = { prefix: "", order: "", reverse: "", after: "" };
-  /** It ends the watches of the place. @type {AbortController | undefined} */
+  /** Aborting it ends the watches of the current `#place`. @type {AbortController | undefined} */
   #life;
   /** @type {Page | undefined} */
   #page;
@@ -28,17 +28,18 @@ class Data {
   #table;
   /** @type {number | undefined} */
   #total;
-  /** The pages that were visited in this order, by their cursor: how many keys come before each,
-   * and the cursor of the page before it. @type {Map<string, {skipped: number, back: string}>} */
+  /** The result pages visited under the current prefix and sort order, by their cursor: how many
+   * keys precede each, and the cursor of the previous one. @type {Map<string, {skipped: number,
+   * back: string}>} */
   #visited = new Map();
   /** @type {{key: string, editor: Editor} | undefined} */
   #editing;
   #prefix = input({ "aria-label": "Prefix", placeholder: "Keys that begin with…" });
-  #members = h("datalist", { id: newId() });
+  #fields = h("datalist", { id: newId() });
   #order = input({
     "aria-label": "Order by",
     placeholder: "Order by…",
-    list: this.#members.id,
+    list: this.#fields.id,
   });
   #reverse = button("Descending", () => this.#go({ reverse: this.#place.reverse ? "" : "1" }), {
     icon: "sort",
@@ -51,7 +52,7 @@ class Data {
     () => this.#go({ after: this.#visited.get(this.#place.after)?.back ?? "" }),
     { icon: "back" },
   );
-  #next = button("Next", () => this.#goOn(), { icon: "forward" });
+  #next = button("Next", () => this.#goToNext(), { icon: "forward" });
 
   /** @param {Context} context */
   constructor(context) {
@@ -68,14 +69,14 @@ class Data {
       { class: "toolbar", onsubmit },
       h("div", { class: "search" }, icon("search"), this.#prefix),
       this.#order,
-      this.#members,
+      this.#fields,
       this.#reverse,
       h("button", { class: "button" }, "Show"),
     );
     this.#order.addEventListener("focus", () =>
       fill(
-        this.#members,
-        this.#table?.members.map((value) => h("option", { value })),
+        this.#fields,
+        this.#table?.fields.map((value) => h("option", { value })),
       ),
     );
     const footer = h("div", { class: "footer" }, this.#summary, this.#back, this.#next);
@@ -102,7 +103,7 @@ class Data {
     );
   }
 
-  /** Show what an address names. @param {URLSearchParams} params */
+  /** Show what the URL parameters select. @param {URLSearchParams} params */
   update(params) {
     const [prefix, order, reverse, after, key] = ["prefix", "order", "reverse", "after", "key"].map(
       (name) => params.get(name) ?? "",
@@ -120,7 +121,7 @@ class Data {
     location.hash = this.#context.link("data", { ...this.#place, after: "", ...change });
   }
 
-  async #goOn() {
+  async #goToNext() {
     const page = this.#page;
     const place = this.#place;
     const after = page && (await cursorAfter(this.#context.db, place.prefix, this.#query(), page));
@@ -130,7 +131,7 @@ class Data {
     this.#go({ after });
   }
 
-  /** The number of keys before this page; NaN if the page was opened by its address. */
+  /** The number of keys before the shown ones; NaN if they were opened directly by URL. */
   #skipped() {
     return this.#place.after ? (this.#visited.get(this.#place.after)?.skipped ?? NaN) : 0;
   }
@@ -227,7 +228,7 @@ class Data {
     const { prefix, after } = this.#place;
     if (after) {
       const first = button("Show the first page", () => this.#go({}));
-      return empty("table", "No further keys", "This page is behind the last key.", first);
+      return empty("table", "No further keys", "There are no keys after this point.", first);
     }
     const add = button("Add a key", () => this.#add(), { icon: "plus" });
     if (prefix) return empty("search", "No such keys", `No key begins with ${prefix}`, add);

@@ -1,7 +1,7 @@
 // The panel that adds, edits or removes one key.
 //
-// It reads and writes by REST, which keeps the digits of numbers. Save names the version that the
-// user has seen, so it cannot overwrite somebody else's change unless the user asks for that.
+// It reads and writes by REST, which keeps the digits of numbers. Saving is conditional on the
+// version that the user has seen, so it overwrites a concurrent change only if the user asks to.
 
 import { fill, h } from "../ui/dom.js";
 import { coloured, preview } from "../ui/json.js";
@@ -24,15 +24,15 @@ import { ValueBox } from "./value-box.js";
 /** A key as it was read; null stands for a missing key.
  * @typedef {{json: string, version: string, expiry: string} | null} Entry */
 
-/** A key that changes all the time is read again after this pause. */
+/** The minimum interval between two reads of a key that keeps changing. */
 const REREAD_MS = 250;
 
-/** Say when a key ends by itself; gives an empty text if it does not.
+/** Describe when a key expires; returns an empty text if it is permanent.
  * @param {Context} context @param {string} key */
 async function expiryOf({ db }, key) {
   const { expires, ephemeral } = await db.request("lifetime", { key });
   if (expires !== null) return `It expires on ${new Date(expires * 1000).toLocaleString("en-GB")}.`;
-  return ephemeral ? "It ends with the session that wrote it." : "";
+  return ephemeral ? "It is removed when the session that wrote it ends." : "";
 }
 
 export class Editor {
@@ -45,12 +45,12 @@ export class Editor {
   #context;
   #key;
   #life = new AbortController();
-  /** The write that is on its way. Its own change must not be taken for somebody else's.
+  /** The write in flight. Its own change must not be mistaken for somebody else's.
    * @type {Promise<unknown> | undefined} */
   #writing;
   #box = new ValueBox();
   #name = input({ class: "mono", required: true });
-  #news = h("div", { class: "problem", role: "status" });
+  #notice = h("div", { class: "problem", role: "status" });
   #expiry = h("p", { class: "hint" });
   #seconds = input({ type: "number", min: 1, value: 3600, required: true });
   #secondsField = field("Seconds", this.#seconds);
@@ -76,7 +76,7 @@ export class Editor {
     fill(
       this.#fields,
       field("Key", this.#name),
-      this.#news,
+      this.#notice,
       this.#box.element,
       h("div", { class: "pair" }, field("TTL", this.#ttl), this.#secondsField, this.#expiry),
     );
@@ -141,7 +141,7 @@ export class Editor {
     const fail = (error) => {
       if (isCancelled(error)) return;
       const again = h("div", { class: "row" }, button("Read it again", reread));
-      this.#tell(notice("bad", explain(error), again));
+      this.#showNotice(notice("bad", explain(error), again));
     };
     const reread = async () => {
       isStale = true;
@@ -155,8 +155,8 @@ export class Editor {
       isReading = false;
     };
     this.#box.element.inert = true;
-    this.#tell(h("p", { class: "muted" }, "Loading…"));
-    // A classic client can make a key that ends in *, and its watch would be that of a pattern.
+    this.#showNotice(h("p", { class: "muted" }, "Loading…"));
+    // A classic client can create a key that ends in *. A plain watch would take it for a pattern.
     const stop = key.endsWith("*")
       ? this.#context.db.watch(`${key}*`, { equal: key, limit: 1 }, reread, fail)
       : this.#context.db.watch(key, reread, fail);
@@ -189,38 +189,38 @@ export class Editor {
     fill(this.#expiry, entry && (entry.expiry || "It has no TTL now."));
     if (isFirst || (entry && !this.#box.isChanged && entry.version !== this.#base?.version)) {
       this.#take(entry);
-      if (!entry) this.#tell(notice("info", "There is no such key. Saving creates it."));
+      if (!entry) this.#showNotice(notice("info", "There is no such key. Saving creates it."));
       if (isFirst) this.#box.focus();
-    } else if (entry?.version === this.#base?.version) this.#tell();
+    } else if (entry?.version === this.#base?.version) this.#showNotice();
     else this.#warn(entry);
   }
 
-  /** Replace the news above the value. @param {HTMLElement} [news] */
-  #tell(news) {
+  /** Replace the notice above the value. @param {HTMLElement} [element] */
+  #showNotice(element) {
     this.#newer = undefined;
-    fill(this.#news, news);
+    fill(this.#notice, element);
   }
 
   /** Let the user decide between their text and a newer entry. @param {Entry} entry */
   #warn(entry) {
     fill(this.#newerValue, entry && coloured(preview(JSON.parse(entry.json))));
-    // The buttons stay while the key goes on changing, so that they can be clicked.
+    // Keep the buttons while the key keeps changing, so that they can be clicked.
     if (this.#newer === undefined || !this.#newer !== !entry) {
       const load = button("Load the new value", () => this.#take(this.#newer ?? null));
       const overwrite = button(entry ? "Overwrite with mine" : "Create it again", () =>
-        this.#save(true).catch((error) => this.#complain(error)),
+        this.#save(true).catch((error) => this.#showError(error)),
       );
       const what = entry ? "has changed" : "was removed or has expired";
       const title = h("strong", {}, `This key ${what} since you opened it.`);
       const choices = h("div", { class: "row" }, entry && load, overwrite);
-      this.#tell(notice("warn", title, this.#newerValue, choices));
+      this.#showNotice(notice("warn", title, this.#newerValue, choices));
     }
     this.#newer = entry;
   }
 
   /** Show a failure where the form shows its own; a toast would be behind the panel.
    * @param {any} [error] Without one, the last failure is taken away. */
-  #complain(error) {
+  #showError(error) {
     const place = /** @type {Element} */ (this.#form.querySelector(":scope > .problem"));
     fill(place, error && notice("bad", explain(error)));
   }
@@ -230,8 +230,8 @@ export class Editor {
     this.#base = entry;
     this.#box.set(entry?.json ?? "{}");
     this.#box.element.inert = false;
-    this.#tell();
-    this.#complain();
+    this.#showNotice();
+    this.#showError();
   }
 
   /** Write, and close the panel.
@@ -267,7 +267,7 @@ export class Editor {
     if (!(await confirm("Remove this key?", text, "Remove key"))) return;
     await this.#write("remove", {}).then(
       () => toast("Removed."),
-      (error) => this.#complain(error),
+      (error) => this.#showError(error),
     );
   }
 }

@@ -12,7 +12,7 @@ function* valuesOf(answer) {
   let name = "";
   let start = 0;
   for (const { 0: token, index } of tokensOf(answer)) {
-    // The members of an entry are three levels deep: in the answer, the list, and the entry.
+    // The fields of an entry are three levels deep: in the response, the list, and the entry.
     if (depth === 3) {
       if (token === ":" && name === '"value"') start = index + 1;
       if (start && (token === "," || token === "}")) {
@@ -35,7 +35,7 @@ function storedText(json) {
   return readsAsOther || /[\0-\x1f\x7f]/.test(text) ? json : text;
 }
 
-/** Read all keys of a prefix, a page at a time, and let the browser save them.
+/** Page through all keys of a prefix, and let the browser save them.
  * @param {import("../views.js").Context} context @param {string} prefix */
 export async function exportKeys({ session, database, db, signal: outer }, prefix) {
   const life = within(outer);

@@ -1,4 +1,4 @@
-// The table of keys. If the values are objects of one shape, their members get a column each.
+// The table of keys. If most values are objects with the same fields, each field gets a column.
 
 import { arrange, fill, h, icon } from "../ui/dom.js";
 import { coloured, preview } from "../ui/json.js";
@@ -12,8 +12,8 @@ const MARK_MS = 2_000;
 /** @param {any} value */
 const isObject = (value) => !!value && typeof value === "object" && !Array.isArray(value);
 
-/** The names of the members that most of some values have. @param {any[]} values */
-function commonMembers(values) {
+/** The names of the fields that at least 70% of the values have. @param {any[]} values */
+function commonFields(values) {
   /** @type {Map<string, number>} */
   const counts = new Map();
   for (const value of values.filter(isObject)) {
@@ -35,8 +35,8 @@ export class KeyTable {
     h("thead", {}, this.#head),
     this.#body,
   );
-  /** The members that have a column. @type {string[]} */
-  members = [];
+  /** The fields that have a column. @type {string[]} */
+  fields = [];
   #options;
   /** @type {Map<string, {row: HTMLTableRowElement, timer?: number}>} */
   #rows = new Map();
@@ -48,8 +48,8 @@ export class KeyTable {
     this.#setColumns([]);
   }
 
-  /** @param {string[]} members */
-  #setColumns(members) {
+  /** @param {string[]} fields */
+  #setColumns(fields) {
     const { order, isReversed, onOrder } = this.#options;
     const direction = isReversed ? "descending" : "ascending";
     /** @param {string} label @param {string} by */
@@ -62,19 +62,19 @@ export class KeyTable {
     const rest = h(
       "th",
       { scope: "col", class: "rest" },
-      h("span", { class: "unseen" }, "Other members"),
+      h("span", { class: "unseen" }, "Other fields"),
     );
-    const named = members.map((name) => column(name, name));
-    fill(this.#head, column("Key", ""), members.length ? [...named, rest] : column("Value", "."));
-    this.element.classList.toggle("whole", !members.length);
-    this.members = members;
+    const named = fields.map((name) => column(name, name));
+    fill(this.#head, column("Key", ""), fields.length ? [...named, rest] : column("Value", "."));
+    this.element.classList.toggle("whole", !fields.length);
+    this.fields = fields;
   }
 
   /** Bring the rows up to date, and mark those that have changed. @param {Page} page */
   show({ entries, changed }) {
-    const common = commonMembers([...entries.values()]);
+    const common = commonFields([...entries.values()]);
     const columnsFit =
-      common.length === this.members.length && common.every((name) => this.members.includes(name));
+      common.length === this.fields.length && common.every((name) => this.fields.includes(name));
     if (!columnsFit) this.#setColumns(common);
     for (const key of this.#rows.keys()) if (!entries.has(key)) this.#rows.delete(key);
     const rows = [...entries].map(([key, value]) => {
@@ -108,14 +108,14 @@ export class KeyTable {
 
   /** @param {any} value */
   #cells(value) {
-    const members = this.members;
-    const present = isObject(value) ? members.filter((name) => Object.hasOwn(value, name)) : [];
+    const fields = this.fields;
+    const present = isObject(value) ? fields.filter((name) => Object.hasOwn(value, name)) : [];
     if (!present.length) {
-      return [h("td", { colspan: members.length + 1 }, coloured(preview(value)))];
+      return [h("td", { colspan: fields.length + 1 }, coloured(preview(value)))];
     }
     const others = Object.keys(value).length - present.length;
     return [
-      ...members.map((name) =>
+      ...fields.map((name) =>
         h(
           "td",
           {},

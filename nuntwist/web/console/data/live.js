@@ -32,7 +32,7 @@ class Live {
   #isPaused = false;
   /** The latest events that are not in the list yet. @type {Happening[]} */
   #waiting = [];
-  /** The number of all events, and of those among them that came since the list was drawn. */
+  /** The number of all events, and of the events since the list was last drawn. */
   #counts = { all: 0, undrawn: 0 };
   /** @type {number | undefined} */
   #timer;
@@ -114,7 +114,7 @@ class Live {
     // With a connection of its own, a busy pattern delays nothing else in the console.
     const db = session.connect(database);
     signal.addEventListener("abort", () => db.close());
-    // The listener of a single key would get its present value first, and that of a prefix does not.
+    // Always listen to a prefix: a listener of a single key would first get its stored value.
     const isPrefix = this.#pattern.endsWith("*");
     const isWanted = (/** @type {string} */ key) => isPrefix || key === this.#pattern;
     db.onchanges = (changes) => {

@@ -1,16 +1,16 @@
-// One page of a query, kept current.
+// Pages through a query, and keeps the shown results current.
 
 import { isCancelled } from "../ui/ui.js";
 
 /** @import { Database, Query } from "../../nuntwist.js" */
-/** `changed` is empty in the first one. `more` tells whether further keys follow.
+/** The shown results. `changed` is empty in the first update. `more` says whether keys follow.
  * @typedef {{entries: Map<string, any>, prefixes: Map<string, number>, changed: Set<string>,
  *   more: boolean}} Page */
 
 /** Watch a page of up to `limit` items.
  *
- * The window of a live query has no limit in bytes, but an answer to `query` has. So this asks once
- * first, and watches only as many keys as that answer had room for.
+ * The window of a live query has no size limit in bytes, but the response to `query` has one. So
+ * run the query once first, and watch only as many keys as fitted into its response.
  * @param {Database} db @param {string} prefix @param {Query & {limit: number}} query
  * @param {{signal: AbortSignal, onPage: (page: Page) => void, onError: (error: any) => void}} to */
 export async function watchPage(db, prefix, query, { signal, onPage, onError }) {
@@ -36,7 +36,7 @@ export async function watchPage(db, prefix, query, { signal, onPage, onError }) 
   signal.addEventListener("abort", db.watch(pattern, { ...query, limit }, tell, onError));
 }
 
-/** The cursor of the page after one that has `limit` items; undefined if none follows.
+/** The cursor of the results that follow a full `Page`; undefined if there are none.
  * @param {Database} db @param {string} prefix @param {Query} query @param {Page} page */
 export async function cursorAfter(db, prefix, query, { entries, prefixes }) {
   return (await db.query(`${prefix}*`, { ...query, limit: entries.size + prefixes.size })).next;

@@ -22,7 +22,7 @@ export class Tree {
     const count = h("span", { class: "count" });
     const all = this.#link("", icon("database"), "All keys", count);
     fill(this.element, h("div", { class: "flush" }, all, this.#level("", context.signal)));
-    // The table asks the same node, and shows the error if there is one.
+    // Ignore errors: the table asks the same node, and shows them.
     const stop = context.db.watch(
       "*",
       { count: true },
@@ -40,14 +40,14 @@ export class Tree {
     }
   }
 
-  /** @param {string} prefix @param {Element} picture @param {string} name @param {Element} count */
-  #link(prefix, picture, name, count) {
+  /** @param {string} prefix @param {Element} symbol @param {string} name @param {Element} count */
+  #link(prefix, symbol, name, count) {
     const href = this.#context.link("data", { prefix });
     const current = prefix === this.#current && "true";
     return h(
       "a",
       { href, title: prefix || undefined, "data-prefix": prefix, "aria-current": current },
-      picture,
+      symbol,
       h("span", { class: "grow" }, name),
       count,
     );

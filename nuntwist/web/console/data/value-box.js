@@ -45,7 +45,7 @@ export class ValueBox {
   /** Show a value. @param {string} json its JSON text */
   set(json) {
     const string = json[0] === '"' ? JSON.parse(json) : undefined;
-    // A field would change a carriage return, and would hide other control characters.
+    // A text area would change a carriage return, and would hide other control characters.
     const isString = string !== undefined && !/[\0-\t\v-\x1f\x7f]/.test(string);
     this.#type.value = isString ? "String" : "JSON";
     this.#area.value = isString ? string : json.length > MOST_COLOURED ? json : indented(json);
@@ -82,7 +82,7 @@ export class ValueBox {
   #draw() {
     const text = this.#area.value;
     const isString = this.#type.value === "String";
-    // The coloured copy shows reordering characters as escapes, so it would not match the field.
+    // The coloured copy escapes bidirectional controls, so it would not align with the text area.
     const isPlain = isString || text.length > MOST_COLOURED || text.search(REORDERING) >= 0;
     const fault = isString ? undefined : faultOf(text);
     this.#frame.classList.toggle("plain", isPlain);

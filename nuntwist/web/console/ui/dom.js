@@ -2,11 +2,11 @@
 
 /** @typedef {Node | string | number | false | null | undefined} Child */
 
-/** These characters change the order in which the text after them is drawn, so that one name could
+/** Bidirectional control characters. They reorder the text after them, so that one name could
  * pass for another. */
 export const REORDERING = /[\u202a-\u202e\u2066-\u2069]/g;
 
-/** Write the characters that would reorder a text as escapes. @param {string} text */
+/** Replace bidirectional control characters with visible escapes. @param {string} text */
 const visible = (text) => text.replace(REORDERING, (one) => `\\u${one.charCodeAt(0).toString(16)}`);
 
 /** Set attributes and add children. A function is the listener of an event (`onclick`), `true` is
@@ -33,8 +33,8 @@ export const h = (tag, attributes = {}, ...children) =>
 export const svg = (tag, attributes = {}, ...children) =>
   build(document.createElementNS("http://www.w3.org/2000/svg", tag), attributes, children);
 
-/** Replace the children of an element; gives the element. Text that must stay exactly as it is,
- * such as that of a field, has to come as a `Text`.
+/** Replace the children of an element; returns the element. Bidirectional control characters in
+ * strings are escaped; pass a `Text` node to keep them, as in a form field.
  * @template {Element} E @param {E} element @param {(Child | Child[])[]} children */
 export function fill(element, ...children) {
   const present = children.flat().filter((child) => (child ?? false) !== false);
@@ -80,7 +80,7 @@ export const icon = (name) =>
     svg("path", { d: ICONS[name] }),
   );
 
-/** Make some elements the children of a parent. Those that are in their place stay untouched, so
+/** Set the children of a parent. Children that are already in the right place stay untouched, so
  * that they keep the focus. @param {Element} parent @param {Element[]} children */
 export function arrange(parent, children) {
   const wanted = new Set(children);

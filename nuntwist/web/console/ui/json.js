@@ -7,7 +7,7 @@ import { h } from "./dom.js";
 
 /** The characters of a value that a table shows. */
 const PREVIEW = 240;
-/** A string, also one that does not end; a run of other characters; or one sign. */
+/** A string (possibly unterminated), a run of other characters, or one punctuation character. */
 const TOKEN = /"[^"\\\n]*(?:\\.[^"\\\n]*)*"?|[^ \t\r\n"{}[\],:]+|[{}[\],:]/g;
 const LITERAL = /^(?:true|false|null|-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?)$/;
 
@@ -24,7 +24,8 @@ export function isJson(text) {
   }
 }
 
-/** Find the first place at which a text is not JSON. Not every browser's error tells it.
+/** Find the first syntax error in a JSON text. Not every browser's JSON.parse reports its
+ * position.
  * @param {string} text @returns {Fault | undefined} */
 export function faultOf(text) {
   if (isJson(text)) return;
@@ -64,7 +65,7 @@ export function faultOf(text) {
   return { at: text.trimEnd().length, length: 0, message: expected() };
 }
 
-/** Put each member of valid JSON on a line of its own. @param {string} text */
+/** Indent valid JSON, with each field and element on its own line. @param {string} text */
 export function indented(text) {
   const parts = [];
   let depth = 0;
@@ -80,7 +81,7 @@ export function indented(text) {
   return parts.join("");
 }
 
-/** Colour a text that is JSON, or nearly so; gives its parts.
+/** Colour a text that is JSON, or nearly so; returns its parts.
  * @param {string} text @param {Fault} [fault] the place to mark */
 export function coloured(text, fault) {
   /** @type {(string | HTMLElement)[]} */
@@ -98,7 +99,7 @@ export function coloured(text, fault) {
   return [...parts, text.slice(end)];
 }
 
-/** The pieces of the JSON text of a value, as far as they are asked for.
+/** Generate the JSON text of a value lazily, piece by piece.
  * @param {any} value @returns {Generator<string>} */
 function* piecesOf(value) {
   if (typeof value === "string") yield JSON.stringify(value.slice(0, PREVIEW));

@@ -35,10 +35,10 @@ export function explain(error) {
 /** Whether an error only says that the view was left. @param {any} error */
 export const isCancelled = (error) => error?.name === "AbortError" || error?.kind === "closed";
 
-/** The live region of the toasts. */
+/** The ARIA live region that holds the toasts. */
 export const toasts = h("div", { class: "toasts", role: "status" });
 
-/** Tell the outcome of an action for a few seconds.
+/** Show the outcome of an action for a few seconds.
  * @param {string} text @param {"good" | "bad"} [tone] */
 export function toast(text, tone = "good") {
   const one = h("div", { class: `toast ${tone}` }, icon(tone === "good" ? "check" : "alert"), text);
@@ -188,7 +188,7 @@ export const table = (label, columns, rows) =>
     ),
   );
 
-/** Say that there is nothing to show, and what to do about it.
+/** Make an empty state: it says that there is nothing to show, and offers actions.
  * @param {Icon} name @param {string} title @param {string} text @param {Child[]} actions */
 export const empty = (name, title, text, ...actions) =>
   h(
@@ -223,7 +223,7 @@ export function dialog(title, ...children) {
   return element;
 }
 
-/** Ask before something is destroyed; gives whether the user agreed.
+/** Ask before something is destroyed; returns whether the user agreed.
  * @param {string} title @param {Child | Child[]} text @param {string} verb the label of the button
  * @returns {Promise<boolean>} */
 export function confirm(title, text, verb) {
@@ -252,7 +252,7 @@ export const copyButton = (label, text) =>
 export function download(name, parts) {
   const href = URL.createObjectURL(new Blob(parts, { type: "application/octet-stream" }));
   h("a", { href, download: name }).click();
-  // Some browsers read the file only after the user has chosen its place.
+  // Revoke the URL late: some browsers read it only after the user has chosen where to save.
   setTimeout(() => URL.revokeObjectURL(href), 60_000);
 }
 
