@@ -57,12 +57,12 @@ class Received:
     """A log record (a batch of log entries) that another node has sent.
 
     :ivar epoch: the epoch in which the entries were written.
-    :ivar ops: the decoded log entries.
+    :ivar entries: the decoded log entries.
     :ivar data: the encoded record, as it is stored in a segment file.
     """
 
     epoch: Epoch
-    ops: Sequence[LogEntry]
+    entries: Sequence[LogEntry]
     data: bytes
 
 

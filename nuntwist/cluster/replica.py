@@ -215,7 +215,7 @@ class Replica:
         oplog = self.journal.oplog
         if oplog.refusal is not None:
             raise StorageUnavailable(oplog.refusal)
-        entries = list(chain.from_iterable(record.ops for record in records))
+        entries = list(chain.from_iterable(record.entries for record in records))
         oplog.append_records(records)
         self._foreign_stamps.observe(entries[-1][STAMP], entries)
         # Search the raw bytes first, which is much faster than examining each entry.

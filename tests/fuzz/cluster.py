@@ -147,8 +147,8 @@ def records(data: bytes) -> None:
     assert b"".join(one.data for one in found) == data
     for one in found:
         ((head, _, _),) = record.records(io.BytesIO(one.data), "a test", len(one.data))
-        again = record.split(record.encode(one.epoch, head.node, one.ops), "a test")
-        assert [ops.ops for ops in again] == [one.ops]
+        again = record.split(record.encode(one.epoch, head.node, one.entries), "a test")
+        assert [ops.entries for ops in again] == [one.entries]
 
 
 def members(data: bytes) -> None:

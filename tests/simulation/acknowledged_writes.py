@@ -47,7 +47,7 @@ class AcknowledgedWrites:
         if hashed in self._parents:
             return
         self._parents[hashed] = before
-        for op in record.ops:
+        for op in record.entries:
             if op[KIND] != SET or op[VALUE] is None:
                 continue
             if op[KEY].startswith(CONFLICT_PREFIX):

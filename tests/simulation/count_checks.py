@@ -69,7 +69,7 @@ class CountChecks:
         if hashed in self._after:
             return
         (counted, began), epoch = self._after.get(before, ("", None)), record.epoch.number
-        for op in record.ops:
+        for op in record.entries:
             if op[DATABASE] != self._states.database:
                 continue
             if op[KEY] == RULES_KEY:
@@ -80,7 +80,7 @@ class CountChecks:
                 began = None if op[VALUE] is None else epoch
         self._after[hashed] = counted, began
         if counted and began is None:
-            self._check(counted, f"{epoch}-{record.ops[-1][INDEX]}")
+            self._check(counted, f"{epoch}-{record.entries[-1][INDEX]}")
 
     def _check(self, counted: str, position: str) -> None:
         content = self._states.at(position) or {}

@@ -73,7 +73,7 @@ class EngineInvariants(Invariants):
     def _continues(self, entry: Entry, end: bytes) -> bool:
         is_whole = entry.is_last and not entry.piece
         records = split(entry.data, "a batch") if is_whole else ()
-        is_next = not records or records[0].ops[0][INDEX] == self._index + 1
+        is_next = not records or records[0].entries[0][INDEX] == self._index + 1
         return is_next and entry.epoch >= self._epoch and self._has(end, self._end)
 
     def _has(self, end: bytes, record: bytes) -> bool:

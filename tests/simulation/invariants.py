@@ -187,14 +187,14 @@ class Invariants:
     ) -> None:
         added = self._additions.setdefault((hashed, data), [])
         for record in () if added else split(data, "a log"):
-            before, index = hashed, record.ops[-1][INDEX]
+            before, index = hashed, record.entries[-1][INDEX]
             hashed = blake2b(hashed + record.data, digest_size=16).digest()
             if self._hashes.setdefault((record.epoch, index), hashed) != hashed:
                 raise Violation(
                     f"the log of node {node.place} agrees with another one on epoch"
                     f" {record.epoch.number} and index {index}, and not on what is before"
                 )
-            self._records[hashed] = record.ops, before
+            self._records[hashed] = record.entries, before
             added.append((index, hashed))
             self.promises.logged(record, hashed, before)
             self.states.logged(record, hashed, before)

@@ -40,7 +40,7 @@ class States:
         if hashed in self._after:
             return
         content = self._after.get(before, EMPTY)
-        for op in record.ops:
+        for op in record.entries:
             key = op[KEY].decode()
             is_here = op[DATABASE] == self.database and op[KIND] in (SET, REMOVE)
             if is_here and not key.startswith("$"):

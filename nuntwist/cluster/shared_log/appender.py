@@ -68,7 +68,7 @@ class Appender:
         self._confirming: list[Deferred[None]] = []
         oplog, after = self._journal.oplog, follower.end.index
         while data := oplog.records(after, BATCH):
-            first, after = after + 1, split(data, "the log")[-1].ops[-1][INDEX]
+            first, after = after + 1, split(data, "the log")[-1].entries[-1][INDEX]
             self._written(first, after, data)
         oplog.written = self._written
 

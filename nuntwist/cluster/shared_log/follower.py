@@ -299,7 +299,7 @@ class Follower:
         except CorruptData as error:
             raise Contradiction(str(error)) from None
         for place, record in enumerate(records):
-            first, last = record.ops[0][INDEX], record.ops[-1][INDEX]
+            first, last = record.entries[0][INDEX], record.entries[-1][INDEX]
             epoch, committed = oplog.epoch_at(last), replica.journal.committed
             # Skip a record that the local log has, or had: the epoch is unknown for committed
             # records that were removed after a snapshot.

@@ -229,9 +229,9 @@ class FileOplog(LogContents):
         self._check_open()
         check_row(records, self.last)
         for one in records:
-            self._add_epoch(one.epoch, one.ops[0][INDEX])
+            self._add_epoch(one.epoch, one.entries[0][INDEX])
         data = b"".join([one.data for one in records])
-        self._put(data, records[0].ops[0][INDEX], records[-1].ops[-1])
+        self._put(data, records[0].entries[0][INDEX], records[-1].entries[-1])
 
     def _check_open(self) -> None:
         if self._closed:

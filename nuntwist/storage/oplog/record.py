@@ -181,13 +181,13 @@ def check_row(records: Sequence[Received], last: Position) -> None:
     """
     epoch, before = last.epoch, last.index
     for record in records:
-        index = record.ops[0][INDEX]
+        index = record.entries[0][INDEX]
         if index != before + 1:
             raise ValueError(f"index {index} was to be logged after {before}")
         if record.epoch < epoch:
             numbers = f"{record.epoch.number} was to be logged after epoch {epoch.number}"
             raise ValueError(f"index {index} of epoch {numbers}")
-        epoch, before = record.epoch, record.ops[-1][INDEX]
+        epoch, before = record.epoch, record.entries[-1][INDEX]
 
 
 def decode(head: Head, body: bytes, name: str, offset: int) -> list[LogEntry]:

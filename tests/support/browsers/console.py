@@ -16,7 +16,7 @@ from tests.support.processes.ports import free_ports
 
 axe = pytest.importorskip("axe_playwright_python.sync_playwright", reason="axe-core is missing")
 
-EXPECTED = ("WebSocket connection to", "Failed to load resource", "nuntwist: no login")
+EXPECTED = ("WebSocket connection to", "Failed to load resource", "nuntwist: the login to")
 """The browser logs these for a lost connection and for a refusal, which the console handles."""
 PHONE = {"width": 375, "height": 740}
 

@@ -45,7 +45,11 @@ class RecordsConformance(OplogConformance):
     def test_records_are_given_as_they_were_appended(self) -> None:
         log = self.filled(run(1, 3), run(4, 1), run(5, 20))
         whole = log.records(0, 1 << 20)
-        assert [list(one.ops) for one in split(whole, "x")] == [run(1, 3), run(4, 1), run(5, 20)]
+        assert [list(one.entries) for one in split(whole, "x")] == [
+            run(1, 3),
+            run(4, 1),
+            run(5, 20),
+        ]
         for after, following in ((0, 3), (3, 2), (4, 1), (24, 0)):
             data = log.records(after, 1 << 20)
             assert whole.endswith(data)
@@ -63,7 +67,7 @@ class RecordsConformance(OplogConformance):
                 assert len(piece) <= max(limit, one + 100)
                 assert len(records) == 1 or len(piece) <= limit
                 found += piece
-                after = records[-1].ops[-1][2]
+                after = records[-1].entries[-1][2]
             assert found == whole
 
     @pytest.mark.parametrize("after", [1, 2, 4, 9])

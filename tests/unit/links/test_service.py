@@ -165,7 +165,7 @@ def test_a_dropped_database_ends_its_links() -> None:
     ("command", "words"),
     [
         ("link-db shop main peer secret", "not the URL of a node"),
-        ("link-db shop ws://a,ws://ann:pwd@b peer secret", "no user and no password"),
+        ("link-db shop ws://a,ws://ann:pwd@b peer secret", "a user or a password"),
         ("link-db shop ws://" + "a" * 2_000 + " peer secret", "2000 bytes"),
         ("link-db $admin ws://main peer secret", "$admin cannot be linked"),
         ("link-db other ws://main peer secret", "database"),

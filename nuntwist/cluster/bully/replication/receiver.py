@@ -58,9 +58,9 @@ class LogReceiver:
         """
         last = self._replica.last
         records = split(message.data, "records of the primary")
-        new = [record for record in records if record.ops[0][INDEX] > last.index]
+        new = [record for record in records if record.entries[0][INDEX] > last.index]
         follows_on = message.before if len(new) == len(records) else last
-        if follows_on != last or (new and new[0].ops[0][INDEX] != last.index + 1):
+        if follows_on != last or (new and new[0].entries[0][INDEX] != last.index + 1):
             self.begin()
             return
         begun, self.in_sync = not self.in_sync, True

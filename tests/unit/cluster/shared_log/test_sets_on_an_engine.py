@@ -155,7 +155,7 @@ def test_a_new_primary_does_not_append_again_what_waited_for_its_disk(
     nodes.run(1.0)
     entries = [decode(data, Entry) for data in nodes.entries.entries.values()]
     records = split(b"".join(entry.data for entry in entries if entry), "the engine")
-    indexes = [op[INDEX] for record in records for op in record.ops]
+    indexes = [op[INDEX] for record in records for op in record.entries]
     assert indexes == list(range(1, node.oplog.last.index + 1))
 
 

@@ -164,7 +164,7 @@ def test_a_cut_beside_a_flush(durability: str) -> None:
     log.log.sync().addBoth(synced.append)
     assert log.log.cut(4, "divergent") == 4
     kept = split(bytes(log.files.contents["divergent"])[16:], "divergent")
-    assert [one for record in kept for one in record.ops] == run(5, 4)
+    assert [one for record in kept for one in record.entries] == run(5, 4)
     log.threads.run_all()
     assert (synced, log.log.durable, log.failed) == ([None], 4, [])
     log.log.append(LATER, run(5, 2))

@@ -53,7 +53,7 @@ def test_a_cut_at_every_record_leaves_a_log_that_goes_on() -> None:
         kept = bytes(files.contents[NAME])
         assert kept.startswith(SEGMENT_HEAD)
         assert tail.endswith(kept[16:])
-        assert [one.ops[0][2] for one in split(kept[16:], NAME)] == [*range(index + 1, ALL, 2)]
+        assert [one.entries[0][2] for one in split(kept[16:], NAME)] == [*range(index + 1, ALL, 2)]
         assert log.size == sum(len(files.contents[name]) for name in segments(files))
         ends.add(log.segments)
         for first in range(index + 1, index + 20, 2):
@@ -76,7 +76,7 @@ def interrupted(files: FaultyFiles, index: int, power_lost: bool) -> None:
     assert all_of(log) == run(1, last)
     if last < ALL:
         kept = split(bytes(files.contents[NAME])[16:], NAME)
-        assert [one for record in kept for one in record.ops] == run(index + 1, ALL - index)
+        assert [one for record in kept for one in record.entries] == run(index + 1, ALL - index)
     assert log.cut(index, NAME) == last - index
     assert all_of(log) == run(1, index)
     log.append(Epoch(9, 9), run(index + 1, 2))
@@ -85,7 +85,7 @@ def interrupted(files: FaultyFiles, index: int, power_lost: bool) -> None:
     assert all_of(opened(files)) == run(1, index + 2)
     # (Where the cut was complete and only its last flush failed, nothing was left to cut.)
     kept = split(bytes(files.contents[NAME])[16:], NAME)
-    assert [one for record in kept for one in record.ops] == run(index + 1, ALL - index)
+    assert [one for record in kept for one in record.entries] == run(index + 1, ALL - index)
 
 
 @ENDS

@@ -145,7 +145,7 @@ class Machine:
         self.log = MemoryOplog(1 << 30)
         self.log.open()
         for record in whole:
-            if record.ops[-1][INDEX] <= index:
+            if record.entries[-1][INDEX] <= index:
                 self.log.append_records([record])
 
     def commit(self, index: int) -> None:
