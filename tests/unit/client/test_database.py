@@ -171,7 +171,7 @@ def test_the_queue_of_requests_has_a_limit(
     db: MemoryDatabase, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(requests, "MOST_WAITING", 3)
-    with pytest.raises(client.TooLarge, match="d: 3 requests wait"):
+    with pytest.raises(client.TooLarge, match="d: 3 requests are already pending"):
         db.set_many(dict.fromkeys("abcd", 1))
 
 
