@@ -4,7 +4,7 @@ An option has priority over the environment, and the environment over the defaul
 counts as not given, except for the three listeners, where it disables one. An unknown variable that
 begins with ``NUN_`` is refused, because it is probably a typing error.
 
-Without credentials a node is only for its own machine: it listens on 127.0.0.1, and refuses to
+Without credentials a node serves only its own machine: it listens on 127.0.0.1, and refuses to
 listen elsewhere.
 """
 
@@ -25,14 +25,12 @@ from nuntwist.errors import ConfigError
 __all__ = ["SETTINGS", "NodeConfig", "every_interface", "make_config"]
 
 SHORTEST_SECRET = 16
-"""A shorter secret of a set causes a warning."""
+"""A ``NUN_CLUSTER_SECRET`` with fewer characters causes a warning."""
 
 _LISTENERS = ("websocket_endpoints", "http_endpoints", "tcp_endpoints")
 
 ELSEWHERE = ("NUN_SOURCE_PWD", "NUN_TOKEN", "NUN_URL")
-"""Variables of ``nun-db`` and of NunDB's exporter, which are allowed beside those of a
-node.
-"""
+"""Variables of ``nun-db`` and of NunDB's exporter, which a node ignores."""
 
 OF_NUNDB = {
     "NUN_LOG_DIR": "the option --logfile of twistd",
@@ -53,7 +51,7 @@ _DEFAULTS = Settings()
 
 
 class _Origin(NamedTuple):
-    """Where the values of a configuration came from, so that errors can name the place.
+    """Where the values of a configuration came from, so that errors can name the source.
 
     :ivar sources: the option or variable that has set each field.
     """
@@ -73,7 +71,7 @@ class NodeConfig(Settings):
         NodeConfig(dbs_dir="/var/lib/app", tcp_endpoints=("127.0.0.1:4014",), durability="disk")
 
     :ivar credentials_configured: whether the node has credentials other than the default ones. It
-        is set when ``password`` is given. Listeners that are not given use every interface then.
+        is set when ``password`` is given. Listeners that are not given then use every interface.
     :ivar warnings: sentences that the node logs when it starts.
     :raise ConfigError: if a value is invalid, or values contradict each other. The message is one
         sentence that names the field, and never shows a secret.
@@ -113,7 +111,7 @@ class NodeConfig(Settings):
             object.__setattr__(self, one.field, value)
             if is_given and (value != default or one.field in _LISTENERS):
                 sources[one.field] = one.field
-        # A value that equals its default cannot be told from one that was not given.
+        # A value that equals its default cannot be distinguished from one that was not given.
         if "password" in sources or self.credentials_configured:
             sources |= {"user": "user", "password": "password"}
         return sources
@@ -176,7 +174,7 @@ def _read(setting: Setting, source: str, text: str) -> Any:
 
 
 def _as_text(name: str, value: object) -> str:
-    """Write a Python value as an operator would, so that the same readers check both."""
+    """Convert a Python value to the text of a variable, so that the same parsers validate it."""
     if isinstance(value, tuple | list):
         return ",".join(_as_text(name, part) for part in value)
     if isinstance(value, os.PathLike):
@@ -190,7 +188,7 @@ def _as_text(name: str, value: object) -> str:
 
 
 def _with_field_names(sentence: str) -> str:
-    """Reword a message for a configuration in Python, where variables and options do nothing."""
+    """Replace the variables and options in a message by field names, for a Python caller."""
     fields = {one.variable: one.field for one in SETTINGS}
     sentence = re.sub(r" \([^()]*or --[^()]*\)", "", sentence)
     return re.sub(r"\bNUN_\w+", lambda found: fields.get(found[0], found[0]), sentence)
@@ -221,7 +219,7 @@ def _check_credentials(config: NodeConfig, sources: dict[str, str]) -> None:
 
 
 def every_interface(address: str) -> str:
-    """The default of a listener if credentials are configured."""
+    """Change a listener's default address to all interfaces, for a node with credentials."""
     return address.replace("127.0.0.1", "0.0.0.0")
 
 

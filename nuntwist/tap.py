@@ -4,14 +4,13 @@
 :class:`nuntwist.server.program.NodeProgram` from it, and puts that into a
 :class:`TwistdNode`, which handles what is special about twistd:
 
-- Logging. twistd uses the ILogObserver of the application, if there is one. The service sets it
-  when it gets its parent, so that every line has our format from the first one on. ``--logger`` and
-  ``--syslog`` are left alone; ``--logfile`` and the ``twistd.log`` of a daemon are written in our
-  format.
+- Logging. twistd uses the ILogObserver of the application, if there is one. ``setServiceParent``
+  sets it, so that even the first line has nuntwist's format. ``--logger`` and ``--syslog`` are left
+  alone; ``--logfile`` and the ``twistd.log`` of a daemon are written in that format.
 - Errors. A start that fails ends with one sentence and exit status 1.
 - The pid file. In the foreground there is none by default, because a file left by a killed
-  container would stop the next start. The lock of the data directory prevents two nodes from using
-  it.
+  container would prevent the next start. A lock already keeps two nodes from using the same data
+  directory.
 
 A .tac file cannot see the options of twistd, so ``make_tac_service`` reads them from the command
 line.
@@ -76,8 +75,8 @@ class Options(usage.Options):
     def parseOptions(self, options: Sequence[str] | None = None) -> None:
         """Parse the command line.
 
-        :raise SystemExit: if it is wrong; the text is one sentence instead of twistd's page of
-            help.
+        :raise SystemExit: if it is wrong; the text is one sentence instead of twistd's whole help
+            text.
         """
         try:
             super().parseOptions(options)
@@ -86,7 +85,7 @@ class Options(usage.Options):
             raise SystemExit(sentence) from None
 
     def parseArgs(self, *words: str) -> None:
-        """Refuse arguments that are no options."""
+        """Refuse positional arguments."""
         if words:
             raise usage.UsageError(f"{words[0]!r} is not an option")
 
@@ -107,11 +106,11 @@ class TwistdNode(MultiService):
 
     :param node: the node.
     :param config: says how to log.
-    :param output: where the log is written, from :func:`log_stream`. A file is rotated on SIGUSR1,
-        as twistd does with its own.
+    :param output: where the server log is written, from :func:`log_stream`. A file is rotated on
+        SIGUSR1, as twistd does with its own.
     """
 
-    _log = Logger()
+    _logger = Logger()
 
     def __init__(self, node: IService, config: NodeConfig, output: Any) -> None:
         super().__init__()
@@ -124,7 +123,7 @@ class TwistdNode(MultiService):
             self._observer = make_observer(config, self._writer.write)
 
     def setServiceParent(self, parent: Any) -> None:
-        """Join the application, and set its log observer."""
+        """Join the application, and set its ``ILogObserver``."""
         if self._writer is not None and isinstance(parent, Componentized):
             parent.setComponent(ILogObserver, self._observer)
             # The last lines are logged after the reactor has stopped, or when a start fails.
@@ -132,7 +131,7 @@ class TwistdNode(MultiService):
         super().setServiceParent(parent)
 
     def privilegedStartService(self) -> None:
-        """Start the log writer, recover the node, and listen."""
+        """Start the writer of the server log, recover the node, and listen."""
         if self._writer is not None:
             self._writer.start()
         with self._failing_clearly():
@@ -151,7 +150,7 @@ class TwistdNode(MultiService):
         try:
             yield
         except StartError as error:
-            self._log.critical("{sentence}", sentence=str(error))
+            self._logger.critical("{sentence}", sentence=str(error))
             if self._file is not None:
                 print(error, file=sys.__stderr__)
             raise SystemExit(1) from None
@@ -188,7 +187,7 @@ def _make(options: Mapping[str, str | None], twistd: TwistdSettings) -> IService
 
 
 def log_stream(twistd: TwistdSettings) -> TextIO | LogFile | None:
-    """Open the output of the log; None if twistd itself handles it.
+    """Open the output of the server log; None if twistd itself handles it.
 
     :raise SystemExit: if the log file cannot be opened.
     """

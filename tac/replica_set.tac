@@ -1,6 +1,6 @@
 """A replica set of three in one process, for development: ``twistd -ny tac/replica_set.tac``.
 
-Each member has its own directory and ports. They end together, so this set survives no crash.
+Each member has its own directory and ports. They share a process, so a crash stops all three.
 """
 
 from twisted.application.service import Application

@@ -1,1 +1,12 @@
-"""Small modules that every other part may import: log entries, metrics, limits and addresses."""
+"""Small modules that every other part of the package may import.
+
+In reading order:
+
+- ``log_entry``: a *log entry* is one change of the state; an *epoch* is the term of one primary; a
+  *position* is an epoch and an index; a *stamp* is a timestamp of a hybrid logical clock.
+- ``clock``: the interface for time and timers.
+- ``limits``: quotas, and the limits that parts of a node share.
+- ``metrics``: the counters and the identity of a node.
+- ``settings``: the declarations behind :mod:`nuntwist.config`; ``addresses`` parses their
+  addresses.
+"""

@@ -1,12 +1,12 @@
-"""Addresses: from what an operator writes to Twisted endpoint strings, and names for the log.
+"""Parses addresses into Twisted endpoint strings, and formats addresses for the server log.
 
 A listening address is written ``host:port``, ``:port`` (every interface), ``port``,
 ``[::1]:port``, or as a Twisted endpoint string (``tcp:3014:interface=127.0.0.1``,
-``unix:/run/nun.sock``, ``ssl:…``). Everything here gives endpoint strings, so the rest of the node
-knows one form only. The arguments of an endpoint string are checked by Twisted when the node
-listens.
+``unix:/run/nun.sock``, ``ssl:…``). All forms are converted to endpoint strings, so the rest of the
+node handles only that form. The arguments of an endpoint string are checked by Twisted when the
+node listens.
 
-The parsers are pure: strings in, strings out, ValueError with half a sentence for the operator.
+The parsers do no I/O. They raise ValueError with a reason, which the caller puts into its message.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import re
 from typing import Any
 
 UNIX = "unix"
-"""The address of clients that connect through a unix socket, in settings and in the log."""
+"""The address of clients that connect through a unix socket, in settings and the server log."""
 PROXIED = "haproxy:"
 """The prefix of an endpoint for connections that come through a proxy."""
 _OFF = frozenset({"", "off", "none"})
@@ -31,8 +31,8 @@ _FORMS = (
 
 
 def parse_listeners(text: str) -> tuple[str, ...]:
-    """Return the endpoint string of each address in a comma list; none for ``off``, ``none`` or
-    nothing. ``\\,`` is a comma inside an address.
+    """Return the endpoint strings for comma-separated addresses; none for ``off``, ``none`` or an
+    empty text. ``\\,`` is a comma inside an address.
 
     :raise ValueError: if one of them is not an address.
     """
@@ -52,7 +52,7 @@ def _endpoint(address: str) -> str:
     below = address.removeprefix(PROXIED)
     if below != address and below.partition(":")[0] not in _TYPES - {"haproxy"}:
         raise ValueError("haproxy: stands before a tcp:, ssl:, unix: or systemd: endpoint")
-    # Other packages may add types.
+    # An unknown type is allowed, because Twisted plugins can add endpoint types.
     if not arguments or len(arguments) + len(named) < (2 if arguments[0] in _TYPES else 3):
         raise ValueError(_FORMS)
     if arguments[0] == "ssl" and ("sslmethod" in named or len(arguments) > 4):
@@ -63,8 +63,8 @@ def _endpoint(address: str) -> str:
 def client_endpoint(address: str, seconds: int) -> str:
     """Return the endpoint string that connects to the address of a node.
 
-    :param address: ``host:port``, or ``tls:host:port`` and what Twisted takes after it.
-    :param seconds: how long an attempt may take, where the address does not say.
+    :param address: ``host:port``, or ``tls:host:port`` with optional endpoint arguments.
+    :param seconds: the connection timeout, unless the address specifies one.
     :raise ValueError: if the address has neither form.
     """
     match = _HOST_PORT.fullmatch(address)
@@ -83,7 +83,7 @@ def client_endpoint(address: str, seconds: int) -> str:
 
 
 def parse_peer(text: str) -> str:
-    """Check the address of a node of the set, and give it trimmed.
+    """Validate the address of a node of the set, and return it without surrounding spaces.
 
     :param text: see :func:`client_endpoint`.
     :raise ValueError: if the address is invalid, or cannot be sent in a handshake.
@@ -107,7 +107,7 @@ def node_address(address: str) -> str:
 
 
 def in_short(address: str) -> str:
-    """The address of a node for a line in the log: without the files of a ``tls:`` address."""
+    """Shorten a node's address for messages: omit the certificate paths of a ``tls:`` address."""
     try:
         arguments, _ = split_endpoint(address)
     except ValueError:
@@ -131,19 +131,19 @@ def has_tls(endpoint: str) -> bool:
 
 
 def is_elsewhere(address: str) -> bool:
-    """Whether the address of a node, as :func:`parse_peer` gives it, is another machine's."""
+    """Whether the address of a node, as :func:`parse_peer` returns it, is not a loopback one."""
     arguments, named = split_endpoint(client_endpoint(address, 1))
     return not is_loopback(named.get("host") or arguments[1])
 
 
 def is_unix(endpoint: str) -> bool:
-    """Whether clients have no address, because they connect over a unix socket."""
+    """Whether an endpoint is a unix socket, whose clients have no IP address."""
     arguments, named = split_endpoint(endpoint.removeprefix(PROXIED))
     return arguments[0] == "unix" or named.get("domain") == "UNIX"
 
 
 def host_and_port(endpoint: str) -> str | None:
-    """Give ``host:port`` of a ``tcp:`` endpoint that names its interface, else None."""
+    """Return ``host:port`` of a ``tcp:`` endpoint that names its interface, else None."""
     arguments, named = split_endpoint(endpoint)
     host = named.get("interface")
     if arguments[0] not in ("tcp", "tcp6") or len(arguments) < 2 or not host:
@@ -152,7 +152,7 @@ def host_and_port(endpoint: str) -> str | None:
 
 
 def split_endpoint(endpoint: str) -> tuple[list[str], dict[str, str]]:
-    """Split an endpoint string as Twisted does: arguments by place, arguments by name.
+    """Split an endpoint string into positional and keyword arguments, as Twisted does.
 
     :raise ValueError: if it ends in a single backslash.
     """
@@ -174,7 +174,7 @@ def _unquoted(text: str) -> str:
 
 
 def quote(argument: str) -> str:
-    """Write an argument as it stands in an endpoint string."""
+    """Escape an argument for use in an endpoint string."""
     return argument.replace("\\", "\\\\").replace(":", "\\:")
 
 
@@ -185,7 +185,7 @@ def _port(text: str) -> int:
 
 
 def _host(text: str) -> str:
-    """Return a host without brackets, checked without a resolver."""
+    """Validate the syntax of a host, and return it without brackets."""
     try:
         if text.startswith("["):
             return str(ipaddress.IPv6Address(text[1:-1]))
@@ -209,12 +209,12 @@ def ip_address(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | Non
 
 
 def is_loopback(host: str) -> bool:
-    """Whether a name or an address is a loopback one. No resolver is asked."""
+    """Whether a name or an address is a loopback one. No DNS lookup is made."""
     address = ip_address(host)
     return host.lower() == "localhost" if address is None else address.is_loopback
 
 
-# -- names for the log -------------------------------------------------------------------------
+# -- names for the server log ------------------------------------------------------------------
 
 
 def peer_name(transport: Any) -> str:

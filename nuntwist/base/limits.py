@@ -1,9 +1,9 @@
-"""The limits of a node: quotas of databases, and the limit of each queue and buffer, by name.
+"""The quotas of databases, and the limits that several parts of a node share.
 
 A write beyond a quota is refused with an error that begins with ``quota``, until keys are removed
-or values are shortened. Only the primary refuses, but each node counts, as it may become primary;
-without quotas nothing is counted. A restore by an admin and the decisions of arbiters are never
-refused, and ``$admin`` has no quota.
+or values are shortened. Only the primary refuses writes, but every node tracks the usage, because
+it may become primary. Without quotas, usage is not tracked. A restore by an admin and the decisions
+of arbiters are never refused, and ``$admin`` has no quota.
 """
 
 from __future__ import annotations
@@ -15,22 +15,22 @@ from typing import Final, TypeAlias
 from nuntwist.base.log_entry import INDEX, KEY, VALUE, LogEntry
 
 TELL_SECONDS: Final = 60.0
-"""The least time between two log lines about a full database."""
+"""The minimum time between repeated warnings, such as those about a full database."""
 
 
 @dataclass(frozen=True, slots=True)
 class Quota:
     """The quotas of a node; 0 for unlimited.
 
-    :ivar keys: of one database.
-    :ivar size: bytes of the keys and values of one database.
+    :ivar keys: the maximum number of keys in one database.
+    :ivar size: the maximum bytes of the keys and values of one database.
     """
 
     keys: int = 0
     size: int = 0
 
     def usage(self) -> Usage | None:
-        """The counters for a new database; None if nothing has to be counted."""
+        """Return the usage counters for a new database; None if there is no quota."""
         return Usage(self) if self.keys or self.size else None
 
 
@@ -38,7 +38,7 @@ UNLIMITED: Final = Quota()
 
 
 Write: TypeAlias = tuple[LogEntry | None, bytes, bytes]
-"""The entry that a write would replace, its key and its value."""
+"""A proposed write: the entry that it would replace (if any), the key and the new value."""
 
 
 class Usage:
@@ -57,15 +57,15 @@ class Usage:
         self.told_at: float | None = None
 
     def note(self, old: LogEntry | None, new: LogEntry | None) -> None:
-        """An entry was replaced by another one."""
+        """Update the usage when the entry of a key is replaced; None means no entry."""
         for entry, sign in ((old, -1), (new, 1)):
-            # Entries without an index exist on this node only.
+            # Entries with index 0 are local to this node and not replicated, so they do not count.
             if entry is not None and entry[INDEX] and (value := entry[VALUE]) is not None:
                 self.keys += sign
                 self.size += sign * (len(entry[KEY]) + len(value))
 
     def add(self, entries: Iterable[LogEntry]) -> None:
-        """Entries of new keys were added."""
+        """Add the entries of new keys to the usage."""
         for entry in entries:
             self.note(None, entry)
 
@@ -84,9 +84,10 @@ class Usage:
 
 
 OUTPUT_LIMIT: Final = 16 << 20
-"""Bytes that may wait for one session, or four times the longest command if that is more."""
+"""The default limit of one session's unsent output, in bytes. A larger ``NUN_MAX_LINE`` raises
+it."""
 RESOLVED_SECONDS: Final = 86_400.0
-"""How long decided conflicts are kept: a day, so that decisions can be checked."""
+"""How long resolved conflicts are kept, so that an operator can review the resolutions."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,43 +96,46 @@ class Limits:
 
     :ivar line: bytes of one command, WebSocket message or HTTP command.
     :ivar key: bytes of a key that is set or watched.
-    :ivar quota: how large each database may be.
+    :ivar quota: the maximum size of each database.
     :ivar output_high_water: bytes of replies that one session may produce in a turn. Its next
         commands wait until a later turn, and until those replies were read.
-    :ivar output_limit: bytes that wait for one session, above which it is closed.
-    :ivar output_total: bytes that wait for all sessions, above which some are closed
+    :ivar output_limit: bytes of unsent output of one session, above which it is closed.
+    :ivar output_total: bytes of unsent output of all sessions, above which some are closed
         (:mod:`nuntwist.sessions.eviction`).
     :ivar watches: keys that one session may watch.
-    :ivar visitor_watches: the same for a visitor, who can have them all ended in one step.
-    :ivar watch_total: bytes of all subscriptions, likewise.
+    :ivar visitor_watches: keys that one visitor may watch. The limit is lower, because a visitor
+        can make the node remove all of them in one uninterrupted step.
+    :ivar watch_total: bytes of all subscriptions, above which some sessions are closed.
     :ivar windows: live queries of one session.
-    :ivar visitor_windows: live queries of one visitor that has a user.
-    :ivar orders: orders by a member, for all databases.
-    :ivar order_total: bytes of these; above it unused ones are dropped, and new ones refused.
+    :ivar visitor_windows: live queries of one signed-in visitor, over all of its sessions.
+    :ivar orders: cached sort orders by a JSON field, in all databases together.
+    :ivar order_total: bytes of those sort orders, above which unused ones are dropped and new ones
+        are refused.
     :ivar arbiters: arbiters of one node, for all its databases.
-    :ivar arbiter_conflicts: undecided conflicts that one arbiter may have been sent.
+    :ivar arbiter_conflicts: unresolved conflicts that may be in flight to one arbiter.
     :ivar turn_seconds: how long one turn runs commands before the rest waits for the next.
-    :ivar early_commit: sessions with output at which a batch is committed before its turn ends. It
-        is low enough that clients work on their answers while the turn goes on, and high enough
-        that they share a write of the log. A batch without operations is committed at once.
-    :ivar slice_commands: commands between two checks of the time.
+    :ivar early_commit: the number of sessions with pending output at which a batch is committed
+        before its turn ends. It is low enough that clients can process answers while the turn
+        continues, and high enough that they share one write to the log. A batch without log entries
+        is committed at once.
+    :ivar slice_commands: commands that run between two checks of the turn's deadline.
     :ivar sends: sessions that are written to in one turn when many watch a key.
-    :ivar replay: bytes logged since the last snapshots at which new ones are taken, whatever the
-        time. It limits what a start has to replay.
-    :ivar partitions: files of a snapshot.
-    :ivar one_partition: a database with fewer keys has one file.
-    :ivar snapshot_commit: seconds that a snapshot in a set waits until its operations are
+    :ivar replay: bytes logged since the last snapshots at which new ones are taken ahead of
+        schedule. This bounds the log that a restart has to replay.
+    :ivar partitions: the number of files that a database's snapshot is split into.
+    :ivar one_partition: the number of keys below which a snapshot is a single file.
+    :ivar snapshot_commit: seconds that a snapshot in a set waits until its log entries are
         committed; then it is abandoned.
-    :ivar failed_logins: failures from which the logins of an address are delayed; 0 for never.
-    :ivar token_warning: seconds before the end of a signed token at which the client is warned, or
-        half of its remaining time if that is shorter.
+    :ivar failed_logins: failures after which the logins of an address are delayed; 0 for never.
+    :ivar token_warning: seconds before a signed token expires at which the client is warned, or
+        half of the token's remaining lifetime if that is shorter.
     :ivar presence_grace: seconds that ephemeral keys stay after their connection was lost.
-    :ivar keys_at_once: at most this many keys are listed or sorted at once; more in slices.
+    :ivar keys_at_once: keys that are listed or sorted in one step; more are processed in slices.
     :ivar forwards: unanswered commands of one session that a secondary has sent to the primary;
         above it the connection is not read.
-    :ivar forward_bytes: bytes of these, except for one command that is longer.
-    :ivar all_forwards: the same for all sessions together.
-    :ivar all_forward_bytes: bytes of these, except for one command that is longer.
+    :ivar forward_bytes: bytes of those commands; a single longer command is still forwarded.
+    :ivar all_forwards: like ``forwards``, for all sessions together.
+    :ivar all_forward_bytes: like ``forward_bytes``, for all sessions together.
     """
 
     line: int = 1 << 20

@@ -1,25 +1,24 @@
-"""Operations, epochs, positions and stamps: the values that all other modules use.
+"""Log entries, epochs, positions and stamps: the values that all other modules use.
 
-An operation is one change of the state. It is a plain tuple, not an object: a database holds
-millions of them, and the garbage collector stops visiting tuples of bytes and numbers after the
-first time, but visits objects with slots again and again. The log encodes this tuple, ``apply``
-takes it, and the database keeps it as the entry of the key, so it is made once. Use the names below
-to read its fields::
+A log entry is one change of the state. It is a plain tuple, because a database holds millions of
+them: the garbage collector untracks tuples of bytes and numbers after one visit, but keeps visiting
+objects with slots. The same tuple is encoded into the log, applied, and stored in the database as
+the entry of its key. Use the names below to read its fields::
 
     entry[VALUE]     the new value of the key; None if the key is removed
     entry[VERSION]   the version of the value (-2: a conflict on the key waits for the arbiter)
-    entry[INDEX]     its place in the log, from 1 without gaps; 0 if it was never in the log
-    entry[STAMP]     when it was decided, by the hybrid clock below; a batch may share one
+    entry[INDEX]     its index in the log, from 1 without gaps; 0 if it was never in the log
+    entry[STAMP]     its timestamp (see StampClock); the entries of a batch may share one
     entry[KIND]      SET, REMOVE, CREATE_DATABASE, DROP_DATABASE, NAME_DATABASE, BEGIN_EPOCH,
-                  CHECK_STATE, PUBLISH
-    entry[DATABASE]  the id of the database (the index of the operation that created it; ADMIN_ID)
+                     CHECK_STATE, PUBLISH
+    entry[DATABASE]  the id of the database (the index of the entry that created it, or ADMIN_ID)
     entry[KEY]       the key; the name of the database if one is created, dropped or named
 
-The value of CREATE_DATABASE is ``STRATEGY SP TOKENHASH``. That of NAME_DATABASE is the id, in
-decimal, of the database that had the name until then and is dropped, or nothing. BEGIN_EPOCH
-changes nothing: it is the first operation of a new primary. Neither does CHECK_STATE: each member
-of a set computes the checksum of its state there. PUBLISH is a message to those who watch a key
-now, and is not stored. All texts are UTF-8 bytes.
+The value of CREATE_DATABASE is ``STRATEGY SP TOKENHASH``. The value of NAME_DATABASE is the decimal
+id of the database that had the name before and is now dropped, or empty. BEGIN_EPOCH is the first
+entry of a new primary. CHECK_STATE makes each member of a set compute a checksum of its state.
+PUBLISH is a message to the current watchers of a key. These three do not change the state. All
+texts are UTF-8 bytes.
 """
 
 from __future__ import annotations
@@ -60,7 +59,7 @@ KIND_NAMES: Final = {
     CHECK_STATE: "check-state",
     PUBLISH: "publish",
 }
-"""The names of the kinds of operations, for operators."""
+"""The names of the kinds of log entries, for operators."""
 
 ADMIN_ID: Final = 0
 """The id of the database ``$admin``, which always exists."""
@@ -72,12 +71,12 @@ EXPIRED: Final = -3
 
 
 class Epoch(NamedTuple):
-    """The time during which one node is primary.
+    """The period during which one node is primary, like a term in Raft.
 
     :ivar number: rises with each election.
-    :ivar origin: tells apart epochs with the same number. In the log it is 64 random bits that the
-        primary draws when it begins, because a data directory that is put back from a copy uses
-        its numbers again. In a vote it is the id of the node that was voted for.
+    :ivar origin: distinguishes epochs with the same number. In the log it is 64 random bits chosen
+        by the new primary, because a data directory that is restored from a copy reuses epoch
+        numbers. In a vote it is the id of the candidate.
     """
 
     number: int
@@ -85,7 +84,7 @@ class Epoch(NamedTuple):
 
 
 class Position(Struct, frozen=True, order=True):
-    """A place in the log. Nodes compare positions to find out what a replica has; never stamps."""
+    """A position in the log. Nodes compare positions, never stamps, to find missing entries."""
 
     epoch: Epoch
     index: int
@@ -108,10 +107,10 @@ class StampClock:
     set back.
 
     A stamp has 64 bits: the upper 48 are wall time in milliseconds, the lower 16 a counter. A
-    counter that overflows uses the next millisecond. From Kulkarni et al., "Logical Physical
+    counter that overflows carries into the milliseconds. From Kulkarni et al., "Logical Physical
     Clocks" (2014).
 
-    :ivar last: the highest stamp made or seen.
+    :ivar last: the highest stamp issued or observed.
     """
 
     def __init__(self, clock: IClock) -> None:
@@ -123,22 +122,23 @@ class StampClock:
         return int(self._wall() * 1000.0) << _COUNTER_BITS
 
     def catch_up(self) -> int:
-        """Move to wall time if that is ahead; return the last stamp."""
+        """Advance ``last`` to the wall time if that is ahead, and return it."""
         now = int(self._wall() * 1000.0) << _COUNTER_BITS
         if now > self.last:
             self.last = now
         return self.last
 
     def next(self) -> int:
-        """Make a stamp above all that were made or seen."""
+        """Issue a stamp that is higher than all stamps issued or observed so far."""
         self.last = self.catch_up() + 1
         return self.last
 
     def scatter(self, random: int) -> None:
-        """Skip up to 16 ms of stamps, by some random bits, because a new epoch begins.
+        """Skip a random number of stamps (up to 16 ms) at the beginning of an epoch.
 
-        While the wall clock is behind the last stamp, stamps only count up. After a log has gone
-        back, an index would then get the same stamp again, and two values the same version.
+        While the wall clock is behind the last stamp, stamps just count up. After a rollback of the
+        log, a reused index would then get the same stamp again, so two different values would have
+        the same version.
         """
         self.last += random % _SCATTER
 
@@ -154,7 +154,8 @@ class StampClock:
 # takes 100 ms, during which the node does nothing else, and it happens again and again. The data
 # has no reference cycles, so the dictionaries that hold it are moved to the permanent generation
 # (gc.freeze) once, while they are empty. Frozen objects are still freed when nothing refers to
-# them. Only cycles among them stay, so the objects of a connection must not leave one.
+# them. But reference cycles among frozen objects are never collected, so the objects of a closed
+# connection must not form a cycle.
 
 
 def permanent_dicts(count: int) -> list[dict[Any, Any]]:

@@ -1,5 +1,6 @@
-"""The counters of a node, and its identity. Read by ``metrics-state``, ``cluster-state json`` and
-the metrics page.
+"""The counters and the identity of a node.
+
+``metrics-state``, ``cluster-state json`` and ``/metrics`` report them.
 """
 
 from __future__ import annotations
@@ -18,10 +19,10 @@ BOUNDS: Final = (
 
 
 class Histogram:
-    """Durations, counted by size.
+    """A histogram of durations.
 
-    :ivar buckets: how many durations were above the bound before, and at most the bound at the same
-        place in ``BOUNDS``; the last one counts those above all bounds.
+    :ivar buckets: the count for each upper bound in ``BOUNDS``, not cumulative; the last bucket
+        counts the durations above all bounds.
     :ivar sum: the sum of all durations, in seconds.
     """
 
@@ -45,9 +46,9 @@ def _event(metric: str, help: str = "", reason: str = "") -> int:
 class Counters:
     """Totals since the start, and averages."""
 
-    connections: int = 0  # Open ones.
+    connections: int = 0  # Currently open.
 
-    # Connections that were closed, by the reason that the metric shows.
+    # Connections that the node has closed; ``reason`` is the label of the metric.
     watchers_closed: int = _event("connections_closed", reason="slow_reader")
     watches_closed: int = _event("connections_closed", reason="watch_limit")
     unfinished_closed: int = _event("connections_closed", reason="input_limit")
@@ -58,7 +59,7 @@ class Counters:
     cut_off: int = _event("connections_closed", reason="close_timeout")
     signed_out: int = _event("connections_closed", reason="access_revoked")
 
-    # Connections that were refused, by the reason that the metric shows.
+    # Connections that the node has refused; ``reason`` is the label of the metric.
     refused_connections: int = _event("connections_refused", reason="connection_limit")
     proxies_refused: int = _event("connections_refused", reason="proxy")
     pages_refused: int = _event("connections_refused", reason="origin")
@@ -97,17 +98,17 @@ class Counters:
     states_differed: int = _event("state_mismatches", "Times that data differed from the primary.")
     stamps_ahead: int = _event("clock_skewed_operations", "Operations dated over 10 s ahead.")
 
-    # Commands: those of the fast path, all others by word (``invalid``: no command).
+    # The fast path counts gets and sets. Other commands are counted by name, or as ``invalid``.
     gets: int = 0
     sets: int = 0
     commands: dict[str, int] = field(default_factory=dict)
     command_time: float = 0.0  # Moving average, in ms.
-    latency: Histogram = field(default_factory=Histogram)  # From read to answer, one read in 128.
+    latency: Histogram = field(default_factory=Histogram)  # Input to answer; sampled 1 in 128.
 
     # Requests of visitors that the rules have refused: by database, template, action and kind.
     refusals: Counter[tuple[str, str, str, str]] = field(default_factory=Counter)
 
-    # When the last round of snapshots succeeded (since 1970), and how long it took.
+    # When the last snapshots were completed (seconds since 1970), and how long they took.
     snapshot_at: float = 0.0
     snapshot_seconds: float = 0.0
 
@@ -126,7 +127,7 @@ class Counters:
 
 
 EVENTS: Final = {one.name: one.metadata for one in fields(Counters) if one.metadata}
-"""The counters of events: the metric of each, with a help text or the label ``reason``."""
+"""Maps each event counter to its metric name, and to its help text or ``reason`` label."""
 
 
 @dataclass(slots=True)

@@ -3,8 +3,8 @@
 A reader converts the text that an operator wrote to a value. If the text is invalid, it raises
 ValueError with the reason, which becomes the second half of the error message.
 
-Only values that differ from site to site are settings. All others are constants in the module that
-uses them, or in :mod:`nuntwist.base.limits`.
+Only values that differ between installations are settings. All others are constants in the module
+that uses them, or in :mod:`nuntwist.base.limits`.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class Setting(NamedTuple):
     """One setting.
 
     :ivar variable: the environment variable.
-    :ivar read: gives the value of a text; raises ValueError with the reason.
+    :ivar read: parses a text into the value; raises ValueError with the reason.
     :ivar default: the default, as an operator would write it.
     :ivar help: for the reference and ``--help``.
     :ivar option: the long option without dashes; empty if there is only the variable.
@@ -59,7 +59,7 @@ def setting(
 ) -> T:
     """Declare a field of a dataclass as a setting; the arguments are those of :class:`Setting`.
 
-    :param default: the reader reads it too, so that the field has the right type.
+    :param default: a text, which ``read`` parses into the default value of the field.
     :param secret: whether to leave the value out of the ``repr``.
     """
     metadata = {"setting": Setting(variable, read, default, help, **others)}
@@ -97,7 +97,7 @@ def size(low: int, high: int) -> Callable[[str], int]:
 
 
 def set_name(text: str) -> str:
-    """Read the name of a set, which becomes a part of the names of streams and tables."""
+    """Read the name of a set, which becomes a part of stream and table names in the engine."""
     if not re.fullmatch(r"[a-z][a-z0-9_]{0,31}", text):
         raise ValueError("it must be up to 32 lower-case letters, digits and _, a letter first")
     return text
@@ -115,7 +115,7 @@ def seconds(text: str) -> float:
 
 
 def one_of(*words: str, synonyms: Mapping[str, str] | None = None) -> Callable[[str], str]:
-    """Read one of some words, in any case."""
+    """Read one of the given words, ignoring case."""
 
     def read(text: str) -> str:
         word = (synonyms or {}).get(text.lower(), text.lower())
@@ -145,7 +145,7 @@ url = matching(r"https?://[^\s/?#][^\s?#]*", "it must be an address such as http
 
 
 def kind(*known: str) -> Callable[[str], str]:
-    """Read a name in any case: a built-in one, that of a plugin, or none."""
+    """Read the name of a built-in implementation or of a plugin, ignoring case; it may be empty."""
     read = matching("[a-z][a-z0-9_-]*", f"it must be {', '.join(known)}, or the name of a plugin")
     return lambda text: read(text.lower())
 
@@ -189,7 +189,7 @@ def listeners(text: str) -> tuple[str, ...]:
 
 
 _ORIGIN = re.compile(r"null|[a-z][a-z0-9+.-]*://[^\s/?#*]+|[a-z0-9.-]+:[0-9]+")
-"""The last alternative is for Java clients with Tyrus."""
+"""The last alternative accepts ``host:port``, which Java's WebSocket client Tyrus sends."""
 
 
 def origins(text: str) -> tuple[str, ...]:
@@ -244,7 +244,8 @@ _LEVELS_ELSEWHERE = {
 class Settings:
     """The fields of :class:`nuntwist.config.NodeConfig`, which checks them.
 
-    ``make docs`` writes the reference from these declarations. The ``repr`` shows no secrets.
+    ``make docs`` generates the settings reference from these declarations. The ``repr`` shows no
+    secrets.
     """
 
     # fmt: off
@@ -438,8 +439,8 @@ class Settings:
 
     @property
     def node_address(self) -> str:
-        """The ``host:port`` of this node for other nodes: the external address, or the first TCP
-        listener that has one, or nothing.
+        """The ``host:port`` of this node for other nodes: the external address, else the first TCP
+        listener that names an interface, else an empty string.
         """
         if self.external_address:
             return self.external_address
@@ -448,17 +449,17 @@ class Settings:
 
     @property
     def max_body(self) -> int:
-        """Bytes of the body of an HTTP request."""
+        """The maximum size of an HTTP request body, in bytes."""
         return max(8 * MIB, self.max_line)
 
     @property
     def max_keys(self) -> int:
-        """Keys of one database; 0 for any number."""
+        """The maximum number of keys in one database; 0 for unlimited."""
         return math.ceil(self.max_database_size / BYTES_A_KEY)
 
     @property
     def client_memory(self) -> int:
-        """Bytes of unsent output of all clients; room for some of the longest values at least."""
+        """The byte limit for unsent output of all sessions; at least 8 values of maximum size."""
         return max(256 * MIB * self.max_connections // 20_000, 64 * MIB, 8 * self.max_line)
 
     @property
@@ -468,12 +469,12 @@ class Settings:
 
     @property
     def peer_secret(self) -> bytes:
-        """The secret that members prove to each other."""
+        """The shared secret with which members authenticate each other."""
         return (self.cluster_secret or f"{self.user}:{self.password}").encode()
 
     @property
     def read_strategy(self) -> str:
-        """The storage that a start reads snapshots from."""
+        """The storage that a starting node reads snapshots from."""
         return self.storage_read_strategy or self.storage_strategy
 
     @property

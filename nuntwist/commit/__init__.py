@@ -1,1 +1,16 @@
-"""Commits batches to the log, and schedules the work of a node."""
+"""Commits batches of log entries, and schedules the work of a node.
+
+A *turn* is one iteration of the reactor. The log entries of a turn form a *batch*, which is
+appended to the log as one record. An entry is *committed* when a majority of the members, or the
+engine, has stored it. It is *visible* when clients may be told of it: when it is as durable as
+configured, and with the write concern ``majority`` also committed. Output that depends on an entry
+is *held* until that entry is visible.
+
+In reading order:
+
+- ``journal``: the current batch, and the indexes that track the progress of the log.
+- ``replica_set``: the interfaces that hide the kind of replica set.
+- ``concerns``: the write concerns and read concerns of sessions.
+- ``stalls``: fails held answers when commits stop.
+- ``scheduler`` and ``fair_queue``: choose the next work when not all of it fits into a turn.
+"""

@@ -1,15 +1,15 @@
 """Write concerns and read concerns of single sessions.
 
-A *write concern* says which nodes must have a write before it is answered: ``primary`` (the node
-that decided it) or ``majority``. A session can have its own; otherwise that of the node applies. If
-the node's own is ``majority``, no operation is visible before a majority has it, and nothing here
-is needed. A session with a concern of its own does not use the fast path: each of its writes is
-answered by itself, when its concern is met or the timeout is over. A write whose concern was not
-met in time may still be kept, so the writer is told that the outcome is unknown.
+A *write concern* says which nodes must have a write before it is answered: ``primary`` (only the
+primary) or ``majority``. A session can override the node's default. If the default is ``majority``,
+no log entry is visible before a majority has it, and this module has nothing to do. A session that
+overrides the default does not use the fast path: each of its writes is answered separately, when
+its concern is met or times out. A write that has timed out may still be committed, so the client
+gets the error ``outcome unknown``.
 
 A *linearizable* read waits until the primary has confirmed, after the read arrived, that it is
-still the primary, and until all that it had logged by then is committed. Every operation that does
-not write is a read, unless it declares otherwise (``Operation.reads``).
+still the primary, and until every entry that it had logged by then is committed. Every operation
+that does not write is a read, unless it declares otherwise (``Operation.reads``).
 """
 
 from __future__ import annotations
@@ -39,8 +39,8 @@ def not_met(milliseconds: int) -> Error:
 class WriteConcerns:
     """The write and read concerns of a node's sessions.
 
-    :param commit: ends the current batch.
-    :ivar default: the concern of the node.
+    :param commit: writes the current batch to the log.
+    :ivar default: the write concern of sessions that have not set one.
     :ivar allows_primary: False on a shared log, where only the engine can acknowledge a write.
     """
 
@@ -52,7 +52,7 @@ class WriteConcerns:
         self.default = Concern(False, TIMEOUT_MS)
         self.allows_primary = True
 
-    # -- whose concern rules -----------------------------------------------------------------
+    # -- which concern applies ---------------------------------------------------------------
 
     def of(self, session: Session) -> Concern:
         """The write concern that applies to a session, with its timeout."""
@@ -62,11 +62,11 @@ class WriteConcerns:
         return Concern(own.majority, self.default.milliseconds)
 
     def time_of(self, session: Session) -> int:
-        """For how many milliseconds the writes of a session wait."""
+        """The timeout of a session's write concern, in milliseconds."""
         return self.of(session).milliseconds or TIMEOUT_MS
 
     def holds(self, session: Session, operation: Operation) -> bool:
-        """Whether an operation of this session waits for a concern of its own."""
+        """Whether an operation must wait for a write or read concern that its session has set."""
         if operation.writes:
             return session.concern is not None
         return session.linearizable and operation.reads
@@ -74,8 +74,8 @@ class WriteConcerns:
     # -- writes ------------------------------------------------------------------------------
 
     def outcome(self, session: Session, outcome: Any) -> Any:
-        """Delay the outcome of a write until its concern is met. A write that has logged nothing
-        waits too, because it may repeat one that has not met the concern yet."""
+        """Delay the outcome of a write until its concern is met. A write that added no log entry
+        waits too, because it may be a retry of a write that has not met the concern yet."""
         if isinstance(outcome, Deferred):
             return outcome.addCallback(lambda result: self._after(session, result))
         return self._after(session, outcome)
@@ -90,7 +90,7 @@ class WriteConcerns:
 
         def answer(failure: Failure | None) -> Any:
             del self._writers[met]
-            # The wait is over, so the answer does not wait until the operation is visible to all.
+            # The concern is met or has timed out: do not also hold the answer until it is visible.
             session.needed = min(session.needed, journal.visible)
             return failure or result
 
@@ -105,9 +105,9 @@ class WriteConcerns:
         )
 
     def _within(self, done: Deferred[Any], milliseconds: int, error: Error) -> Deferred[Any]:
-        """Limit a wait. All its failures become CommandErrors.
+        """Add a timeout to a Deferred, and convert all its failures to CommandError.
 
-        :param error: for a timeout.
+        :param error: the error to fail with at the timeout.
         """
         if done.called:
             return done
@@ -124,7 +124,7 @@ class WriteConcerns:
         return done.addBoth(ended)
 
     def fail_writers(self) -> None:
-        """This node is no longer primary: the outcome of the waiting writes is unknown."""
+        """Fail the waiting writes with ``outcome unknown``; this node is no longer primary."""
         for done in tuple(self._writers):
             if not done.called:
                 done.errback(CommandError(NO_LONGER_PRIMARY))
@@ -132,22 +132,22 @@ class WriteConcerns:
     # -- reads -------------------------------------------------------------------------------
 
     def when_committed(self, index: int, milliseconds: int = TIMEOUT_MS) -> Deferred[None]:
-        """Fire when this node has committed an index; fail with CommandError after a time."""
+        """Fire when this node has committed an index; fail with CommandError at the timeout."""
         behind = Error(ErrorKind.UNAVAILABLE, BEHIND % milliseconds)
         return self._within(self._when_stored(index, True), milliseconds, behind)
 
     def when_fresh(self) -> Deferred[None]:
-        """Fire when this node has all that its primary may have answered before this call; fail
-        with CommandError if there is no primary, or after ``TIMEOUT_MS``."""
+        """Fire when this node has stored every write that its primary may have answered before this
+        call; fail with CommandError if there is no primary, or after ``TIMEOUT_MS``."""
         done = self._journal.log.answered_index().addCallback(self._when_stored, True)
         return self._within(done, TIMEOUT_MS, Error(ErrorKind.UNAVAILABLE, BEHIND % TIMEOUT_MS))
 
     def when_linearizable(self) -> Deferred[None]:
-        """Wait until a linearizable read may run: first for the answer of the primary, then until
-        this node has the operations up to the index in it. Each wait has the timeout of a write
-        concern.
+        """Wait until a linearizable read may run: first until the primary returns a read index,
+        then until this node has committed that index. Each wait has the timeout of the default
+        write concern.
 
-        :return: fires with None; fails with CommandError, whose text is for the reader.
+        :return: fires with None; fails with CommandError, whose text is for the client.
         """
         milliseconds = self.default.milliseconds or TIMEOUT_MS
         unconfirmed = Error(ErrorKind.UNAVAILABLE, NOT_CONFIRMED % milliseconds, retry=True)

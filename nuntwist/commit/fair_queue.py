@@ -1,7 +1,8 @@
-"""A queue that serves whoever has used the least time: first by address, then by user.
+"""A task queue that first serves the address, and within it the user, with the least time used.
 
-The tasks of one account keep their order. A level only rises, so a heap is corrected lazily: an
-entry at the top whose level has risen is moved down before it is used.
+The tasks of one account keep their order. The heaps are keyed by usage *level* (see
+:mod:`nuntwist.sessions.accounts`). A level only rises, so a heap is corrected lazily: an item at
+the top whose level has risen is moved down before it is used.
 """
 
 from __future__ import annotations
@@ -26,12 +27,12 @@ def _least(heap: list[tuple[float, int, U]]) -> U:
 
 
 class FairQueue:
-    """The waiting tasks of some accounts.
+    """The waiting tasks, grouped by account.
 
     :ivar addresses: a heap of the addresses with a task that may run; empty if there is none.
     :ivar size: how many tasks wait, including those of paused accounts.
     :ivar paused: the accounts that wait for :meth:`unpause`.
-    :ivar paused_size: how many tasks these had when they were paused.
+    :ivar paused_size: how many tasks those accounts had when they were paused.
     """
 
     def __init__(self) -> None:
@@ -52,8 +53,8 @@ class FairQueue:
     def take(self, must_pause: Callable[[Account], bool]) -> tuple[Account, Task, float] | None:
         """Remove the next task.
 
-        :param must_pause: says whether an account is set aside until :meth:`unpause`.
-        :return: its account, the task and the time when it was queued; None if none may run.
+        :param must_pause: returns whether an account must be paused until :meth:`unpause`.
+        :return: the account, the task and the time when it was queued; None if none may run.
         """
         while self.addresses:
             address = _least(self.addresses)

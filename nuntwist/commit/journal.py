@@ -1,17 +1,17 @@
-"""The current batch, and how far the log has come. The log itself is :mod:`nuntwist.storage.oplog`.
+"""The current batch, and the indexes that track the progress of the log.
 
-These indexes are always in this order; those on one line have none::
+The log files are in :mod:`nuntwist.storage.oplog`. These invariants always hold::
 
-    visible <= index            the last operation applied here
-    committed, durable <= last  the end of the log
+    visible <= index            index is the last entry applied on this node
+    committed, durable <= last  last is the last entry in the log
 
-On a primary, ``index`` is the last operation that was decided. It is applied in
-memory at once, and joins the batch that is written at the end of the turn. It is *visible*, that
-is, clients may know of it, when the log has it as durable as configured; where all writes have the
-concern ``majority``, when it is committed. What was decided is never undone in memory: the log does
-not refuse it, and where the set goes on without it, the node gets a full sync.
+A primary applies each new entry in memory at once, and adds it to the batch that is written at the
+end of the turn. The entry becomes *visible* (clients may be told of it) when it is as durable as
+configured, or, if the node's write concern is ``majority``, when it is committed. An applied entry
+is never undone in memory: the log cannot refuse it, and if a new primary lacks it, this node's
+state is replaced by a full sync.
 
-A secondary applies only committed operations, which are visible at once.
+A secondary applies only committed entries, which are visible at once.
 """
 
 from __future__ import annotations
@@ -35,29 +35,29 @@ class Staleness(Enum):
     """How current the state of a node is."""
 
     STARTING = auto()
-    """It has not caught up with its set since its start. Its data and its rights may be of any age,
-    so only the commands of admins and forwarded writes are served."""
+    """The node has not caught up with its set since it started. Its data and permissions may be
+    arbitrarily old, so it serves only admin commands and writes that it can forward."""
     CURRENT = auto()
-    """It is the primary, or follows one."""
+    """The node is the primary, or follows one."""
     CUT_OFF = auto()
-    """It has had no primary for some seconds. Single reads go on; the JSON dialect refuses watches,
-    so that pages move to another node."""
+    """The node has had no primary for some seconds. It still serves reads, but refuses watches in
+    the JSON dialect, so that clients move to another node."""
 
 
 class Journal:
-    """Makes operations, writes them to the log, and keeps the indexes above.
+    """Creates log entries, writes them to the log, and tracks the progress of the log.
 
-    :param oplog: open.
+    :param oplog: this node's copy of the log, already open.
     :ivar log: the log of the set; :mod:`nuntwist.cluster.services` sets it after the recovery.
-    :ivar batch: the operations of the current batch; the fast path appends to it directly.
-    :ivar majority: whether clients see only committed operations.
-    :ivar is_stalled: whether they have waited too long for a commit; see ``stalls``.
-    :ivar epoch: in which this node decides.
+    :ivar batch: the entries of the current batch; the fast path appends to it directly.
+    :ivar majority: whether clients see only committed entries.
+    :ivar is_stalled: whether the commit index has stopped advancing; see ``stalls``.
+    :ivar epoch: the epoch in which this node is, or last was, primary.
     :ivar not_primary: why clients may not write here; None on a primary.
-    :ivar congestion: why the log of the set takes no more for now; None while it does.
-    :ivar refusal: the error with which writes are refused; None while they are taken.
-    :ivar staleness: how current the state is; the log of the set keeps it.
-    :ivar reset_listeners: are called when another state was loaded.
+    :ivar congestion: why the replicated log temporarily accepts no entries; None if it does.
+    :ivar refusal: the error with which writes are refused; None while they are accepted.
+    :ivar staleness: how current the state is; the replica set updates it.
+    :ivar reset_listeners: are called by :meth:`reset`.
     """
 
     log: ReplicatedLog
@@ -84,9 +84,9 @@ class Journal:
     def add(
         self, kind: int, database: int | None, key: bytes, value: bytes | None, version: int = 0
     ) -> LogEntry:
-        """Make an operation, and add it to the current batch. The caller applies it at once.
+        """Create a log entry, and add it to the current batch. The caller applies it at once.
 
-        :param database: its id; None for a new one.
+        :param database: the id of the database; None if the entry creates one.
         :raise CommandError: writes are refused.
         """
         if self.refusal is not None:
@@ -114,25 +114,25 @@ class Journal:
 
     @property
     def durable(self) -> int:
-        """The last index that the log has as durable as configured."""
+        """The last index that is stored with the configured durability."""
         durable: int = self.oplog.durable
         return durable
 
     @property
     def replayed_after(self) -> int:
-        """The index after which the log completes a snapshot that begins now. After a full sync the
-        log begins behind what is visible."""
+        """The index after which the log must be replayed onto a snapshot that starts now. After a
+        full sync, the log may begin later than the visible index."""
         base: int = self.oplog.base
         return max(self.visible, base)
 
     def update(self) -> None:
-        """Compute what is visible, and whether writes are refused."""
+        """Recompute the visible index, and whether writes are refused."""
         oplog = self.oplog
         refusal = oplog.refusal or self.congestion
         self.refusal = self.not_primary
         if refusal is not None and self.refusal is None:
-            # A client may be repeating a write that waits in the congested log and will still be
-            # committed. A final refusal would tell it that the write was not done.
+            # The write may be a retry of one that is queued in the congested log and will still be
+            # committed. A final error would wrongly tell the client that it had failed.
             self.refusal = storage_unavailable(refusal, retry=self.congestion is not None)
         reached = self.committed if self.majority else max(oplog.durable, self.committed)
         self.visible = max(self.visible, min(reached, self.index))
@@ -147,10 +147,10 @@ class Journal:
         self.update()
 
     def reset(self, index: int, committed: int) -> None:
-        """Another state was loaded. All Deferreds of :meth:`when` fail.
+        """Reset the indexes after the state was replaced. All Deferreds of :meth:`when` fail.
 
-        :param index: of its last operation.
-        :param committed: up to which index it is known to be committed.
+        :param index: the index of the last entry in the new state.
+        :param committed: the highest index that is known to be committed.
         """
         self.batch, self._tombstones = [], []
         self.index = index
@@ -166,11 +166,11 @@ class Journal:
     # -- waiting -----------------------------------------------------------------------------
 
     def when(self, holds: Callable[[], bool]) -> Deferred[None]:
-        """Wait for progress.
+        """Wait until a condition on the indexes is true.
 
-        :param holds: tells whether it has come far enough.
-        :return: fires with None when it has; fails with StorageUnavailable if the state is replaced
-            meanwhile. The caller may fire it to stop waiting.
+        :param holds: the condition; it is checked after each :meth:`update`.
+        :return: fires with None when it is true; fails with StorageUnavailable if the state is
+            replaced meanwhile. The caller may fire it to stop waiting.
         """
         done: Deferred[None] = Deferred()
         if holds():
@@ -180,7 +180,7 @@ class Journal:
         return done
 
     def when_visible(self, index: int) -> Deferred[None]:
-        """Wait until clients may know of an operation; as of :meth:`when`."""
+        """Wait until the entry with an index is visible; see :meth:`when`."""
         return self.when(lambda: index <= self.visible)
 
     def when_visible_or_stalled(self, index: int) -> Deferred[None]:
@@ -188,7 +188,7 @@ class Journal:
         return self.when(lambda: index <= self.visible or self.is_stalled)
 
     def when_committed(self, index: int) -> Deferred[None]:
-        """Wait until an operation cannot be lost any more; as of :meth:`when`."""
+        """Wait until the entry with an index is committed; see :meth:`when`."""
         return self.when(lambda: index <= self.committed)
 
     def _check_waiting(self) -> None:
@@ -202,14 +202,14 @@ class Journal:
                 done.callback(None)
             else:
                 left.append(one)
-        # A callback may have begun to wait again.
+        # A callback may have added new waits.
         self._waiting = left + self._waiting
 
     # -- removed keys ------------------------------------------------------------------------
 
     def purge_when_visible(self, database: Database, tombstone: LogEntry) -> None:
-        """Remove the tombstone of a key when its removal is visible. Until then a read of the key
-        finds what it has to wait for.
+        """Remove the tombstone of a key when its removal is visible. Until then, the tombstone
+        gives a read of the key the index that it must wait for.
         """
         self._tombstones.append((database, tombstone))
 

@@ -23,7 +23,7 @@ from nuntwist.sessions.session import Session
 class Obstacle(Struct, frozen=True, array_like=True):
     """Why a node cannot take writes. ``str()`` of it is the text for admins.
 
-    :ivar reason: for any caller, so it has no address, no path and no text of another program.
+    :ivar reason: shown to any client, so it contains no address, path or third-party error text.
     :ivar detail: for admins only.
     :ivar is_ready: whether clients should use the node nevertheless, for reads and watches.
     :ivar is_stalled: whether the primary would leave a forwarded write without an answer.
@@ -50,11 +50,10 @@ class WriteForwarder(Protocol):
         """Whether a command must be forwarded; then call :meth:`take_over`."""
 
     def take_over(self, session: Session) -> None:
-        """The next command in the backlog of a session must be forwarded."""
+        """Start forwarding a session's commands, beginning with the next one in its backlog."""
 
     def pull(self, session: Session) -> None:
-        """Forward commands from the backlog of a forwarding session, as many as may be forwarded
-        now."""
+        """Forward commands from the backlog of a session, up to the flow-control limits."""
 
     def refusal(self, operation: Operation, reason: Error) -> Error:
         """The error for a write that is refused here and not forwarded."""
@@ -63,50 +62,50 @@ class WriteForwarder(Protocol):
         """Send queued commands; called at the end of a turn."""
 
     def on_visible(self) -> None:
-        """More of the log is visible here, and applied."""
+        """Called when the visible index of this node has advanced."""
 
 
 class ReplicatedLog(Protocol):
     """The log of the set. Entries are read from the copy of this node, ``Journal.oplog``.
 
     It calls back when entries have arrived (``StateMachine.apply``), when the commit index has
-    advanced (``Batches.progress``), when another node decides (``Journal.refuse``), and when it
-    begins anew (``Batches.replace_state``).
+    advanced (``Batches.progress``), when the primary changes (``Journal.refuse``), and when a full
+    sync replaces the state (``Batches.replace_state``).
     """
 
     forwarder: WriteForwarder
 
     def append(self, epoch: Epoch, entries: Sequence[LogEntry], committed: int) -> int:
-        """Append a batch on all members; as :meth:`IOplog.append`. It does not call back.
+        """Append a batch as :meth:`IOplog.append` does, and replicate it. No callback is made.
 
         :return: the commit index.
         """
 
     def acknowledge(self) -> None:
-        """Count what is durable on this node towards the commit index."""
+        """Count the entries that are durable on this node towards the commit index."""
 
     def confirm(self) -> Deferred[int]:
         """Begin a linearizable read.
 
-        :return: fires with the index that it must wait for; fails with CommandError if there is no
-            primary. It can be cancelled.
+        :return: fires with the index that the read must wait for; fails with CommandError if there
+            is no primary. It can be cancelled.
         """
 
     def answered_index(self) -> Deferred[int]:
         """Ask the primary up to which index it may have answered writes.
 
-        :return: as that of :meth:`confirm`, but the primary does not prove that it still is one.
+        :return: like :meth:`confirm`, but the primary does not check that it is still primary.
         """
 
     def has_arbiter(self, database: int) -> bool:
-        """Whether another node has an arbiter of the database with an id."""
+        """Whether an arbiter of the database with this id is connected to another node."""
 
     def arbiters_changed(self) -> None:
-        """Arbiters have connected to this node, or have disconnected."""
+        """Called when an arbiter has connected to this node, or has disconnected."""
 
     def covered(self, index: int, keep: int | None = None) -> Deferred[int]:
-        """Final snapshots cover the log up to an index: remove what no full sync needs of it. The
-        rest is as for :meth:`IOplog.forget`."""
+        """Trim the log up to an index that completed snapshots cover, except for entries that a
+        full sync still needs. Arguments and result are those of :meth:`IOplog.forget`."""
 
 
 class ReplicaSet(Protocol):
@@ -116,36 +115,36 @@ class ReplicaSet(Protocol):
         """The current status."""
 
     def not_serving(self) -> str | None:
-        """Why the data here is not kept up to date, for admins; None if it is."""
+        """Why this node's data is not being kept up to date, for admins; None if it is."""
 
     def obstacle(self) -> Obstacle | None:
         """Why this node cannot take writes; None if it can. Data that is not kept up to date is
         one of the reasons."""
 
     def impose(self, obstacle: Obstacle | None) -> None:
-        """Set a reason that the set cannot see, such as a stop of the node; None withdraws it."""
+        """Set an obstacle from outside the set, such as a shutdown of the node; None clears it."""
 
     def behind(self) -> int | None:
-        """How many committed operations are missing here; None on the primary, and if no primary is
+        """How many committed entries this node lacks; None on the primary, and if no primary is
         followed."""
 
     def elections(self) -> Sequence[str]:
         """The last state changes of the election on this node, one line each."""
 
     def pending(self) -> Sequence[str]:
-        """Operations that some replica does not have, one line each, the oldest first."""
+        """The log entries that some replica lacks, one line each, the oldest first."""
 
     def pending_count(self) -> int:
-        """How many such operations there are."""
+        """The number of log entries that some replica lacks."""
 
     def replication_time(self) -> float:
-        """Moving average of the time until a replica has acknowledged an operation, in ms."""
+        """Moving average of the time until a replica has acknowledged an entry, in ms."""
 
     def force_election(self) -> None:
         """Hold an election."""
 
     def step_down(self) -> Deferred[None]:
-        """Hand over to another member: it gets all operations, and is asked to stand for election.
+        """Give up the primary role: let another member catch up, and ask it to stand for election.
 
         :return: fires with None when the hand-over has ended; at once if this node is not the
             primary.
@@ -161,8 +160,8 @@ class ReplicaSet(Protocol):
     def join(self, address: str) -> Deferred[None]:
         """Add the node at an address to the set.
 
-        :return: fires with None when it is a member or a learner; fails with CommandError if that
-            takes more than some seconds.
+        :return: fires with None when it is a member or a learner; fails with CommandError after a
+            timeout of some seconds.
         :raise CommandError: this node is not the primary.
         """
 

@@ -1,18 +1,20 @@
-"""Shares the time of the reactor between clients, and runs long work in slices.
+"""Shares the time of the reactor between sessions, and runs long work in slices.
 
-A *turn* is one round of the reactor. Input runs at once until the turn has lasted
+A *turn* is one iteration of the reactor. Input runs at once until the turn has lasted
 ``Limits.turn_seconds``; further work waits as a *task* in one of three queues. At the end of a
 turn, each queue gets its own slice of time, so none of them can starve another:
 
-1. Clients with a token, the admin and other nodes: first come, first served.
+1. Sessions with a token, the admin and other nodes: first come, first served.
 2. Visitors, and callers that have not logged in: by least time used
    (:mod:`nuntwist.commit.fair_queue`).
-3. WebSocket handshakes: likewise. While the other queues are long, one handshake runs in a
-   turn. So thousands who return after a restart are let in no faster than they can be served.
+3. WebSocket handshakes: also by least time used. While the other queues are long, only one
+   handshake runs per turn, so that thousands of clients that reconnect after a restart are
+   admitted no faster than they can be served.
 
 An account that has recently used much time is *heavy*. While others are active, all heavy accounts
-together get ``HEAVY_SHARE`` of the time: after their work they all pause. The order alone would not
-be enough, because a request that arrives during a heavy task has to wait for its end.
+together get ``HEAVY_SHARE`` of the time: after each of their tasks, all of them are paused. Queue
+order alone would not be enough, because a running task cannot be preempted by a request that
+arrives later.
 """
 
 from __future__ import annotations
@@ -49,32 +51,32 @@ SHORT_QUEUE: Final = 32
 HEAVY_SHARE: Final = 0.4
 """The share of the node that all heavy accounts get together while others are active."""
 LONGEST_CHARGE: Final = 0.5
-"""No task takes more seconds; a longer time is a pause of the whole process."""
+"""The most seconds charged for one task. A longer time means that the process was suspended."""
 ACTIVE_SECONDS: Final = 1.0
-"""For how long after its last request a client counts as active."""
+"""For how long after its last request a session counts as active."""
 NEVER_HEAVY: Final = level_above_now(0.005)
 ALWAYS_HEAVY: Final = level_above_now(0.02)
-"""Between these two shares of the node, an account is heavy if it has used at least half as much
-as the heaviest. So a busy reader does not have to pause together with attackers."""
+"""An account that uses between these two shares of the node's time is heavy if it has used at least
+half as much as the heaviest one. So a busy legitimate visitor is not paused with attackers."""
 HEAVY_ADDRESS: Final = level_above_now(0.2)
 OVERLOAD_SECONDS: Final = 1.0
 """The node is overloaded if a task that is not heavy has waited this long."""
 CALM_SECONDS: Final = 30.0
 """The time without such a wait after which an overload has ended."""
-_log = Logger()
+_logger = Logger()
 
 
 class Scheduler:
-    """The turns of a node.
+    """Opens and closes the turns of a node, and runs the queued tasks.
 
     :param turn_seconds: how long one turn runs commands.
-    :param call_at_end: makes a call at the end of the reactor's round; with None, ``call_later(0,
-        ...)`` does.
-    :param end_turn: completes the work of a turn, and returns whether some is left for the next.
+    :param call_at_end: schedules a call for the end of the reactor's iteration; None to use a timer
+        with no delay.
+    :param end_turn: completes the work of a turn, and returns whether work is left for the next.
     :param commit: sends the answers that are ready.
     :param resume: continues with the backlog of a session.
     :ivar deadline: when the time of the current turn or slice is over; ``NO_TURN`` between turns.
-    :ivar trusted_at: when a client without an account was last active.
+    :ivar trusted_at: when a trusted session (one without an account) was last active.
     :ivar running: the account whose task is running, if any.
     """
 
@@ -101,11 +103,12 @@ class Scheduler:
             terminationPredicateFactory=lambda: lambda: True,
             scheduler=lambda call: clock.callLater(0.0, call),
         )
-        # The running task: who pays for it, and since when.
+        # The account of the running task, the account to charge, and when the task began.
         self.running: Account | None = None
         self._payer: Account | None = None
         self._began = 0.0
-        # The last account that was active and not heavy, when it was, and when another one was.
+        # The last active account that is not heavy, and the times when it and any other such
+        # account were last active.
         self._last_light: Account | None = None
         self._light_at = self._other_light_at = self.trusted_at = -math.inf
         self._highest_level = self._paused_until = self._overloaded_at = -math.inf
@@ -142,12 +145,13 @@ class Scheduler:
     # -- accounts ------------------------------------------------------------------------------
 
     def meter(self, session: Session) -> None:
-        """Begin to account for the time of a session that has come over the network."""
+        """Start charging a network session for the processor time that it uses."""
         session.address = address_of(session.peer)
         self.assign_account(session)
 
     def assign_account(self, session: Session) -> None:
-        """Give a session the account of its principal, after that has changed."""
+        """Assign a session to the account of its principal; call this when the principal
+        changes."""
         principal, database = session.principal, session.database
         if not session.address or session.closed:
             return
@@ -157,7 +161,7 @@ class Scheduler:
             session.account = self.accounts.of(session.address)
         else:
             session.account = self.accounts.of(session.address, (database.number, principal.user))
-        # Whoever has logged in pays for that, and not the other callers at its address.
+        # Charge a successful login to the new account, not to the one that its address shares.
         if self._payer is not None and self._payer.user is NOT_LOGGED_IN and database is not None:
             self._payer = session.account
 
@@ -176,14 +180,14 @@ class Scheduler:
         )
 
     def charge(self, account: Account | None, seconds: float) -> None:
-        """Charge an account for work that this node has just done for it. The running task, if
-        there is one, does not pay for that work; with None, nobody does."""
+        """Charge an account for work that this node has just done for it. That time is deducted
+        from the running task, if any. With ``account`` None, no account is charged."""
         self._began += seconds
         if account is not None:
             self._charge(account, seconds, self.seconds())
 
     def charge_forwarded(self, account: Account, seconds: float) -> None:
-        """Charge an account for time of the primary, which decides on pauses itself."""
+        """Charge an account for time used on the primary. Only the primary pauses it for that."""
         if seconds > 0.0:
             self._add(account, min(seconds, LONGEST_CHARGE), self.seconds())
 
@@ -221,9 +225,9 @@ class Scheduler:
     # -- tasks ---------------------------------------------------------------------------------
 
     def run_now(self, account: Account, task: Callable[..., object], *arguments: Any) -> bool:
-        """Run a task of an account at once, unless other work has the right to go first.
+        """Run a task of an account at once, unless other work has priority.
 
-        :return: False if it has not run; then queue it.
+        :return: False if the task has not run; the caller must then queue it.
         """
         if account is not self.running:
             queue = self._handshakes if account.user is HANDSHAKES else self._visitors
@@ -239,7 +243,7 @@ class Scheduler:
         return True
 
     def admit(self, peer: str, handshake: Task) -> None:
-        """Run the handshake of a WebSocket at once, or in its turn if the node is busy."""
+        """Run the handshake of a WebSocket at once, or queue it if the node is busy."""
         account = self.accounts.of(address_of(peer), HANDSHAKES)
         if self.is_busy and account is not self.running:
             self.submit(account, handshake)
@@ -247,7 +251,7 @@ class Scheduler:
             self.run_soon(account, handshake)
 
     def run_soon(self, account: Account | None, task: Task) -> None:
-        """Run a task at once if nothing has the right to go first; otherwise queue it."""
+        """Run a task at once if no other work has priority; otherwise queue it."""
         self.open_turn()
         if account is None and not self._trusted and not self.turn_is_over():
             task()
@@ -270,8 +274,8 @@ class Scheduler:
             self.submit(session.account, partial(self._resume_session, session))
 
     def in_turn(self, session: Session, wait: Deferred[T]) -> Deferred[T]:
-        """Let what follows a wait run as a task of a session. Otherwise all calls that have waited
-        for the same event would run in one step, and nobody would pay for them."""
+        """Run the later callbacks of a Deferred as a task of a session. Otherwise all calls that
+        wait for the same event would resume in one step, and no account would be charged."""
 
         def queue(result: T) -> Deferred[T]:
             turn: Deferred[T] = Deferred()
@@ -281,8 +285,8 @@ class Scheduler:
         return wait.addCallback(queue)
 
     def work(self, steps: Iterator[object]) -> Deferred[Any]:
-        """Run a generator of the node's own, in rotation with all others, one step a turn. A step
-        may yield a Deferred to wait for.
+        """Run a generator as background work. All such generators take turns, one step per reactor
+        iteration. A step may yield a Deferred to wait for.
 
         :return: fires when the generator ends; fails with what it raises.
         """
@@ -296,7 +300,7 @@ class Scheduler:
             self._resume(session)
         except Exception:
             # Only this connection is closed. Otherwise its client would wait for an answer forever.
-            _log.failure("unexpected error in a command")
+            _logger.failure("unexpected error in a command")
             session.connection.abort("internal error")
 
     def _run_charged(
@@ -331,7 +335,7 @@ class Scheduler:
         self.deadline = now + self.turn_seconds
         self._note_wait(now - self._trusted[0][1])
         for _ in range(len(self._trusted)):
-            with _log.failuresHandled("unexpected error in a task"):
+            with _logger.failuresHandled("unexpected error in a task"):
                 self._trusted.popleft()[0]()
             if self.turn_is_over():
                 break
@@ -344,11 +348,11 @@ class Scheduler:
                 break
             account, task, since = taken
             if self.is_heavy(account):
-                # The answers to others must not wait for a task that may be long.
+                # Send the pending answers of other sessions first, because this task may be long.
                 self._commit()
             else:
                 self._note_wait(self.seconds() - since)
-            with _log.failuresHandled("unexpected error in a task"):
+            with _logger.failuresHandled("unexpected error in a task"):
                 self._run_charged(account, self.seconds(), task)
             if self.turn_is_over():
                 break
@@ -360,7 +364,7 @@ class Scheduler:
         self.call_later(max(0.0, self._paused_until - self.seconds()), self._end_pause)
         self._counters.heavy_pauses += 1
         if self._counters.heavy_pauses == 1:
-            _log.info(
+            _logger.info(
                 "visitors that use much processor time, such as one from {address}, now wait so"
                 " that others do not; the metric heavy_pauses counts further pauses",
                 address=account.name,
@@ -375,7 +379,7 @@ class Scheduler:
     def _note_wait(self, seconds: float) -> None:
         if seconds > OVERLOAD_SECONDS:
             if not self.is_overloaded:
-                _log.warn(
+                _logger.warn(
                     "this node is overloaded: a request has waited for {seconds:.1f} s. Add workers"
                     " (NUN_WORKERS) or readers; the metric overloaded is 1 while this lasts",
                     seconds=seconds,

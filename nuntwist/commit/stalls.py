@@ -1,12 +1,12 @@
-"""Answers the calls that wait for a commit which does not come.
+"""Fails the calls that wait for a commit when the commit index stops advancing.
 
-With the write concern ``majority``, output is held until the operations that it depends on are
-committed. A primary that loses its majority keeps its last operations in memory, and learns only
+With the write concern ``majority``, output is held until the log entries that it depends on are
+committed. A primary that loses its majority keeps its last entries in memory, and learns only
 from the next primary whether they survive. That may take hours.
 
 So when the commit index has not advanced for a while, the log counts as *stalled* until it does. A
 held read then fails with ``unavailable``, and a held write with ``outcome unknown``. Events stay
-held, because their operations may still be committed; answers that depend on nothing uncommitted
+held, because their entries may still be committed; answers that depend on nothing uncommitted
 overtake them. The pipelined calls of one batch are held as a whole, so they fail together.
 
 A stall that outlasts the timeout of a write is *overdue*: the node then reports that it cannot take
@@ -38,12 +38,13 @@ _logger = Logger()
 
 
 class Stalls:
-    """Keeps ``Journal.is_stalled``, and fails held answers.
+    """Maintains ``Journal.is_stalled``, and fails held answers.
 
-    :param commit: ends the current batch.
-    :param release_parked: adds the answers that wait for their own changes to the batch.
-    :param cut_off: ends all watches of a session of the JSON dialect, and tells it so.
-    :ivar election_timeout: in seconds; the set of the node sets it.
+    :param commit: writes the current batch to the log.
+    :param release_parked: adds to the batch the answers that were waiting until their session had
+        been sent its change notifications.
+    :param cut_off: ends all watches of a session of the JSON dialect, and notifies its client.
+    :ivar election_timeout: in seconds; the node's replica set assigns it.
     """
 
     def __init__(
@@ -72,7 +73,7 @@ class Stalls:
         return self._journal.is_stalled and self._clock.seconds() >= self._overdue_at
 
     def expect_commit(self) -> None:
-        """Some operations are not committed: check later that the commit index has advanced."""
+        """Schedule a check that the commit index advances; call this when entries are pending."""
         if self._timer is None and not self._journal.is_stalled:
             self._last_visible = self._journal.visible
             self._timer = self._clock.callLater(STALL_TIMEOUTS * self.election_timeout, self._check)
@@ -116,14 +117,14 @@ class Stalls:
         journal.update()
 
     def _rest_of_timeout(self) -> float:
-        """The seconds that are left of the timeout of a write when a stall is found."""
+        """The seconds of a write's timeout that remain when a stall is detected."""
         milliseconds = self._concerns.default.milliseconds or TIMEOUT_MS
         return max(0.0, milliseconds / 1000.0 - STALL_TIMEOUTS * self.election_timeout)
 
     # -- held answers ------------------------------------------------------------------------
 
     def answer(self, sessions: Iterable[Session]) -> None:
-        """Send the held answers of some sessions during a stall, or errors in their place."""
+        """During a stall, send each held answer of these sessions, or an error in its place."""
         for session in sessions:
             if not session.held:
                 continue
@@ -144,7 +145,7 @@ class Stalls:
         """Fail the held answers of each session that has a write among them. Call this between
         batches.
 
-        :param error: for the writes.
+        :param error: the error for the writes; reads fail with ``unavailable``.
         :param readers_too: whether the held answers of all other sessions fail as well.
         """
         for session in self._delivery.holding():
@@ -182,7 +183,7 @@ class Stalls:
             delivery.hold(session, events)
         else:
             parts += events
-        # Later answers queue behind held events, but do not depend on their operations.
+        # Later answers queue behind held events, but do not depend on their log entries.
         session.needed = visible
         if parts:
             delivery.send(session, b"".join(parts))
@@ -202,7 +203,7 @@ def _has_writes(session: Session) -> bool:
 
 
 def _is_watch_pending(session: Session) -> bool:
-    """Whether a session of the JSON dialect may have subscribed, and not have been answered."""
+    """Whether a session of the JSON dialect may have a watch request that is not answered yet."""
     if not session.speaks_json or not session.watch_count:
         return False
     is_running = session.waiting and session.forwards is None

@@ -1,25 +1,25 @@
 """Builds a node from its configuration, and starts and stops it.
 
-This is the only place where all parts meet. Every other module gets the parts it needs as
-arguments, and never imports this one.
+This is the only package where all parts meet. Other modules get the parts that they need as
+arguments. The life cycle of a node is:
 
-Life cycle of a node (:class:`~nuntwist.server.service.NodeService`):
-
-1. Lock the data directory; check the log; open the storage of snapshots.
+1. Lock the data directory; check the log; open the snapshot storage.
 2. Recover: load the snapshots and replay the log.
-3. Take part in the replica set (:mod:`nuntwist.server.replicas`); a set of one has its primary at
-   once.
+3. Join the replica set; a node alone is a set of one, and is primary at once.
 4. Listen for clients, and connect to the other members.
-5. Run: take snapshots, flush the log, check that no files were deleted
-   (:mod:`nuntwist.server.deleted_files`).
-6. Stop: hand over to another member, close the listeners, finish the answers, take a last
+5. Run: take snapshots, flush the log, check that no files were deleted.
+6. Stop: hand over to another member, close the listeners, send the last answers, take a last
    snapshot, close the log.
 
-Whatever prevents a start is one sentence in a StartError. ``ready_notice`` announces when the node
-serves, and ``notify`` tells systemd that the node is ready or stops.
+A start that fails raises StartError with one sentence for the operator.
 
-``plugins`` finds the plugins that are switched on, and checks them. ``workers/`` lets a node use
-several cores.
+In reading order:
 
-Read ``service`` first: it is a list of the parts in the order in which they are made.
+- ``service`` runs the life cycle; ``program`` adds signals and systemd for ``twistd nundb``.
+- ``node`` builds the state machine and the operations; ``replicas`` builds the replica set.
+- ``configured_limits`` derives the limits from the settings; ``plugins`` finds and checks plugins.
+- ``logger`` writes the server log and the audit file.
+- ``ready_notice`` announces that the node serves clients; ``notify`` sends that to systemd.
+- ``deleted_files`` detects that files of the data directory were deleted.
+- ``workers/`` lets a node use several cores.
 """

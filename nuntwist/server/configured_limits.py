@@ -15,9 +15,9 @@ from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.net.timeouts import PING_SECONDS
 
 OPEN_FILES = 200
-"""Files that a node may need to open, without the connections of clients."""
+"""File descriptors that a node may need in addition to client connections."""
 SELECT_FILES = 1024
-"""``FD_SETSIZE``: ``select``, which Twisted uses on macOS, fails for a descriptor from here on."""
+"""``FD_SETSIZE``: ``select``, which Twisted uses on macOS, supports only lower descriptors."""
 DARWIN_OPEN_MAX = 10_240
 """The limit of open files that every version of macOS grants."""
 
@@ -60,7 +60,7 @@ def _raise_file_limit(wanted: int) -> int:
     if soft == resource.RLIM_INFINITY or soft >= wanted:
         return wanted
     allowed = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
-    # macOS reports no hard limit, but refuses more than a limit of the kernel.
+    # macOS reports an unlimited hard limit, but refuses values above a kernel limit.
     for attempt in (allowed, min(allowed, DARWIN_OPEN_MAX)):
         if attempt > soft:
             with contextlib.suppress(OSError, ValueError):
@@ -70,7 +70,7 @@ def _raise_file_limit(wanted: int) -> int:
 
 
 def node_limits(config: NodeConfig) -> Limits:
-    """The limits of the engine."""
+    """The limits of the pipeline and the state machine."""
     return Limits(
         line=config.max_line,
         # Leave room for a few of the longest values, so that a watcher may lag a little.
@@ -87,7 +87,7 @@ def node_limits(config: NodeConfig) -> Limits:
 def policy_settings(config: NodeConfig, connections: int) -> PolicySettings:
     """The limits that the transports apply to clients.
 
-    :param connections: the limit of connections.
+    :param connections: the maximum number of client connections.
     """
     return PolicySettings(
         connections=connections,

@@ -1,9 +1,9 @@
-"""Notices files of the data directory that another process deletes while the node runs.
+"""Detects that another process has deleted files of the data directory while the node runs.
 
-A process can go on writing to a deleted file, but a restart would find none of those writes. So the
+A process can keep writing to a deleted file, but a restart would find none of those writes. So the
 node checks that its files and their directory still exist. If one is missing, it refuses writes
-until it is restarted, and logs what to do. Memory still holds all data, so reads and watches go on
-and the operator can take a backup.
+until it is restarted, and logs what to do. Memory still holds all data, so reads and watches keep
+working, and the operator can take a backup.
 """
 
 from __future__ import annotations
@@ -103,7 +103,7 @@ class DeletedFiles:
             self._refuse(f"something has deleted {count} in {self.directory} ({names}{more})")
 
     def _refuse(self, why: str) -> None:
-        # Every client that writes is told this reason, so it names no path.
+        # Every client that writes sees this reason, so it must not reveal a path.
         self.oplog.refuse("files of this node were deleted or replaced; see its log")
         self._logger.critical(
             "{why}, so writes are refused; reads and watches go on. Only this process still has all"

@@ -1,4 +1,4 @@
-"""Writes log events as lines: text for people, JSON objects for programs.
+"""Writes the server log: one line for each event, as text for people or as JSON for programs.
 
 As text an event is one line::
 
@@ -10,9 +10,9 @@ field whose name says that it is a secret (password, token, …) is written as `
 within a text cannot be recognized, so it must not be logged.
 
 A terminal after Ctrl-S, a pipe that is not read and a hanging disk block every process that writes
-to them. So lines of the log and of the audit file pass a :class:`LineWriter`, whose thread writes
-them. The thread begins with :meth:`LineWriter.start`: a process that becomes a daemon forks first,
-and a thread does not survive that.
+to them. So lines of the server log and of the audit file pass a :class:`LineWriter`, whose thread
+writes them. The thread is not created before :meth:`LineWriter.start`, because a process that
+becomes a daemon forks first, and threads do not survive a fork.
 """
 
 from __future__ import annotations
@@ -53,12 +53,13 @@ AUDIT = "nuntwist.audit"
 AUDIT_AGAIN_SECONDS = 60.0
 """The time between two errors that report that the audit file cannot be written."""
 QUEUED_LINES = 5_000
-"""Lines that may wait: a few seconds of a busy log, and a few megabytes."""
+"""The maximum number of queued lines: a few seconds of heavy logging, and a few megabytes."""
 ALIKE_LINES = 100
 ALIKE_SECONDS = 60.0
-"""So many lines of one kind are logged in this time, unless the level is ``debug``."""
+"""At most ``ALIKE_LINES`` lines with the same format are logged in this time, except at
+``debug``."""
 FLUSH_SECONDS = 2.0
-"""How long the end of the process waits for a blocked output."""
+"""How long an exiting process waits for a blocked output."""
 
 Render = Callable[[LogEvent], str]
 Put = Callable[[str], object]
@@ -90,7 +91,8 @@ is logged.
 def write_unbuffered(number: int, text: str) -> None:
     """Write a line to a file descriptor, which may be non-blocking.
 
-    A buffered Python file holds a lock while its write blocks, and the process could not end.
+    A buffered Python file holds a lock while its write blocks, which would keep the process from
+    exiting.
     """
     data = text.encode("utf-8", "backslashreplace")
     while data:
@@ -121,7 +123,7 @@ class LineWriter:
         self.lost, self.reason = 0, ""
 
     def start(self) -> None:
-        """Start the thread, which writes the lines that wait already."""
+        """Start the thread, which first writes the lines that are already queued."""
         self._thread = threading.Thread(target=self.write_waiting, name="log", daemon=True)
         self._thread.start()
 
@@ -134,7 +136,7 @@ class LineWriter:
             self.call(text)
 
     def call(self, item: str | Callable[[], object]) -> None:
-        """Queue a line, or something to call between two lines, for example to rotate the file."""
+        """Queue a line, or a function to call between two lines, for example to rotate the file."""
         dropped, self._dropped = self._dropped, 0
         self._queue.put((dropped, item))
 
@@ -179,7 +181,7 @@ def _gap(count: int) -> LogEvent:
 
 
 def _warning(now: float, text: str, **fields: object) -> LogEvent:
-    """Make an event about the log itself, which does not pass the publisher."""
+    """Make a warning about the server log itself, to be written without Twisted's publisher."""
     about = {"log_time": now, "log_level": LogLevel.warn, "log_namespace": __name__}
     return {**about, "log_format": text, **fields}
 
@@ -189,8 +191,8 @@ class AuditFile:
     """Writes audit events to a file, one JSON object a line.
 
     The file is only appended to, so another program may truncate it (``copytruncate`` of
-    logrotate). It may be a FIFO. If it is full or blocked the node goes on, and both the log and
-    the file report how many events are missing.
+    logrotate). It may be a FIFO. If it is full or blocked the node keeps running, and both the
+    server log and the file report how many events are missing.
 
     :param path: the path of the file; it is created with mode 600.
     :param source: only events with this ``log_source`` are written, because other nodes of the
@@ -265,10 +267,10 @@ def make_observer(config: NodeConfig, put: Put) -> ILogObserver:
 
 @implementer(ILogObserver)
 class _FloodLimit:
-    """Leaves out the lines of a kind that has had ``ALIKE_LINES`` in the current period.
+    """Drops the lines of one kind beyond the first ``ALIKE_LINES`` in a period.
 
-    Clients can cause many lines, such as that of a failed login, and each address may have its own
-    allowance for that. Lines are of one kind if they have the same format.
+    Clients can cause many lines, such as that of a failed login, and limits for each address do not
+    bound the total. Lines are of one kind if they have the same format.
     """
 
     def __init__(self, write: Callable[[LogEvent], None]) -> None:
@@ -286,7 +288,7 @@ class _FloodLimit:
                 if count > ALIKE_LINES:
                     text = 'left out {count} lines like "{kind}"'
                     self._write(_warning(now, text, count=count - ALIKE_LINES, kind=one))
-        # Each line of a traceback on standard error is an event, and no client causes those.
+        # Do not limit standard error: each line of a traceback there is a separate event.
         self._counts[kind] += event.get("log_namespace") != "stderr"
         if self._counts[kind] <= ALIKE_LINES:
             self._write(event)
@@ -299,7 +301,7 @@ class _FloodLimit:
 
 
 def render_text(event: LogEvent) -> str:
-    """Render an event as a line, with a traceback after an error; nothing without a message."""
+    """Render an event as a line, with a traceback after an error; empty if it has no message."""
     record = _record(event)
     if not record:
         return ""
@@ -316,7 +318,7 @@ def render_text(event: LogEvent) -> str:
 
 
 def render_json(event: LogEvent) -> str:
-    """Render an event as one JSON object on one line; nothing without a message."""
+    """Render an event as one JSON object on one line; empty if it has no message."""
     record = _record(event)
     # Write ASCII only, because some programs take U+2028 for the end of a line.
     return json.dumps(record) + "\n" if record else ""
@@ -328,7 +330,7 @@ def clean(text: str) -> str:
 
 
 def _record(event: LogEvent) -> dict[str, Any]:
-    """What is shown of an event; nothing without a message."""
+    """Return the parts of an event that are written; empty if it has no message."""
     # Events of twisted.python.log repeat the traceback in their text.
     older = "log_text" in event
     failure = event.get("failure" if older else "log_failure")

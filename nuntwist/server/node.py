@@ -1,7 +1,7 @@
-"""One node: its databases, log, snapshots and pipeline, put together.
+"""Builds one node from its parts: databases, log, snapshots, pipeline and operations.
 
 Time, files and the reactor are arguments. A test builds a node on a Clock with a log in memory;
-``nuntwist.server.service`` builds the same one on a reactor with files.
+``nuntwist.server.service`` builds the same node on a reactor with real files.
 """
 
 from __future__ import annotations
@@ -76,17 +76,19 @@ from nuntwist.watches.resume import ChangeHistory
 class Node:
     """One node, alone or in a replica set.
 
-    :param info: its identity.
-    :param oplog: open.
-    :param storage: open.
-    :param call_at_end: as for the pipeline.
-    :param is_new: as for the recovery.
+    :param info: the identity of the node.
+    :param oplog: the log, already open.
+    :param storage: the snapshot storage, already open.
+    :param clock: its monotonic time drives timers. Its wall time dates log entries, and decides
+        when keys and tokens expire and which write wins between linked sites.
+    :param call_at_end: schedules a call for the end of the reactor's iteration.
+    :param is_new: whether the data directory has never been used by a node.
     :param plugins: objects that provide the interfaces of plugins.
-    :param fetch: gets the documents of OpenID providers.
-    :param dial: makes the connections of links.
+    :param fetch: downloads the documents of OpenID providers.
+    :param dial: opens the connections of links to other sites.
     :raise StartError: if a plugin is declared wrongly.
     :ivar replica_set: the set it is in; :mod:`nuntwist.server.replicas` sets it after the recovery.
-    :ivar workers: gives the status of its workers; the service sets it if there are any.
+    :ivar workers: returns the status of the worker processes; the service sets it if any exist.
     :ivar arbitration: sends conflicts to arbiters.
     """
 
@@ -112,7 +114,7 @@ class Node:
         check_plugins(plugins)
         self.info, self.oplog, self.storage, self.secrets = info, oplog, storage, secrets
         self.clock, self.plugins, self._is_new = clock, plugins, is_new
-        # The state, and the way of each call through it.
+        # The state, and the pipeline that runs each call.
         limits = self.limits = limits or Limits()
         counters = self.counters = Counters()
         catalogue = self.catalogue = Catalogue(limits.quota)
@@ -141,7 +143,7 @@ class Node:
         self._add_local_access()
 
     def _add_links(self, dial: dialer.Dial) -> None:
-        """Build what exchanges writes with other sites."""
+        """Build the parts that exchange writes with linked sites."""
         pipeline, journal, state, counters = self.pipeline, self.journal, self.state, self.counters
         self._history = ChangeHistory(journal, counters)
         sites = Sites(state, journal, self.secrets.random_bytes)
@@ -156,7 +158,7 @@ class Node:
         pipeline.connections.left_listeners.append(self.links.session_left)
 
     def _add_services(self, validators: Validators) -> None:
-        """Build the parts that write keys or act on applied operations."""
+        """Build the parts that write keys or react to applied log entries."""
         pipeline, catalogue, journal = self.pipeline, self.catalogue, self.journal
         scheduler, batches, connections = pipeline.scheduler, pipeline.batches, pipeline.connections
         state, limits, counters, stamps = self.state, self.limits, self.counters, self.stamps
@@ -194,13 +196,14 @@ class Node:
             catalogue,
             journal,
             Transfers("backup", clock),
-            # A merge writes keys without their counts, and may be left half done.
+            # A merging restore writes keys without updating the counts that rules maintain, and may
+            # be abandoned midway, so recount when it ends.
             Transfers("restore", clock, self.rules.recount_all),
             partial(Restore, state, journal, scheduler, batches.commit, catalogue, take_if_due),
         )
 
     def _add_local_access(self) -> None:
-        """Build what serves the code that shares the process of the node."""
+        """Build the parts that serve plugins and an embedding program."""
         pipeline, catalogue, journal = self.pipeline, self.catalogue, self.journal
         scheduler, limits, info = pipeline.scheduler, self.limits, self.info
         own = partial(NodeSession, pipeline)
@@ -218,7 +221,7 @@ class Node:
         return LocalDatabase(name, lambda: self.local_requests)
 
     def _add_operations(self) -> None:
-        """Build the operations, each subject from what it uses; then those of plugins."""
+        """Register the built-in operations, then the commands of plugins."""
         pipeline, catalogue, journal = self.pipeline, self.catalogue, self.journal
         scheduler, batches, writer = pipeline.scheduler, pipeline.batches, self.writer
         limits, counters, snapshots = self.limits, self.counters, self.snapshots
@@ -284,7 +287,7 @@ class Node:
         """Load the snapshots, then replay the log after them.
 
         :param files: the data directory, which may have the snapshot of a full sync.
-        :return: the number of replayed operations.
+        :return: the number of replayed log entries.
         :raise CorruptData: a file is damaged.
         :raise StartError: the node cannot start for another reason.
         """
@@ -294,7 +297,7 @@ class Node:
             replayed, committed = recovery.run(), recovery.applied
             self.snapshots.after_recovery()
         else:
-            # The primary may have sent more than what is committed.
+            # The state from a full sync may include entries that are not committed yet.
             replayed, committed = recovery.run_after(received.position), self.oplog.committed
             self.stamps.observe(received.stamp)
             self.snapshots.run_exclusively(self.snapshots.discard_all)
@@ -304,13 +307,12 @@ class Node:
         return replayed
 
     def start_listeners(self) -> None:
-        """Begin to tell the listeners of plugins what changes."""
+        """Start delivering changes to the plugins that are change listeners."""
         for one in self._listening:
             one.start()
 
     def stop(self) -> None:
-        """End the sessions of the node itself, remove no more keys that end, and wait for no
-        commits and no providers."""
+        """Close the in-process sessions and the links, and cancel timers and background work."""
         for one in self._listening:
             one.stop()
         self.local_requests.stop()
@@ -323,7 +325,7 @@ class Node:
         self.presence.stop()
 
     def lead(self, epoch: Epoch) -> None:
-        """Become primary in an epoch that was won."""
+        """Become primary after winning the election for an epoch."""
         self.pipeline.batches.commit()
         self.journal.epoch = epoch
         self.stamps.scatter(epoch.origin)

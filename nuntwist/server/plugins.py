@@ -1,4 +1,4 @@
-"""Finds the plugins that are switched on, and checks how they are declared."""
+"""Finds the plugins that are enabled, and checks how they are declared."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _PATTERN: Final = re.compile(r"\*|[^\s*$][^\s*]*\*?")
 
 
 def find_plugins(names: Sequence[str]) -> list[Any]:
-    """Return the installed plugins with some names, in that order.
+    """Return the installed plugins with the given names, in that order.
 
     :raise StartError: if one is not installed.
     """
@@ -40,8 +40,8 @@ def find_plugins(names: Sequence[str]) -> list[Any]:
 def check_plugins(plugins: Sequence[Any]) -> None:
     """Check the plugins of a node.
 
-    :raise StartError: if one provides no interface, lacks a part of one, or has the name of
-        another.
+    :raise StartError: if one provides no interface, lacks an attribute of its interface, or has the
+        same name as another plugin.
     """
     names = set()
     for plugin in plugins:

@@ -30,8 +30,8 @@ class NodeProgram(NodeService):
         return super().stopService()
 
     def _ready(self) -> None:
-        # With Twisted's own handlers twistd ends by the signal itself, which service managers
-        # count as a failure.
+        # With Twisted's own handlers, twistd re-raises the signal instead of exiting with status 0,
+        # which service managers count as a failure.
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, self._stop_on_signal)
         signal.signal(signal.SIGHUP, self._reload_on_signal)

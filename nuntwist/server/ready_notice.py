@@ -1,4 +1,4 @@
-"""Announces that a node is ready, in the log and to the service manager, once it serves clients.
+"""Announces that a node is ready, in the server log and to systemd, once it serves clients.
 
 A node alone is ready when it listens. A node of a set is ready when it has first caught up, which
 may need nodes that are not started yet. So the service manager is kept waiting for a limited time
@@ -20,11 +20,11 @@ from nuntwist.server.notify import READY
 CHECK_SECONDS: Final = 0.05
 """How often a node that starts checks whether it has joined its set."""
 JOIN_SECONDS: Final = 30.0
-"""How long the service manager waits for that."""
+"""After this time the service manager is told that the node is ready, even if it has not joined."""
 
 
 class ReadyNotice:
-    """Waits until a node serves.
+    """Polls until a node serves clients, and then announces it.
 
     :param not_serving: as :meth:`nuntwist.commit.replica_set.ReplicaSet.not_serving`.
     :param notify: sends a state to the service manager.
@@ -46,7 +46,7 @@ class ReadyNotice:
         self._checks.clock = clock
 
     def start(self) -> None:
-        """The node listens, and the reactor runs."""
+        """Start polling. Call this when the node listens and the reactor runs."""
         self._deadline = self._clock.seconds() + JOIN_SECONDS
         self._checks.start(CHECK_SECONDS, now=False)
         self._check()
@@ -56,7 +56,7 @@ class ReadyNotice:
             )
 
     def stop(self) -> None:
-        """Announce nothing more."""
+        """Stop polling."""
         if self._checks.running:
             self._checks.stop()
 

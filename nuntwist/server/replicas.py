@@ -40,7 +40,7 @@ WORKER_TIMEOUT_MS = 10_000
 """The election timeout between a node alone and its workers. It is long, because no other node
 could take over from a busy main process."""
 BOOT_ID = "/proc/sys/kernel/random/boot_id"
-"""Linux has another id in this file after each boot."""
+"""On Linux, this file contains an id that changes with each boot."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,13 +48,13 @@ class World:
     """The environment of a member, which simulations replace.
 
     :ivar chance: random numbers for nonces, delays and ids.
-    :ivar endpoint: gives the endpoint for connections to an address.
+    :ivar endpoint: returns the endpoint for connections to an address.
     :ivar boot: the id of the current boot of the machine.
-    :ivar key: makes the key from the secret of the set, which takes 50 ms and 16 MiB.
+    :ivar key: derives the peer key from the secret of the set, which takes 50 ms and 16 MiB.
     :ivar in_thread: runs a function in a thread that writes files.
-    :ivar check_every: seconds between two comparisons of the state.
-    :ivar log_n: the cost of scrypt for the verifier of the secret in an engine. Entries do not
-        name it, so all real nodes must have the same.
+    :ivar check_every: seconds between two comparisons of the members' state checksums.
+    :ivar log_n: the scrypt cost of the hash of the set's secret that is stored in an engine. The
+        cost is not stored with the hash, so all real nodes must use the same value.
     """
 
     chance: random.Random
@@ -78,7 +78,7 @@ def real_world(config: NodeConfig, reactor: Any, in_thread: InThread) -> World:
 
 
 def replica_of(node: Node) -> Replica:
-    """The log and the state of a node, as its set sees them."""
+    """Return the view of a node's log and state that its replica set uses."""
     return Replica(
         node.journal,
         node.pipeline.batches,
@@ -92,7 +92,7 @@ def replica_of(node: Node) -> Replica:
 
 
 def installer_of(node: Node, files: Files, in_thread: InThread) -> Installer:
-    """Installs full syncs in a node and its data directory."""
+    """Build the installer of full syncs for a node and its data directory."""
     pipeline, journal, batches = node.pipeline, node.journal, node.pipeline.batches
     swap = StateSwap(
         node.catalogue,
@@ -120,10 +120,11 @@ class Replicas(ABC):
 
     :param node: the node, which has recovered its state.
     :param files: the data directory.
-    :param concern: when a write is answered, unless its session asks for something else.
+    :param concern: the default write concern.
     :ivar accept_peer: makes the protocol for a connection from another node; None to refuse all.
     :ivar accept_worker: the same for the workers of a node alone; None for any other node.
-    :ivar worker_key: the random key that those workers must prove; empty for any other node.
+    :ivar worker_key: the random key with which those workers authenticate; empty for any other
+        node.
     :ivar expelled: fires with a sentence for the operator if the node must stop, because it does
         not belong to the set that it has found.
     """
@@ -150,7 +151,7 @@ class Replicas(ABC):
     def _make_connections(self, run: int) -> None:
         """Prepare the connections to other nodes.
 
-        :param run: tells two processes with the same node id apart.
+        :param run: distinguishes two processes with the same node id.
         """
         peers = self.member.peers
         options, clock = peers.options, peers.clock
@@ -173,7 +174,7 @@ class Replicas(ABC):
 
     @property
     def has_left(self) -> bool:
-        """Whether an error has made this process leave its set for good."""
+        """Whether an error has made this process leave its set permanently."""
         return self.member.peers.failed is not None
 
     def start(self) -> None:
@@ -197,14 +198,14 @@ class Replicas(ABC):
         return self._manager.stop()
 
     def flush(self) -> Deferred[None]:
-        """Commit what this node can commit by itself, for the last snapshot; fires with None."""
+        """Write and sync the current batch, so that the last snapshot can include it."""
         replica = self._parts.replica
         replica.batches.commit()
         flushed: Deferred[None] = replica.journal.oplog.sync()
         return flushed.addCallback(lambda _: replica.journal.log.acknowledge())
 
     def record_stopped(self) -> None:
-        """Record that the node was stopped in order, after the log was closed."""
+        """Record a clean shutdown in the data directory. Call this after the log was closed."""
         try:
             self._identity.save(clean=True, reached=self._parts.replica.durable)
         except OSError as error:
@@ -279,9 +280,9 @@ class BullyReplicas(Replicas):
 
 
 class SharedLogReplicas(Replicas):
-    """A node of a set whose log an engine keeps.
+    """A node of a set whose log is stored in an engine (NATS or PostgreSQL).
 
-    :param engine: open; its owner closes it after the stop.
+    :param engine: already open; the caller closes it after :meth:`stop`.
     :raise StartError: if the data directory belongs to a node alone or to a Bully set.
     """
 
@@ -318,7 +319,7 @@ class SharedLogReplicas(Replicas):
         )
         node.replica_set = SharedLogStatus(member)
         self.expelled = member.expelled
-        # Each process has an id of its own, so none needs to be told from another.
+        # Here each process has a unique id, so ``run`` need not distinguish processes.
         self._make_connections(run=1)
 
     def connect(self) -> None:
@@ -327,7 +328,7 @@ class SharedLogReplicas(Replicas):
     def hand_over(self) -> Deferred[None]:
         member = self.member
         if member.appender is not None and not member.standings.has_successor:
-            # No other node would take the writes that its clients and its workers have begun.
+            # There is no successor, so stay primary for the writes that are still in flight.
             return succeed(None)
         return member.hand_over(for_good=True)
 

@@ -3,13 +3,13 @@
 :class:`NodeService` is a node that may share its process with other services and other nodes. It
 has these steps:
 
-- ``privilegedStartService`` opens the data directory, recovers, takes part in its replica set,
+- ``privilegedStartService`` opens the data directory, recovers, joins its replica set,
   and listens. If that fails, it raises a StartError with one sentence for the operator.
 - ``startService`` starts the timers.
-- ``stopService`` hands over to another member, stops listening, finishes the answers, closes
+- ``stopService`` hands over to another member, stops listening, sends the last answers, closes
   WebSockets with a close frame, takes a snapshot and closes the log.
 
-:class:`NodeProgram` adds what only the owner of a process may do, for ``twistd nundb``.
+:mod:`nuntwist.server.program` adds process-wide behaviour, such as signal handlers.
 """
 
 from __future__ import annotations
@@ -85,7 +85,7 @@ from nuntwist.storage.snapshots.stores.kinds import StorageSetup, make_storage
 THREADS = 2
 """Threads for each kind of work: hashing, writing snapshots, flushing the log."""
 TICK_SECONDS = 1.0
-"""How often the log is told that time has passed."""
+"""The interval of ``oplog.tick``, which does the log's periodic work, such as flushing."""
 GRACE_SECONDS = 5.0
 """How long a stop waits for clients to read their last answers."""
 
@@ -101,7 +101,7 @@ class NodeService(Service):
     :param config: the configuration. Each node needs its own data directory and addresses.
     :param reactor: the reactor to run on; None for the global one.
     :param plugins: objects that provide ICommandProvider, IWriteValidator or IChangeListener. They
-        come after the installed ones that ``config.plugins`` names.
+        run after the installed plugins that ``config.plugins`` names.
     :ivar node: the node, after the start.
     """
 
@@ -218,7 +218,8 @@ class NodeService(Service):
         config = self.config
         address = config.node_address or "127.0.0.1:3014"
         if config.role == "reader" and not config.external_address:
-            # No node connects to a reader, but readers on several machines must differ.
+            # Readers on different machines may have the same address, so append a unique id. That
+            # is safe, because no node connects to a reader.
             return f"{address}/{self._identity.node_id >> 32:08x}"
         return address
 
@@ -233,8 +234,8 @@ class NodeService(Service):
         )
 
     def _end_process(self, reason: str) -> NoReturn:
-        """The log could not be written: end at once, because only a restart finds out what is on
-        the disk.
+        """Exit at once after a failed write to the log, because only recovery can determine which
+        entries have reached the disk.
         """
         self._logger.critical(
             "the log could not be written, so this process ends; no client was told that a write"
@@ -248,7 +249,7 @@ class NodeService(Service):
         return new_connection(settings, self._reactor)
 
     def _fetch(self, url: str) -> Deferred[bytes]:
-        # Most nodes have no provider, and should not load treq at each start.
+        # Import late: most nodes use no OpenID provider, and need not load treq.
         from nuntwist.net.http.fetch import fetch
 
         return fetch(self._reactor, url)
@@ -276,7 +277,8 @@ class NodeService(Service):
         if not databases and not self._oplog.last.index:
             self._logger.info("there are no databases in {where} yet", where=self.config.dbs_dir)
             return
-        # Count keys only. Reading the entries is slow, and there are no tombstones after a start.
+        # Count keys only. Inspecting each entry would be slow, and no tombstones exist after a
+        # start.
         keys = sum(key[:2] != b"$$" for one in databases for shard in one.shards for key in shard)
         self._logger.info(
             "recovered {databases} with {keys} from {where} in {seconds:.2f} s, {replayed} of the"
@@ -289,7 +291,7 @@ class NodeService(Service):
         )
 
     def _join_set(self) -> None:
-        # A new epoch must be higher than all in the log and in the snapshots.
+        # A new epoch must be higher than every epoch in the log and in the snapshots.
         known = [self._oplog.last.epoch, *(one.epoch for one in self._storage.held.values())]
         try:
             self._identity.raise_epoch(Epoch(max(known).number, 0))
@@ -359,7 +361,7 @@ class NodeService(Service):
         self._site = HttpSite(answers, policy, self._clock, config.max_body, pipeline)
         self._site.frames = self._frames
         figures = HttpSite(monitoring, policy, self._clock, 0, pipeline)
-        # Other nodes, and monitoring, also connect when there are too many clients.
+        # SPARE connections let other nodes and monitoring connect when the client limit is reached.
         plan = (
             ("TCP", "NUN_TCP_ADDR", config.tcp_endpoints, self._lines, SPARE),
             ("WebSocket", "NUN_WS_ADDR", config.websocket_endpoints, self._frames, 0),
@@ -393,7 +395,7 @@ class NodeService(Service):
             is_member = config.role == "member" and not config.oplog_url
             theirs = reader_config(config, node.info.address if is_member else None)
         else:
-            # The TCP port of a node alone goes on refusing other nodes.
+            # Workers get a private port, so that the TCP port of a node alone still refuses peers.
             factory: Any = Factory()
             factory.noisy, factory.buildProtocol = False, lambda _: accept()
             port = self._reactor.listenTCP(0, factory, interface="127.0.0.1")
@@ -427,7 +429,8 @@ class NodeService(Service):
             self._closing.callback(self._fast_loop.uninstall)
         node, seconds = self.node, self.config.declutter_seconds
         self._schedule = Schedule(node.snapshots, self._clock, seconds)
-        # If the log begins after snapshots of another storage, take new snapshots now.
+        # If the log was trimmed after snapshots to a different storage, the snapshots in this
+        # storage do not reach its beginning, so take new ones now.
         base, covered = self._oplog.base, node.catalogue.admin.saved_index
         self._schedule.start(at_once=base > 0 and covered < base)
         self._deleted_files = DeletedFiles(
@@ -463,8 +466,8 @@ class NodeService(Service):
         """Do nothing, because only the owner of the process may notify systemd."""
 
     def _expelled(self, sentence: str) -> Deferred[None]:
-        """Stop, because the set has another secret. The start cannot find that out itself: the
-        engine is read only while the reactor runs."""
+        """Stop, because the set in the engine uses a different secret. This cannot be checked
+        during the start, because reading the engine needs a running reactor."""
         self._logger.critical("{sentence}", sentence=sentence)
         return self.stopService()
 

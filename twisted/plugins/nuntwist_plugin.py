@@ -1,7 +1,7 @@
 """Tells twistd that ``twistd nundb`` exists.
 
-This directory and the one above it must stay without ``__init__.py``: Twisted then takes it
-as an addition to its own ``twisted.plugins`` package.
+This directory and the one above it must not have an ``__init__.py``, so that Twisted treats it as
+an addition to its own ``twisted.plugins`` package.
 """
 
 from twisted.application.service import ServiceMaker

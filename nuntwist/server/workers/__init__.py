@@ -1,19 +1,19 @@
 """One node on several cores: the *main process*, and *workers* that it starts.
 
-The main process is the node as it is without workers. A worker is a reader of the same set in a
-child process, with a data directory of its own that is emptied at each of its starts. It inherits
-the listening WebSocket and HTTP sockets, so each connection goes to the process that accepts it
-first. A worker accepts none until it has caught up.
+The main process is the node as it is without workers. A worker is a reader (a non-voting replica)
+of the same set in a child process, with a data directory of its own that is emptied at each of its
+starts. It inherits the listening WebSocket and HTTP sockets, so each connection goes to the process
+that accepts it first. A worker accepts none until it has caught up.
 
 ::
 
-    main process ── standard input: the plan; its end ends the worker ──▶ worker
-                 ◀─ standard error: the log, as JSON ────────────────────
+    main process ── standard input: the plan; EOF ends the worker ──────▶ worker
+                 ◀─ standard error: the server log, as JSON ─────────────
                  ◀─ a socket pair: checks, metrics, admins' commands ───▶
                  ◀─ a peer connection, as of any reader ────────────────▶
 
 The main process checks each worker twice a second. It replaces a worker that stays silent, and a
-worker that misses the checks reports that the node is not healthy.
+worker that receives no checks reports that the node is not healthy.
 
 - ``supervisor`` starts, restarts and stops the workers; ``worker`` is the node in one of them, and
   ``__main__`` its program.

@@ -10,7 +10,7 @@ import threading
 
 
 def _end_with_main_process() -> None:
-    """Standard input ends when the main process does, however it was killed."""
+    """Exit at EOF on standard input, which comes when the main process ends for any reason."""
     os.read(0, 1)
     os._exit(1)
 
@@ -22,7 +22,8 @@ def main() -> None:
         signal.signal(number, signal.SIG_IGN)
     plan = sys.stdin.buffer.read(int.from_bytes(sys.stdin.buffer.read(4), "big"))
     threading.Thread(target=_end_with_main_process, name="main process", daemon=True).start()
-    # The imports take a second, in which an orphan would keep the ports of the node in use.
+    # Import only after that thread runs: the imports take a second, during which an orphaned
+    # worker would keep the node's ports open.
     from twisted.internet import reactor
 
     from nuntwist.server.workers.worker import run_worker

@@ -20,7 +20,7 @@ from nuntwist.errors import CommandError, Error, ErrorKind
 from nuntwist.pipeline.dispatch import error_of
 
 MOST_WAITING: Final = 256
-"""Calls in one direction that may be unanswered."""
+"""The maximum number of unanswered calls in one direction."""
 NO_ANSWER: Final = Error(ErrorKind.UNAVAILABLE, b"another process of this node does not answer")
 
 
@@ -40,7 +40,7 @@ class Channel(Int32StringReceiver):
         self._waiting: dict[int, Deferred[Any]] = {}
 
     def open(self, reactor: Any, end: socket.socket) -> None:
-        """Take over a socket, and close the given object."""
+        """Give a duplicate of a socket to the reactor, and close the original."""
         factory: Any = Factory()
         factory.noisy, factory.buildProtocol = False, lambda _: self
         with end:
@@ -55,7 +55,8 @@ class Channel(Int32StringReceiver):
         if not self.connected or self.is_silent or len(self._waiting) >= MOST_WAITING:
             return fail(CommandError(NO_ANSWER))
         number = next(self._numbers)
-        # A cancelled call stays in the table, so that a process that hangs is sent no more.
+        # A cancelled call still counts towards MOST_WAITING, which bounds the calls that are sent
+        # to a hung process.
         answer = self._waiting[number] = Deferred[Any]()
         self._send(number, name, arguments)
         return answer
@@ -80,7 +81,7 @@ class Channel(Int32StringReceiver):
         self.give_up(NO_ANSWER)
 
     def give_up(self, error: Error) -> None:
-        """Fail the unanswered calls; their answers are ignored if they still come."""
+        """Fail the unanswered calls; answers that arrive later are ignored."""
         waiting, self._waiting = self._waiting, {}
         for answer in waiting.values():
             if not answer.called:

@@ -1,9 +1,9 @@
 """Lets a new session see every write that any process of the node had answered when it began.
 
-Its input waits until this process has all that the primary may have answered
-(:mod:`nuntwist.cluster.read_index`). In a Bully set that is the end of the primary's log, because a
-write may be answered before a majority has it. Sessions that begin while one such read is under way
-share the next one.
+The session's input waits until this process has every log entry that the primary may have answered
+(:mod:`nuntwist.cluster.read_index`). In a Bully set that is the primary's whole log, because a
+write may be answered before a majority has it. Sessions that open while the primary is being asked
+share the next request.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class FreshSessions:
         if self._next and not self._is_reading:
             sessions, self._next, self._is_reading = self._next, {}, True
             done = self._pipeline.batches.concerns.when_fresh()
-            # Without a primary reads go on, as on any secondary.
+            # Without a primary, release the sessions anyway: any secondary serves reads then.
             done.addErrback(lambda reason: reason.trap(CommandError))
             done.addCallback(lambda _: self._release(sessions))
 
@@ -42,7 +42,7 @@ class FreshSessions:
         self._is_reading = False
         for session in sessions:
             session.waiting = False
-            # Its input may also wait in its transport, so an empty backlog says nothing.
+            # Resume it even with an empty backlog, because input may be waiting in its transport.
             if not session.closed:
                 self._pipeline.scheduler.enqueue(session)
         self._read()

@@ -1,4 +1,4 @@
-"""Runs the commands about the node itself in its main process, whichever process has the client.
+"""Relays admin commands about the node itself from a worker to the main process.
 
 A backup or a restore takes many requests, each of which may reach another process. And the status,
 the snapshots and the set that an operator means are those of the main process.
@@ -26,8 +26,9 @@ from nuntwist.sessions.session import Session
 
 
 def relay_operations(registry: Registry, channel: Channel) -> None:
-    """Let a worker pass these operations on. It still checks that its client is an admin. The main
-    process applies the concerns of the session, because its state and its log are used."""
+    """Make a worker relay the backup, cluster, status and snapshot operations. The worker still
+    checks that the session is an admin's. The main process applies the session's write and read
+    concerns, because the operation uses the state and the log of that process."""
 
     def relay(name: str, local: Session, *arguments: object) -> Deferred[Any]:
         database = None if local.database is None else local.database.name
@@ -63,7 +64,7 @@ def run_relayed(
     concern: Concern | None,
     linearizable: bool,
 ) -> Deferred[Any]:
-    """Run an operation that a worker has passed on, as an admin.
+    """Run an operation that a worker has relayed, as an admin.
 
     :param database: the name of the database that the client has selected; None for none.
     :param concern: the write concern of the client; ``linearizable`` is its read concern.

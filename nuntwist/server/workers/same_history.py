@@ -1,13 +1,13 @@
 """Lets a worker serve only while it has the same history as its main process.
 
-A worker finds its set by itself, like any reader. If the engine was emptied or set back, or the
-other members have formed a new set, it may find another history than the main process keeps, and
-one port would answer from both.
+A worker finds its set by itself, like any reader. If the engine was emptied or restored from a
+backup, or the other members have formed a new set, the worker may follow a log that differs from
+that of the main process. One port would then serve two different histories.
 
 So a worker compares its committed log with that of the main process. An epoch has random bits, so
-two logs with the same epoch at one index are equal up to that index. The worker takes clients when
-both processes serve, and it has all that the main process had a moment ago. It goes on comparing,
-and ends if the logs part.
+two logs with the same epoch at one index are equal up to that index. The worker accepts clients
+when both processes are serving, and it has reached a recent commit index of the main process. It
+keeps comparing, and exits if the logs diverge.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ _logger = Logger()
 
 
 class LogSummary(NamedTuple):
-    """What one process tells of its committed log. An epoch is None if the log does not know it.
+    """A summary of one process's committed log. An epoch is None if its index is not in the log.
 
     :ivar set_id: 0 if the process is in no set, or runs alone.
-    :ivar committed: the index of its last operation; ``epoch`` is the epoch of that operation.
-    :ivar asked_epoch: the epoch at the index that the other process has named.
+    :ivar committed: the index of the last committed entry; ``epoch`` is the epoch of that entry.
+    :ivar asked_epoch: the epoch at the index that the other process has asked about.
     """
 
     set_id: int
@@ -52,7 +52,7 @@ def summarize(node: Node, asked: int = 0) -> LogSummary:
     :param asked: the index whose epoch the other process wants to know.
     """
     journal, replica_set = node.journal, node.replica_set
-    # The set may still replace what is not committed, which is no sign of another history.
+    # Compare only committed entries, because a normal failover may replace the others.
     index = min(journal.committed, journal.index)
     return LogSummary(
         int(replica_set.view().set_id, 16),
@@ -72,8 +72,8 @@ class SameHistory:
     """Compares the log of a worker with that of its main process.
 
     :param ask_main: calls :func:`summarize` in the main process; fails with CommandError.
-    :param admit: is called once, when the worker may take clients.
-    :param end: is called when it must stop serving them at once.
+    :param admit: is called once, when the worker may accept clients.
+    :param end: is called when the worker must stop serving clients at once.
     """
 
     def __init__(
@@ -91,7 +91,8 @@ class SameHistory:
         """Compare until the worker has to end."""
         await self._wait_for_main()
         set_id = summarize(self._node).set_id
-        # A full sync from another set must not be served until the next comparison.
+        # Check right after a full sync: it may come from another set, whose data must not be served
+        # even until the next comparison.
         self._node.journal.reset_listeners.append(lambda: self._check_set(set_id))
         self._admit()
         while not (await self._compare())[1]:
@@ -121,7 +122,7 @@ class SameHistory:
         has_warned = False
         while True:
             main, is_other = await self._compare()
-            # The goal stays until it is reached, because a busy main process is always ahead.
+            # Keep the same goal until it is reached, because a busy main process is always ahead.
             goal = goal or main
             here = summarize(self._node, goal.committed)
             if here.committed >= goal.committed:

@@ -30,13 +30,13 @@ from nuntwist.server.workers.channel import Channel
 from nuntwist.server.workers.watchdog import TICK_SECONDS, Watchdog
 
 DIRECTORY: Final = "workers"
-"""Holds the data directories of the workers, within that of the node."""
+"""The subdirectory of the node's data directory that holds the workers' data directories."""
 CHANNEL: Final = 3
 """The descriptor of the socket pair in a worker. The listening sockets follow it."""
 FIRST_DELAY: Final = 0.25
 """Seconds until a worker that has ended is started again. The delay doubles with each failure."""
 LONGEST_DELAY: Final = 30.0
-"""The longest such delay. A worker that has run for this long begins with the first one again."""
+"""The maximum restart delay. The delay is reset after a worker has run for this long."""
 STOP_SECONDS: Final = 10.0
 """How long a worker may take to stop, before it is killed."""
 METRICS_SECONDS: Final = 2.0
@@ -44,17 +44,18 @@ METRICS_SECONDS: Final = 2.0
 SILENT_SECONDS: Final = 10.0
 """How long a worker may leave a check unanswered, before it is killed and started again."""
 START_SECONDS: Final = 60.0
-"""The same for the first check, which waits for its imports and for the engine."""
+"""The timeout of the first check, which includes the worker's imports and its engine connection."""
 
 _logger = Logger()
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What a worker is told at its start.
+    """The parameters that a worker receives at its start.
 
-    :ivar address: its name in the set.
-    :ivar key: proves it to a main process that runs alone; empty to use the secret of the set.
+    :ivar address: the worker's name in the set.
+    :ivar key: authenticates the worker to a main process that is in no set; empty to use the secret
+        of the set.
     """
 
     config: NodeConfig
@@ -65,7 +66,7 @@ class Plan:
 def reader_config(config: NodeConfig, main: str | None) -> NodeConfig:
     """The configuration of the workers of a node.
 
-    :param main: where they reach the main process; None if they need not connect to it.
+    :param main: the address of the main process; None if the workers need not connect to it.
     """
     return replace(
         config,
@@ -74,7 +75,7 @@ def reader_config(config: NodeConfig, main: str | None) -> NodeConfig:
         replicate_addresses=(*config.replicate_addresses, *([main] if main else [])),
         tcp_endpoints=(),
         metrics_endpoints=(),
-        # The copy of a worker is thrown away, so it is neither flushed nor sent to S3.
+        # A worker's data is discarded at each start, so it is neither flushed nor sent to S3.
         durability="os",
         storage_strategy="disk",
         storage_read_strategy="",
@@ -85,18 +86,18 @@ def reader_config(config: NodeConfig, main: str | None) -> NodeConfig:
 
 
 def remove_worker_data(dbs_dir: str) -> None:
-    """Remove the data directories of the workers of a node, none of which runs."""
+    """Remove the data directories of a node's workers. No worker may be running."""
     shutil.rmtree(os.path.join(dbs_dir, DIRECTORY), ignore_errors=True)
 
 
 class WorkerProcess(ProcessProtocol):
     """The process of one worker, which is started again whenever it ends.
 
-    :param number: counts the workers from 1.
+    :param number: the number of the worker, from 1.
     :param sockets: the descriptors of the listening sockets.
-    :param handlers: what the worker may call.
-    :ivar channel: leads to its latest process.
-    :ivar restarts: how often it has ended, or could not be started.
+    :param handlers: the functions that the worker may call, by name.
+    :ivar channel: the channel to the most recently started process.
+    :ivar restarts: how often the process has ended, or could not be started.
     """
 
     transport: Any
@@ -151,7 +152,7 @@ class WorkerProcess(ProcessProtocol):
 
     @property
     def view(self) -> WorkerView:
-        """Its status."""
+        """The status of the worker."""
         down = None
         if not self._is_running:
             down = "this worker has ended, and is started again"
@@ -162,7 +163,7 @@ class WorkerProcess(ProcessProtocol):
         return WorkerView(self._plan.address, down, None if down else self._obstacle)
 
     def _check(self) -> None:
-        # A check fails only when the process ends, which is handled there.
+        # A check fails only when the process ends, which ``processEnded`` handles.
         self.channel.call("check").addCallbacks(self._checked, lambda _: None)
 
     def _checked(self, obstacle: str | None) -> None:
@@ -180,7 +181,7 @@ class WorkerProcess(ProcessProtocol):
         self._signal("KILL")
 
     def _ready(self) -> None:
-        # The last check may have found it still catching up.
+        # Clear the obstacle, because the last check may have found the worker still catching up.
         self._takes_clients, self._obstacle = self._is_running, None
         _logger.info(
             "worker {worker} takes clients, as process {pid}",
@@ -228,7 +229,7 @@ class WorkerProcess(ProcessProtocol):
         self._timer = self._clock.callLater(self._delay, self.start)
 
     def stop(self) -> Deferred[None]:
-        """Stop the worker in order; fires with None when its process has ended."""
+        """Stop the worker gracefully; fires with None when its process has ended."""
         self._cancel_timer()
         self._watchdog.stop()
         self._stopped = Deferred()
@@ -251,12 +252,12 @@ class WorkerProcess(ProcessProtocol):
 class Workers:
     """The workers of a node.
 
-    :param count: how many there are, without the main process.
-    :param plan: the configuration of all, with the data directory and the address of the node.
+    :param count: the number of workers, not counting the main process.
+    :param plan: the plan for all workers, with the data directory and the address of the node.
     :param sockets: the descriptors of the listening sockets that they share.
-    :param run_operation: as :func:`nuntwist.server.workers.relay.run_relayed`, without the node.
-    :param summarize: as that of :mod:`nuntwist.server.workers.same_history`, without the node.
-    :param own_metrics: gives the metrics of the main process.
+    :param run_operation: ``relay.run_relayed``, bound to the node.
+    :param summarize: ``same_history.summarize``, bound to the node.
+    :param own_metrics: returns the metrics of the main process.
     """
 
     def __init__(
@@ -282,28 +283,28 @@ class Workers:
             self._processes.append(WorkerProcess(number, own, sockets, handlers, reactor, clock))
 
     def start(self) -> None:
-        """Start them; each takes clients when it has caught up."""
+        """Start the workers; each accepts clients when it has caught up."""
         for process in self._processes:
             process.start()
 
     def stop(self) -> Deferred[None]:
-        """Stop them; fires with None when all have ended, and their data is removed."""
+        """Stop the workers; fires with None when all have ended, and their data is removed."""
         stopped: Deferred[Any] = DeferredList([process.stop() for process in self._processes])
         return stopped.addCallback(lambda _: remove_worker_data(self._dbs_dir))
 
     def views(self) -> list[WorkerView]:
-        """Return the status of each."""
+        """Return the status of each worker."""
         return [process.view for process in self._processes]
 
     def reload_certificates(self) -> None:
-        """Let them read the TLS keys and certificates again."""
+        """Make the workers reload the TLS keys and certificates."""
         for process in self._processes:
             # A worker that does not run reads them at its start.
             process.channel.call("reload").addErrback(lambda _: None)
 
     def metrics(self) -> Deferred[bytes]:
-        """Fire with the metrics of all processes, as text for Prometheus. Of a worker that is down
-        there are only those that say so."""
+        """Fire with the metrics of all processes, as text for Prometheus. For a worker that is
+        down, only its state and its restart count are reported."""
         serving = [process for process in self._processes if process.view.down is None]
         asked = [
             process.channel.call("metrics").addTimeout(METRICS_SECONDS, self._clock)

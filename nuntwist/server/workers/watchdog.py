@@ -1,4 +1,4 @@
-"""Notices that another process of this node has gone silent."""
+"""Detects that another process of this node has stopped responding."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ TICK_SECONDS: Final = 0.5
 
 
 class Watchdog:
-    """Calls a function once when a sign of life is overdue.
+    """Calls a function once when the other process has not responded in time.
 
-    It counts ticks and not time. After a pause of this process, or of the whole machine, the other
-    process is therefore not blamed for the time in which nothing was read from it.
+    It counts timer ticks instead of elapsed time. So if this process or the whole machine is
+    suspended, that time does not count as silence of the other process.
 
     :ivar silence: the seconds that were counted since :meth:`expect`.
     """
@@ -29,13 +29,13 @@ class Watchdog:
         self._ticks.clock = clock
 
     def expect(self, seconds: float) -> None:
-        """The other process is alive, and must show that again within some seconds."""
+        """Restart the countdown: ``on_silence`` runs unless this is called again in time."""
         self.silence, self._limit = 0.0, seconds
         if not self._ticks.running:
             self._ticks.start(TICK_SECONDS, now=False)
 
     def stop(self) -> None:
-        """Expect nothing."""
+        """Cancel the countdown."""
         if self._ticks.running:
             self._ticks.stop()
 

@@ -30,13 +30,13 @@ from nuntwist.server.workers.watchdog import Watchdog
 
 SILENT_SECONDS: Final = 3.0
 """After this time without a check, the main process counts as paused or hung. A write that waits
-for it fails a second later, within the timeout of a write."""
+for the main process fails a second later, within the timeout of a write."""
 MAIN_SILENT: Final = "the main process does not answer"
 
 
 class WorkerService(NodeService):
-    """A reader that takes its sockets from the main process, and leaves to that process what
-    must happen once for a node."""
+    """A reader that inherits its sockets from the main process, and skips the tasks that must run
+    only once for each node."""
 
     def __init__(self, plan: Plan, reactor: Any) -> None:
         super().__init__(plan.config, reactor)
@@ -54,7 +54,7 @@ class WorkerService(NodeService):
         return replace(world, key=lambda: key) if key else world
 
     def _start_plugin_listeners(self) -> None:
-        """Do nothing, because a listener must hear of each change once."""
+        """Do nothing, because a change listener must run only in the main process."""
 
     def _last_snapshot(self) -> Deferred[None]:
         return succeed(None)
@@ -106,7 +106,8 @@ class WorkerService(NodeService):
         )
         self._channel.is_silent = self._monitoring.is_main_silent = True
         self._channel.give_up(outcome_unknown(MAIN_SILENT.encode()))
-        # In a set the primary may be another node, and an election replaces a silent one.
+        # Writes stall only if the node is alone. In a set, the primary is another node, or an
+        # election replaces the silent main process.
         is_alone = bool(self._plan.key)
         self.node.replica_set.impose(Obstacle(MAIN_SILENT, is_stalled=is_alone))
 
@@ -121,7 +122,7 @@ class WorkerService(NodeService):
 def run_worker(plan: Plan, reactor: Any) -> None:
     """Run a worker until SIGTERM.
 
-    :raise SystemExit: if it cannot start; the reason is in its log.
+    :raise SystemExit: if it cannot start; the reason is logged.
     """
     writer = LineWriter(partial(write_unbuffered, 2), renderer(plan.config))
     writer.start()
