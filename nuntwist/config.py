@@ -41,10 +41,10 @@ OF_NUNDB = {
 }
 """Variables of NunDB that have no effect here, and what to use instead."""
 GONE = {
-    "NUN_CLIENT_MEMORY": "it follows from NUN_MAX_CONNECTIONS.",
-    "NUN_MAX_BODY": "it follows from NUN_MAX_LINE.",
+    "NUN_CLIENT_MEMORY": "it is derived from NUN_MAX_CONNECTIONS.",
+    "NUN_MAX_BODY": "it is derived from NUN_MAX_LINE.",
     "NUN_MAX_DATABASES": "only admins create databases, as many as they like.",
-    "NUN_MAX_KEYS": "it follows from NUN_MAX_DATABASE_SIZE.",
+    "NUN_MAX_KEYS": "it is derived from NUN_MAX_DATABASE_SIZE.",
 }
 """Former settings, and what became of them."""
 _DEFAULTS = Settings()

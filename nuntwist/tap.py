@@ -202,7 +202,7 @@ def log_stream(twistd: TwistdSettings) -> TextIO | LogFile | None:
     try:
         log_file: LogFile = LogFile.fromFullPath(os.path.expanduser(name or "twistd.log"))
     except OSError as error:
-        raise SystemExit(f"The log cannot be written to {name}: {error.strerror}.") from None
+        raise SystemExit(f"The server log cannot be written to {name}: {error.strerror}.") from None
     return log_file
 
 

@@ -47,16 +47,16 @@ def _endpoint(address: str) -> str:
         host = "" if match["host"] == "*" else match["host"]
         return f"tcp:{_port(match['port'])}:interface={quote(_host(host or '0.0.0.0'))}"
     if re.fullmatch(r"[0-9A-Fa-f:.]*:[0-9A-Fa-f.]*:[0-9A-Fa-f:.]*", address):
-        raise ValueError("an IPv6 address stands in brackets, as in [::1]:3014")
+        raise ValueError("an IPv6 address must be in brackets, as in [::1]:3014")
     arguments, named = split_endpoint(address)
     below = address.removeprefix(PROXIED)
     if below != address and below.partition(":")[0] not in _TYPES - {"haproxy"}:
-        raise ValueError("haproxy: stands before a tcp:, ssl:, unix: or systemd: endpoint")
+        raise ValueError("haproxy: must precede a tcp:, ssl:, unix: or systemd: endpoint")
     # An unknown type is allowed, because Twisted plugins can add endpoint types.
     if not arguments or len(arguments) + len(named) < (2 if arguments[0] in _TYPES else 3):
         raise ValueError(_FORMS)
     if arguments[0] == "ssl" and ("sslmethod" in named or len(arguments) > 4):
-        raise ValueError("TLS 1.2 and later is spoken anyway: leave out sslmethod")
+        raise ValueError("TLS 1.2 or later is always used: leave out sslmethod")
     return address
 
 

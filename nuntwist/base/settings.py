@@ -278,7 +278,7 @@ class Settings:
     )
     log_format: str = setting(
         "NUN_LOG_FORMAT", one_of("text", "json"), "text",
-        "Format of the log: text, or json for one object on each line", option="log-format",
+        "Format of the server log: text, or json for one object on each line", option="log-format",
     )
     audit_file: str = setting(
         "NUN_AUDIT_FILE", path, "", "File that records logins and what admins do, as JSON lines",
@@ -289,10 +289,10 @@ class Settings:
 
     durability: str = setting(
         "NUN_DURABILITY", one_of("os", "interval", "disk"), "os",
-        "What an answered write survives: os, interval or disk", option="durability",
+        "Durability of answered writes: os, interval or disk", option="durability",
     )
     max_oplog_bytes: int = setting(
-        "NUN_MAX_OP_LOG_SIZE", size(MIB, 1024 * GIB), "1GiB", "How large the log may grow",
+        "NUN_MAX_OP_LOG_SIZE", size(MIB, 1024 * GIB), "1GiB", "Size limit of the log",
         option="max-op-log-size",
     )
     declutter_seconds: float = setting(
@@ -368,7 +368,7 @@ class Settings:
     )
     peer_ca: str = setting(
         "NUN_PEER_CA", path, "",
-        "Certificates of the authority that signs those of the nodes, a file or a directory",
+        "File or directory with the CA certificates that the nodes' certificates are signed by",
     )
     role: str = setting(
         "NUN_ROLE", one_of("member", "reader"), "member",
@@ -397,7 +397,8 @@ class Settings:
     )
     election_quorum: str = setting(
         "NUN_ELECTION_QUORUM", one_of("auto", "majority", "none"), "auto",
-        "Who may elect: `majority`; `auto`, also a first node alone; `none`, any node (unsafe)",
+        "Votes needed to become primary: `majority`; `auto`, which also lets the first node of a"
+        " new set elect itself; or `none` (unsafe)",
     )
 
     storage_strategy: str = setting(
@@ -414,7 +415,7 @@ class Settings:
     )
     s3_bucket: str = setting("NUN_S3_BUCKET", bucket, "", "The bucket, which must exist")
     s3_prefix: str = setting(
-        "NUN_S3_PREFIX", prefix, "", "What the keys of this node's objects begin with",
+        "NUN_S3_PREFIX", prefix, "", "Prefix of the keys of this node's objects",
     )
     s3_read_prefix: str = setting(
         "NUN_S3_READ_PREFIX", prefix, "", "Prefix that a new node loads from, if different"

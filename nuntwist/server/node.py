@@ -82,7 +82,7 @@ class Node:
     :param clock: its monotonic time drives timers. Its wall time dates log entries, and decides
         when keys and tokens expire and which write wins between linked sites.
     :param call_at_end: schedules a call for the end of the reactor's iteration.
-    :param is_new: whether the data directory has never been used by a node.
+    :param is_new: whether this node has never had data; it may then start from snapshots alone.
     :param plugins: objects that provide the interfaces of plugins.
     :param fetch: downloads the documents of OpenID providers.
     :param dial: opens the connections of links to other sites.

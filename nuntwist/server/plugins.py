@@ -84,6 +84,6 @@ def _check_keys(plugin: Any, about: str) -> None:
         isinstance(one, str) and _PATTERN.fullmatch(one) for one in patterns
     ):
         raise StartError(
-            f"{about} needs a list of patterns such as cards/*. A * may stand only at the end of"
+            f"{about} needs a list of patterns such as cards/*. A * may appear only at the end of"
             " one, and none may begin with $."
         )

@@ -287,7 +287,7 @@ class NodeService(Service):
             keys=counted(keys, "key"),
             where=self.config.dbs_dir,
             seconds=self._clock.seconds() - began,
-            replayed=counted(replayed, "operation"),
+            replayed=counted(replayed, "entry", "entries"),
         )
 
     def _join_set(self) -> None:

@@ -74,7 +74,10 @@ def test_a_log_file_that_cannot_be_opened_is_one_sentence(tmp_path: Path) -> Non
     name = str(tmp_path / "nowhere" / "x.log")
     with pytest.raises(SystemExit) as caught:
         tap.log_stream({"nodaemon": True, "logfile": name})
-    assert caught.value.code == f"The log cannot be written to {name}: No such file or directory."
+    assert (
+        caught.value.code
+        == f"The server log cannot be written to {name}: No such file or directory."
+    )
 
 
 def test_every_option_is_explained() -> None:

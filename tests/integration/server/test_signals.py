@@ -210,12 +210,12 @@ def test_a_stop_writes_a_snapshot_and_the_next_start_replays_nothing(start: Star
     assert node.stop() == 0
     assert list(node.data.glob("database-*.manifest"))
     node.start()
-    assert ", 0 operations of the log replayed" in node.log
+    assert ", 0 entries of the log replayed" in node.log
     with node.select("d") as client:
         assert client.ask("get k4999") == [b"value 4999\n", OK]
     node.kill()
     node.start()
-    assert ", 0 operations of the log replayed" in node.log
+    assert ", 0 entries of the log replayed" in node.log
     assert node.stop() == 0
 
 

@@ -519,7 +519,7 @@ def test_a_unix_socket_for_proxies_needs_the_word(text: str) -> None:
 
 @pytest.mark.parametrize("text", ["haproxy:pigeon:/x", "haproxy:3014", "haproxy:haproxy:tcp:1"])
 def test_what_a_port_for_proxies_is_not(text: str) -> None:
-    with pytest.raises(ConfigError, match="haproxy: stands before a tcp:, ssl:, unix: or systemd:"):
+    with pytest.raises(ConfigError, match="haproxy: must precede a tcp:, ssl:, unix: or systemd:"):
         make_config({}, CREDENTIALS | {"NUN_TCP_ADDR": text, "NUN_TRUSTED_PROXIES": PROXY})
 
 
