@@ -1,24 +1,23 @@
 """The command line ``nun-db``.
 
-``main`` reads the options before the subcommand into a ``RemoteNode``, which
-subcommands get as the object of click's context. A subcommand is a click command in the module that
-does its work. The module is imported when the subcommand is used, because the parts of a node take
-long to load:
+``main`` parses the options before the subcommand into a ``RemoteNode``, which each subcommand
+receives as click's context object. A subcommand's module is imported only when the subcommand is
+used, because importing the server code is slow. Read this module first, then the subcommands:
 
 - ``start`` turns this process into a node.
 - ``keys`` has ``get``, ``set``, ``rm``, ``ls``, ``watch`` and ``publish``; ``admin`` has ``dbs``,
   ``drop-db``, ``rules`` and ``status``; ``links`` has ``link`` and ``conflicts``. They use
-  :mod:`nuntwist.client`, through ``session``.
-- ``exec`` has ``create-db``, ``exec`` and ``signing-keys``, which send commands and print the
-  answer as ``Response "..."``.
-- ``transfer`` has ``backup``, ``restore`` and ``export``; ``import_data`` has ``import``. Archives
-  move in pieces between a node and ``files``.
-- ``oplog`` reads and repairs the log in a data directory.
+  :mod:`nuntwist.client`, through the helpers in ``python_client``.
+- ``exec`` has ``create-db``, ``exec`` and ``signing-keys``, which send classic commands and print
+  the response as ``Response "..."``.
+- ``backup`` has ``backup``, ``restore`` and ``export``; ``import_data`` has ``import``. They
+  transfer an archive (the backup format) in chunks. ``archive_files`` opens the file or S3 object.
+- ``oplog`` reads and repairs the operation log in a data directory.
 
-``client`` sends classic commands to a node, and ``output`` prints.
+``classic_client`` sends classic commands to a node over HTTP, and ``output`` does all printing.
 
-Whatever goes wrong raises an exception, and ``main`` turns it into one sentence on standard error
-and status 1. Standard output holds the answer and nothing else.
+Every failure raises an exception, which ``main`` turns into one sentence on standard error and exit
+status 1. Standard output receives only the result.
 """
 
 from __future__ import annotations
@@ -44,30 +43,30 @@ _SUBCOMMANDS: Final = {
     "create-db": ("exec:create_db", "Create a database"),
     "dbs": ("admin:list_databases", "List the databases"),
     "drop-db": ("admin:drop_database", "Remove a database"),
-    "rules": ("admin:rules", "Set, print or try the rules for visitors"),
+    "rules": ("admin:rules", "Set, print or test the rules for visitors"),
     "link": ("links:link", "Link a database to another site"),
     "conflicts": ("links:conflicts", "List the conflicts of a linked database"),
     "get": ("keys:get", "Print the value of a key"),
     "set": ("keys:set_key", "Set a key to a JSON value"),
     "rm": ("keys:remove", "Remove a key, or the keys of a pattern"),
     "ls": ("keys:list_keys", "List keys with their values"),
-    "watch": ("keys:watch", "Print keys, and then each change"),
-    "publish": ("keys:publish", "Send a message to the clients that listen"),
+    "watch": ("keys:watch", "Print keys, then follow their changes"),
+    "publish": ("keys:publish", "Send a message to listening clients"),
     "exec": ("exec:run_commands", "Run classic commands"),
-    "signing-keys": ("exec:signing_keys", "Set the keys of signed tokens"),
+    "signing-keys": ("exec:signing_keys", "Set the keys that verify signed tokens"),
     "backup": ("backup:backup", "Copy databases of a node into a file"),
-    "restore": ("backup:restore", "Put a backup into a node, or check it"),
-    "export": ("backup:export", "Write a database as lines of JSON"),
-    "import": ("import_data:import_data", "Copy lines or another server into a node"),
+    "restore": ("backup:restore", "Restore a backup into a node, or verify it"),
+    "export": ("backup:export", "Write a database as JSON Lines"),
+    "import": ("import_data:import_data", "Import JSON Lines or another server's data"),
     "oplog": ("oplog:oplog", "Read, check or repair the log of a node"),
-    "completion": ("completion", "Print the script that completes words in a shell"),
+    "completion": ("completion", "Print the shell completion script"),
     "help": ("help", "Explain a subcommand"),
 }
-"""Where each subcommand is (module:function), and what ``--help`` says of it."""
+"""For each subcommand: its location (module:function) and its summary in ``--help``."""
 _NEED_UNIX: Final = ("start", "backup", "import_data", "oplog")
-"""The modules that use the file handling of a node."""
+"""The modules that import the node's file handling, which works only on Unix."""
 _COMPLETE: Final = "_NUN_DB_COMPLETE"
-"""The variable by which the script of a shell asks for completions."""
+"""The environment variable that a shell's completion script sets to request completions."""
 
 
 class _Subcommands(click.Group):
@@ -90,7 +89,7 @@ class _Subcommands(click.Group):
             formatter.write_dl([(name, text) for name, (_, text) in _SUBCOMMANDS.items()])
 
     def shell_complete(self, context: click.Context, incomplete: str) -> list[CompletionItem]:
-        # The method of click's group would import all subcommands.
+        # Group.shell_complete would import every subcommand, which is slow.
         from click.shell_completion import CompletionItem
 
         names = [name for name in _SUBCOMMANDS if name.startswith(incomplete)]
@@ -106,16 +105,16 @@ class _Subcommands(click.Group):
     "-h",
     envvar="NUN_URL",
     default="http://127.0.0.1:3013",
-    help="URL of the node, or several with commas  [NUN_URL]",
+    help="URL of the node, or several separated by commas  [NUN_URL]",
 )
-@click.option("--ca-file", help="PEM file of certificates to trust for https, not the system's")
+@click.option("--ca-file", help="PEM file of CA certificates that replace the system's")
 @click.option(
     "--timeout",
     default=10.0,
     type=click.FloatRange(0, 86_400, min_open=True),
     help="Seconds to wait for the answer",
 )
-@click.option("--strict", is_flag=True, help="Status 1 when a classic command is refused")
+@click.option("--strict", is_flag=True, help="Exit with 1 if a classic command is refused")
 @click.version_option(__version__, "--version", "-V", message="nun-db %(version)s")
 @click.pass_context
 def nun_db(
@@ -129,10 +128,10 @@ def nun_db(
 ) -> None:
     """Run a node, read and write its keys, move its data, or repair its log.
 
-    A failure is one sentence on standard error and status 1. But exec, signing-keys and, in a
-    script, create-db print Response "..." and give 0 whatever the node has answered, unless it
-    refused user and password. A password given as an option can be seen in the list of processes:
-    prefer NUN_PWD.
+    A failure prints one sentence on standard error and exits with status 1. The exceptions are
+    exec, signing-keys and, in a script, create-db: they print Response "..." and exit with 0 for
+    any response, unless the node rejects the user and password. Prefer NUN_PWD to --pwd, because
+    other users can see options in the process list.
     """
     from nuntwist.cli.classic_client import RemoteNode
 
@@ -151,7 +150,7 @@ def nun_db(
 @nun_db.command("completion")
 @click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))
 def _completion(shell: str) -> int:
-    """Print the script that completes subcommands and options.
+    """Print the shell completion script.
 
     \b
     bash, in ~/.bashrc:  eval "$(nun-db completion bash)"
@@ -185,17 +184,20 @@ def main(arguments: Sequence[str] | None = None) -> int:
         status = _run(list(sys.argv[1:] if arguments is None else arguments))
         flush()
     except OSError as error:
-        # Otherwise Python tries to write the rest at its end, and complains.
+        # Discard the buffered output, or Python would flush it at exit and print an error.
         with open(os.devnull, "w") as nowhere:
             os.dup2(nowhere.fileno(), sys.stdout.fileno())
-        # A closed pipe is no error: a reader such as head may have read enough.
+        # A broken pipe is not an error: a reader such as head may have read enough.
         if not isinstance(error, BrokenPipeError):
             status = complain(f"Cannot write the answer: {error.strerror}.")
     return status
 
 
 def _run(arguments: list[str]) -> int:
-    """As :func:`main`; raises OSError if standard output cannot be written."""
+    """Run a command line, and return its exit status.
+
+    :raise OSError: if standard output cannot be written.
+    """
     if instruction := os.environ.get(_COMPLETE):
         return _complete(instruction)
     try:

@@ -1,6 +1,4 @@
-"""``nun-db dbs``, ``drop-db``, ``rules`` and ``status``: the databases of a node, their rules, and
-the state of its set.
-"""
+"""``nun-db dbs``, ``drop-db``, ``rules`` and ``status``: databases, rules and the replica set."""
 
 from __future__ import annotations
 
@@ -39,7 +37,7 @@ from nuntwist.cli.python_client import (
 from nuntwist.client.values import MISSING
 
 LARGEST_RULES: Final = 1 << 19
-"""Bytes that are read of a file of rules. The limit of a node is lower."""
+"""The maximum size of a rules file, in bytes. A node's own limit is lower."""
 State: TypeAlias = dict[str, Any]
 """The answer of one node to ``cluster-state json``."""
 _COLUMNS: Final = ("node", "role", "index", "lag", "connections", "log_bytes", "problem")
@@ -55,7 +53,7 @@ _ROLES: Final = {
 @json_option
 @click.pass_obj
 def list_databases(node: RemoteNode, as_json: bool) -> None:
-    """List the databases, with their keys, their size and their connections to this node."""
+    """List the databases, with their key count, size and number of connections to this node."""
     with client_errors():
         found = admin(node, node.urls).databases().values()
     if as_json:
@@ -75,7 +73,7 @@ def list_databases(node: RemoteNode, as_json: bool) -> None:
 @yes_option
 @click.pass_obj
 def drop_database(node: RemoteNode, name: str, as_json: bool, yes: bool) -> None:
-    """Remove a database with all its keys and users, after a question."""
+    """Remove a database with all its keys and users, after confirmation."""
     if not yes:
         require_terminal("Dropping a database")
         confirm(f"Drop the database {name} with all its keys and users?")
@@ -92,11 +90,11 @@ def drop_database(node: RemoteNode, name: str, as_json: bool, yes: bool) -> None
 
 @click.group(no_args_is_help=False)
 def rules() -> None:
-    """Set, print, remove or try the rules that say what visitors may do."""
+    """Set, print, remove or test the rules that say what visitors may do."""
 
 
 def read_rules(file: str) -> str:
-    """Return the text of a file of rules; "-" stands for standard input.
+    """Return the text of a rules file; "-" stands for standard input.
 
     :raise CliError: if it is too long, or not UTF-8.
     """
@@ -105,7 +103,7 @@ def read_rules(file: str) -> str:
     with click.open_file(file, "rb") as opened:
         data: bytes = opened.read(LARGEST_RULES + 1)
     if len(data) > LARGEST_RULES:
-        raise CliError(f"{printable(file)} is too long for a file of rules.")
+        raise CliError(f"{printable(file)} is too long for a rules file.")
     try:
         return data.decode("utf-8-sig")
     except UnicodeDecodeError:
@@ -119,7 +117,7 @@ def read_rules(file: str) -> str:
 def set_rules(node: RemoteNode, name: str, file: str) -> None:
     """Check the rules in FILE, and store them in the database. FILE may be - for standard input.
 
-    A wrong file changes nothing. Stored values that fail a schema stay, and are counted.
+    An invalid file changes nothing. Stored values that violate a schema are reported, but kept.
     """
     text = read_rules(file)
     with client_errors():
@@ -129,7 +127,9 @@ def set_rules(node: RemoteNode, name: str, file: str) -> None:
         say(f"Set the rules of {printable(name)}.")
         if is_first:
             command = f"use-db {name} OLD_TOKEN; set-token close {secrets.token_hex(16)}"
-            say("The database's token passes all access rules. If a page has held it, replace it:")
+            say(
+                "The database's token bypasses all rules. If it was ever in a web page, replace it:"
+            )
             say(printable(f"  nun-db exec {shlex.quote(command)}"))
         found = calls.check_values(name)
     if found.invalid:
@@ -142,7 +142,7 @@ def set_rules(node: RemoteNode, name: str, file: str) -> None:
 @database_option
 @click.pass_obj
 def get_rules(node: RemoteNode, name: str) -> None:
-    """Print the rules as they were set. The status is 1 if there are none."""
+    """Print the rules as they were set. Exit with 1 if there are none."""
     with client_errors():
         text = admin(node, node.urls).get_rules(name)
     if text is None:
@@ -154,7 +154,7 @@ def get_rules(node: RemoteNode, name: str) -> None:
 @database_option
 @click.pass_obj
 def remove_rules(node: RemoteNode, name: str) -> None:
-    """Remove the rules. After that the database has no visitors."""
+    """Remove the rules. Visitors can then no longer connect to the database."""
     with client_errors():
         admin(node, node.urls).set_rules(name, None)
     say(f"The database {printable(name)} has no rules now.")
@@ -181,7 +181,8 @@ def check_access(
 ) -> int:
     """Say whether a visitor would be allowed an action on KEY now, and by which rule.
 
-    VALUE is JSON, which the schema checks. Nothing is written. The status is 1 if it is refused.
+    VALUE is JSON, and is checked against the schema. Nothing is written. The exit status is 1 if
+    the action would be refused.
     """
     given = MISSING if value is None else json_value(value)
     with client_errors():
@@ -198,11 +199,11 @@ def check_access(
 @json_option
 @click.pass_obj
 def status(node: RemoteNode, as_json: bool) -> int:
-    """Show the members of the replica set: their roles, lag, connections and log on disk.
+    """Show the members of the replica set: their roles, lag, connections and log size.
 
-    A node knows only its own connections and disk; name several in --host, separated by commas,
-    to see those of each. The status is 1 if one of the named nodes cannot take writes, or does not
-    answer.
+    A node reports only its own connections and log size; to see those of several nodes, list them
+    in --host, separated by commas. The exit status is 1 if a listed node cannot accept writes or
+    does not respond.
     """
 
     def ask(url: str) -> State | client.NuntwistError:
@@ -238,7 +239,7 @@ def status(node: RemoteNode, as_json: bool) -> int:
 
 
 def without_writes(states: list[State]) -> list[str]:
-    """Return the addresses of those nodes that cannot take writes, and of such workers of them."""
+    """Return the addresses of the nodes, and of their workers, that cannot accept writes."""
     found = [one for state in states for one in state.get("workers", ()) if one["obstacle"]]
     for state in states:
         if state.get("obstacle"):
@@ -253,20 +254,20 @@ def _cells(row: dict[str, Any]) -> tuple[object, ...]:
 
 
 def members(states: list[State]) -> list[dict[str, Any]]:
-    """Join what some nodes have answered into one row for each member; None stands for unknown.
+    """Merge the status reports of several nodes into one row per member; None means unknown.
 
-    What a node says of itself counts first, then what the latest primary says of it.
+    A member's own report takes precedence, followed by that of the primary with the highest epoch.
     """
     ranked = sorted(states, key=lambda one: (one["state"] == "primary", one["epoch"]))
-    seen = {one["address"]: one for state in ranked for one in state["replicas"]}
+    reported = {one["address"]: one for state in ranked for one in state["replicas"]}
     own = {
         one["address"]: (one, state)
         for state in ranked
         for one in state["replicas"]
         if one["is_self"]
     }
-    rows = {address: _member(one, own.get(address)) for address, one in seen.items()}
-    # A worker that is down has no connection, so only its main process knows of it.
+    rows = {address: _member(one, own.get(address)) for address, one in reported.items()}
+    # A worker that is down is connected to no node, so only its main process reports it.
     for worker in (one for state in states for one in state.get("workers", ())):
         address, role = worker["address"], None if worker["down"] else "reader"
         row = rows.setdefault(address, dict.fromkeys(_COLUMNS) | {"node": address, "role": role})
@@ -274,18 +275,19 @@ def members(states: list[State]) -> list[dict[str, Any]]:
     return [rows[address] for address in sorted(rows)]
 
 
-def _member(seen: dict[str, Any], own: tuple[dict[str, Any], State] | None) -> dict[str, Any]:
-    replica, state = own or (seen, {})
+def _member(reported: dict[str, Any], own: tuple[dict[str, Any], State] | None) -> dict[str, Any]:
+    replica, state = own or (reported, {})
     is_reached = replica["connected"]
-    lag = seen["lag"] if seen["connected"] else None
-    # Only a primary follows the logs of others; a secondary knows them as of the last election.
+    lag = reported["lag"] if reported["connected"] else None
+    # Only a primary tracks the log indexes of other nodes; a secondary has those of the last
+    # election.
     index = replica["index"] if own or lag is not None else None
-    is_settled = seen["member"] or replica["role"] == "Reader"
+    is_settled = reported["member"] or replica["role"] == "Reader"
     trouble = state.get("stopped") or state.get("obstacle") or state.get("not_serving")
     problems = [
-        not seen["connected"] and ("cut off from the others" if own else "not connected"),
+        not reported["connected"] and ("cut off from the others" if own else "not connected"),
         is_reached and not is_settled and "does not count as a member",
-        seen["differs"] and "its data differs from that of the primary",
+        reported["differs"] and "its data differs from that of the primary",
         state.get("log_failing") and "its disk is full or broken",
         trouble,
     ]

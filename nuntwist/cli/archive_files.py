@@ -1,12 +1,12 @@
-"""Where archives and lines come from and go to: a file, ``-``, or an object in S3.
+"""Opens the source or target of a backup, export or import: a file, ``-``, or an S3 object.
 
-A file is written under a temporary name and renamed when it is complete, so an older one stays if
-anything goes wrong. Backups hold all data and the hashes of all tokens: only their owner may read
-them. What is read from standard input or S3 goes to a temporary file first, because it is read
-twice: to be checked, and to be sent.
+A file is written under a temporary name and renamed when it is complete, so a failure leaves an
+existing file intact. Only its owner may read it, because a backup contains all data and the hashes
+of all tokens. Input from standard input or S3 is copied to a temporary file, because it is read
+twice: once to verify it, and once to send it.
 
-``s3://BUCKET/KEY`` uses NUN_S3_KEY_ID, NUN_S3_SECRET_KEY and NUN_S3_API_URL; what is not set is
-found as boto3 finds it.
+``s3://BUCKET/KEY`` uses NUN_S3_KEY_ID, NUN_S3_SECRET_KEY and NUN_S3_API_URL. For those that are not
+set, boto3's default configuration applies.
 """
 
 from __future__ import annotations
@@ -30,21 +30,21 @@ Write = Callable[[bytes], object]
 
 @contextlib.contextmanager
 def writing(name: str, force: bool) -> Iterator[Write]:
-    """Open a target for writing. It appears only if the ``with`` block ends without an error.
+    """Open a target for writing. It is created only if the ``with`` block raises no error.
 
     :param name: a file, ``-`` or an object in S3.
     :param force: whether to replace an existing target.
-    :return: a function that takes the next bytes.
+    :return: a function that appends bytes to the target.
     :raise CliError: if it cannot be written.
     """
     if name == STANDARD:
         if sys.stdout is not None and sys.stdout.isatty():
-            raise CliError("Standard output is a terminal: name a file, or send it elsewhere.")
+            raise CliError("Standard output is a terminal: name a file, or redirect the output.")
         yield write
     elif name.startswith(S3):
         with _object(name) as (client, place), tempfile.TemporaryFile() as file:
             if not force and _exists(client, place):
-                raise CliError(f"{name} is there already: --force replaces it.")
+                raise CliError(f"{name} already exists: --force replaces it.")
             yield file.write
             file.seek(0)
             client.upload_fileobj(file, *place)
@@ -75,7 +75,7 @@ def _check_free(path: str, name: str, force: bool) -> None:
         if not os.path.isfile(path):
             raise CliError(f"{shown(name)} is not a file; - stands for standard output.")
         if not force:
-            raise CliError(f"{shown(name)} is there already: --force replaces it.")
+            raise CliError(f"{shown(name)} already exists: --force replaces it.")
 
 
 @contextlib.contextmanager
@@ -105,7 +105,7 @@ def reading(name: str) -> Iterator[IO[bytes]]:
 
 @contextlib.contextmanager
 def file_errors(name: str) -> Iterator[None]:
-    """Turn an error about a file into a CliError of one sentence."""
+    """Turn an OSError into a CliError that names the file."""
     try:
         yield
     except OSError as error:
@@ -118,7 +118,7 @@ def file_errors(name: str) -> Iterator[None]:
 
 @contextlib.contextmanager
 def _object(name: str) -> Iterator[tuple[Any, tuple[str, str]]]:
-    """Return a client of boto3, and bucket and key; an error becomes one sentence."""
+    """Yield a boto3 client and the (bucket, key) of an S3 URL; turn S3 errors into CliError."""
     bucket, _, key = name.removeprefix(S3).partition("/")
     if not bucket or not key or key.endswith("/"):
         raise CliError(f"{name!r} is not the name of an object, as in s3://bucket/key.")
@@ -126,7 +126,7 @@ def _object(name: str) -> Iterator[tuple[Any, tuple[str, str]]]:
         os.environ.get(name, "")
         for name in ("NUN_S3_API_URL", "NUN_S3_KEY_ID", "NUN_S3_SECRET_KEY")
     )
-    # This imports boto3, which takes half a second.
+    # Import late, because importing boto3 takes half a second.
     from nuntwist.storage.snapshots.stores import s3
 
     client = s3.connect(url, credentials[0], credentials[1])

@@ -1,8 +1,7 @@
-"""``nun-db backup``, ``restore`` and ``export``: archives between a node and files.
+"""``nun-db backup``, ``restore`` and ``export``: transfer archives between a node and files.
 
-Files are opened and checked before the node is contacted. Then an archive
-moves in pieces, several in one POST. After an error or Ctrl-C, the node is told to abandon the
-transfer.
+Files are opened and checked before the node is contacted. The archive is then transferred in
+chunks, several per POST. After an error or Ctrl-C, the transfer is cancelled on the node.
 """
 
 from __future__ import annotations
@@ -28,9 +27,9 @@ from nuntwist.storage.backups.sources import line_of
 
 INTERRUPTED: Final = "Interrupted; nothing was changed."
 AT_ONCE: Final = 4
-"""Pieces asked for or sent in one POST."""
+"""The number of archive chunks that are requested or sent in one POST."""
 PIECE: Final = 256 << 10
-"""Bytes of an archive in one command."""
+"""The size of the archive chunk in one command, in bytes."""
 _BACKUP: Final = re.compile(r"backup ([0-9]{1,19}) ([0-9]{1,19})\n\Z")
 _LINKED: Final = re.compile(r'\{"database":"([^"]+)","family":"')
 _RESTORE: Final = re.compile(r"restore ([0-9]{1,19})\n\Z")
@@ -38,9 +37,9 @@ _RESTORED: Final = re.compile(r"restored ([0-9]{1,19}) ([0-9]{1,19})\n\Z")
 
 
 def _names(_: click.Context, option: click.Parameter, names: tuple[str, ...]) -> list[str]:
-    # They are sent as a list, separated by "|".
+    # The names are sent to the node joined by "|".
     if any("|" in name for name in names):
-        raise click.BadParameter("the name of a database holds no |")
+        raise click.BadParameter("a database name must not contain |")
     return list(dict.fromkeys(names))
 
 
@@ -54,19 +53,19 @@ databases_option = click.option(
     help="Name of a database; may be given several times",
 )
 force_option = click.option(
-    "--force", "-f", is_flag=True, help="Replace databases that are there, and all they hold"
+    "--force", "-f", is_flag=True, help="Replace existing databases and all their data"
 )
 merge_option = click.option(
-    "--merge", is_flag=True, help="Add the entries to databases that are there; create the others"
+    "--merge", is_flag=True, help="Add the entries to existing databases; create missing ones"
 )
-replace_option = click.option("--force", "-f", is_flag=True, help="Replace the file if it is there")
+replace_option = click.option("--force", "-f", is_flag=True, help="Overwrite an existing file")
 
 
 class Contents:
-    """What an archive holds, checked as it is read.
+    """Verifies an archive as it is read, and counts its contents.
 
-    :ivar counts: entries of each database, by name.
-    :ivar size: its size in bytes.
+    :ivar counts: the number of entries in each database, by name.
+    :ivar size: the number of bytes read so far.
     """
 
     def __init__(self, name: str) -> None:
@@ -82,7 +81,7 @@ class Contents:
         return counted(sum(self.counts.values()), "entry", "entries")
 
     def feed(self, data: bytes) -> list[LogEntry]:
-        """Take the next bytes; return the entries in them.
+        """Parse the next bytes of the archive; return the entries that they complete.
 
         :raise CorruptData: if they are damaged.
         """
@@ -110,9 +109,9 @@ class Contents:
 def backup(node: RemoteNode, names: list[str], force: bool, file: str) -> None:
     """Copy databases of a running node into a file.
 
-    FILE may be - for standard output, or s3://BUCKET/KEY. Without --db all databases are copied,
-    $admin too, as they are at one moment. The file is there only when it is whole and its
-    checksums are right. Keep it safe: it holds all data, and the hashes of tokens.
+    FILE may be - for standard output, or s3://BUCKET/KEY. Without --db, all databases including
+    $admin are copied, as of one point in time. The file is created only when the backup is complete
+    and its checksums are verified. Keep it safe: it contains all data, and the hashes of tokens.
     """
     began = time.monotonic()
     with writing(file, force) as write:
@@ -128,16 +127,16 @@ def backup(node: RemoteNode, names: list[str], force: bool, file: str) -> None:
     "-a",
     "secure",
     is_flag=True,
-    help="With the keys that begin with $$: hashes of tokens, users, permissions",
+    help="Include the keys that begin with $$: token hashes, users, permissions",
 )
 @replace_option
 @click.argument("file")
 @click.pass_obj
 def export(node: RemoteNode, names: list[str], secure: bool, force: bool, file: str) -> None:
-    """Write a database, as it is at one moment, as lines of JSON in UTF-8.
+    """Write a point-in-time copy of a database as JSON Lines in UTF-8.
 
-    FILE may be - for standard output. A line is {"key": "k", "value": "v", "version": 0}. They
-    come in no order.
+    FILE may be - for standard output. A line is {"key": "k", "value": "v", "version": 0}. The lines
+    are not sorted.
     """
     if len(names) != 1:
         raise click.UsageError("export needs one --db")
@@ -158,7 +157,7 @@ def export(node: RemoteNode, names: list[str], secure: bool, force: bool, file: 
 
 
 def _is_exported(key: bytes, secure: bool) -> bool:
-    # Without its lifetime, a key that should end would be permanent after an import.
+    # Always export lifetimes, or a key that should expire would be permanent after an import.
     if key.startswith(b"$$"):
         return secure or key.startswith(LIFETIME_PREFIX)
     return key != CONNECTIONS_KEY
@@ -208,7 +207,7 @@ def _pieces(node: RemoteNode, number: str) -> Iterator[bytes]:
             try:
                 yield base64.b64decode(part[12:].rstrip("\n"), validate=True)
             except ValueError:
-                raise CliError(f"{node.host} gave a piece that is no base64.") from None
+                raise CliError(f"{node.host} sent a chunk that is not valid base64.") from None
 
 
 # -- restore ---------------------------------------------------------------------------------------
@@ -218,17 +217,17 @@ def _pieces(node: RemoteNode, number: str) -> Iterator[bytes]:
 @databases_option
 @force_option
 @merge_option
-@click.option("--check", is_flag=True, help="Only check the file and tell what it holds")
+@click.option("--check", is_flag=True, help="Only verify the file and list its contents")
 @click.argument("file")
 @click.pass_obj
 def restore(
     node: RemoteNode, names: list[str], force: bool, merge: bool, check: bool, file: str
 ) -> None:
-    """Put the databases of a backup into a running node: all, or those that are named.
+    """Restore all databases of a backup, or those given with --db, into a running node.
 
-    FILE may be - for standard input, or s3://BUCKET/KEY. All of it is read and checked before
-    anything is sent, and all databases appear at once or none does. With --merge entries come as
-    they are sent. --check needs no node.
+    FILE may be - for standard input, or s3://BUCKET/KEY. The whole file is verified before anything
+    is sent. The restore is atomic, except with --merge, which applies entries as they arrive.
+    --check does not contact a node.
     """
     mode = chosen_mode(force, merge)
     with reading(file) as archive:
@@ -275,12 +274,12 @@ def send(
     """Restore an archive, and print the result.
 
     :param mode: ``new``, ``force`` or ``merge``.
-    :param held: the databases that the archive has.
+    :param held: the names of the databases in the archive.
     :param names: the databases to restore; empty for all.
     :raise CliError: if it failed.
     """
     began = time.monotonic()
-    partly = "Interrupted; the entries that were sent before are set."
+    partly = "Interrupted; the entries that were sent before have been applied."
     with interruptible(partly if mode == "merge" else INTERRUPTED):
         begin = " ".join(["restore-begin", mode, "|".join(names)]).strip()
         linked = _linked(node, names or held) if mode == "force" else []
@@ -304,8 +303,8 @@ def send(
 
 
 def _linked(node: RemoteNode, names: Iterable[str]) -> list[str]:
-    """Return those of some databases that are linked with other sites."""
-    # The node refuses a restore with an invalid name, which must not become a command here.
+    """Return the databases among ``names`` that are linked to other sites."""
+    # Skip invalid names, which could inject a command. The restore itself rejects them later.
     commands = (f"link-state {name}" for name in names if is_name(name.encode()))
     answers = (node.send(";".join(some)) for some in batches(commands, PIECE))
     return [name for answer in answers for name in _LINKED.findall(answer)]

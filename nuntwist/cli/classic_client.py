@@ -1,9 +1,9 @@
-"""Sends classic commands over HTTP, one POST at a time, which a NunDB understands too.
+"""Sends classic commands over HTTP, one POST at a time. NunDB servers accept these requests too.
 
-Every failure becomes one sentence in a :class:`CliError`. What HTTP cannot carry is
-refused before anything is sent, because the node would take it for another command.
+Every failure becomes a :class:`CliError` of one sentence. An argument that contains a command
+separator is rejected before anything is sent, because the node would parse it as two commands.
 
-The command line has nothing to do while it waits for an answer, so it blocks, without a reactor.
+The command line has nothing to do while it waits for a response, so it uses blocking I/O.
 """
 
 from __future__ import annotations
@@ -24,15 +24,16 @@ from nuntwist.cli.output import CliError
 
 INVALID: Final = "invalid auth\n"
 LEAST_SECONDS: Final = 60.0
-"""The least timeout for a step of a transfer, which may wait for snapshots and for the disk."""
+"""The minimum timeout for a step of a backup or restore, which may wait for snapshots and the disk.
+"""
 DROP_SECONDS: Final = 5.0
 BATCH: Final = 200
-"""Commands in one request."""
+"""The maximum number of commands in one request."""
 _SHOWN: Final = 200
-"""How much of a refusal is shown, in characters."""
+"""The maximum number of characters that are printed of an error response."""
 _LISTED: Final = re.compile(r"^(\S+) : (\w+)", re.MULTILINE)
 _OTHER_NAME: Final = (62, 64)
-"""What OpenSSL reports if a certificate is for another name or IP address."""
+"""OpenSSL's verification codes for a hostname mismatch and an IP address mismatch."""
 
 
 class Refused(CliError):
@@ -49,7 +50,7 @@ class Refused(CliError):
 def word(text: str, option: str | None = None) -> str:
     """Check that a text can be sent as one word of a command. This also serves as a click type.
 
-    :param option: the name of the option, for the error, if click does not know it.
+    :param option: the option to name in the error; not needed when click calls this function.
     """
     if not text or re.search(r"[\s;]", text):
         reason = "it must be one word without spaces, line breaks or semicolons"
@@ -62,7 +63,7 @@ def exchange(
 ) -> tuple[int, bytes]:
     """Send one POST; return the status and the content of the answer.
 
-    :param timeout: seconds without any data.
+    :param timeout: seconds of inactivity after which the request fails.
     """
     host, port = url.hostname or "", url.port
     connection = (
@@ -85,7 +86,7 @@ class RemoteNode:
     :ivar user: the name of the admin; empty for no login.
     :ivar ca_file: a PEM file of the certificates to trust; None for those of the system.
     :ivar timeout: seconds to wait for an answer.
-    :ivar others: the URLs of further nodes of its set, for the subcommands on the Python client.
+    :ivar others: the URLs of other nodes of its replica set; only the Python client uses them.
     """
 
     host: str
@@ -97,7 +98,7 @@ class RemoteNode:
 
     @property
     def urls(self) -> list[str]:
-        """The URLs of all nodes that were named."""
+        """The URLs of all nodes given in ``--host``."""
         return [self.host, *self.others]
 
     @property
@@ -108,13 +109,13 @@ class RemoteNode:
         word(self.user, "--user")
         if re.search(r"[;\r\n]", self.password) or self.password != self.password.strip():
             raise CliError(
-                "The password holds a semicolon, a line break or a space at an end,"
+                "The password contains a semicolon, a line break, or leading or trailing space,"
                 " which cannot be sent over HTTP."
             )
         return f"auth {self.user} {self.password}"
 
     def post(self, commands: str, timeout: float) -> str:
-        """Post commands; return the answer."""
+        """Send commands in one POST without logging in; return the response body."""
         url, host = self._url(), self.host
         tls = self._tls() if url.scheme == "https" else None
         try:
@@ -124,7 +125,7 @@ class RemoteNode:
         except ssl.SSLError as error:
             raise CliError(_tls_problem(host, error)) from None
         except socket.gaierror:
-            raise CliError(f"Cannot reach {host}: its name is not known.") from None
+            raise CliError(f"Cannot reach {host}: its host name is not known.") from None
         except (ConnectionResetError, BrokenPipeError, IncompleteRead):
             sentence = f"{host} closed the connection before its answer was complete."
             raise CliError(sentence) from None
@@ -140,7 +141,7 @@ class RemoteNode:
         return text
 
     def send(self, commands: str) -> str:
-        """Send commands as the admin; return the answer without the part of ``auth``."""
+        """Send commands as the admin; return the response without the reply to ``auth``."""
         login, timeout = self.login, max(self.timeout, LEAST_SECONDS)
         answer = self.post(f"{login};{commands}" if login else commands, timeout)
         if login and answer.startswith(INVALID):
@@ -161,12 +162,12 @@ class RemoteNode:
         return Refused(f"{self.host} refused: {reason}.")
 
     def drop(self, command: str) -> None:
-        """Send a command that abandons a transfer, and ignore a failure."""
+        """Send a command that cancels a backup or restore, and ignore any failure."""
         with suppress(CliError):
             self.post(f"{self.login};{command}", DROP_SECONDS)
 
     def databases(self) -> dict[str, str]:
-        """The strategy of each database, by name."""
+        """Return the conflict strategy of each database, by name."""
         answer = self.send("debug list-dbs")
         if not answer.startswith("dbs-list"):
             raise self.refusal(answer)
@@ -182,7 +183,7 @@ class RemoteNode:
         if not sound or not url.path.isascii() or re.search(r"[\s\x00-\x1f\x7f]", self.host):
             raise CliError(f"{self.host!r} is not the URL of a node, as in http://127.0.0.1:3013.")
         if url.username is not None:
-            raise CliError("The URL of a node holds no user and password: use --user and --pwd.")
+            raise CliError("The URL must not contain a user or password: use --user and --pwd.")
         return url
 
     def _tls(self) -> ssl.SSLContext:
@@ -190,7 +191,7 @@ class RemoteNode:
         if self.ca_file is None:
             context.load_default_certs()
             return context
-        # The errors of OpenSSL do not name the file.
+        # Open the file first: if it is unreadable, OpenSSL's error would not name it.
         with open(self.ca_file, "rb"):
             try:
                 context.load_verify_locations(self.ca_file)
@@ -206,13 +207,13 @@ def _tls_problem(host: str, error: ssl.SSLError) -> str:
         return f"Cannot speak TLS with {host}{reason and ': '}{reason}."
     if error.verify_code in _OTHER_NAME:
         return f"The certificate of {host} is for another name."
-    return f"The certificate of {host} is not trusted; --ca-file names a file of those to trust."
+    return f"The certificate of {host} is not trusted; give its CA certificate with --ca-file."
 
 
 def batches(texts: Iterable[str], size: int) -> Iterator[list[str]]:
-    """Divide texts among requests.
+    """Group commands or keys into batches, one for each request.
 
-    :param size: the most characters in one request; a longer text is sent alone.
+    :param size: the maximum number of characters in a batch; a longer text gets its own batch.
     """
     batch: list[str] = []
     length = 0

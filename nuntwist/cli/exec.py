@@ -1,8 +1,8 @@
-"""``nun-db create-db``, ``exec`` and ``signing-keys``: send commands to a node, and print its
-answer in the format that scripts expect.
+"""``nun-db create-db``, ``exec`` and ``signing-keys``: send classic commands to a node, and print
+its response in the format that scripts written for NunDB expect.
 
-A session keeps the rights of the admin whatever database it selects. So each ``use-db DB USER
-TOKEN`` begins a session of its own, without ``auth``: a request over HTTP.
+After ``auth``, a session keeps the admin's rights whichever database it selects. So each ``use-db
+DB USER TOKEN`` starts a new session: a separate HTTP request without ``auth``.
 """
 
 from __future__ import annotations
@@ -26,21 +26,21 @@ from nuntwist.protocol.framing import split_commands
 
 STRATEGIES = click.Choice(["none", "newer", "arbiter"])
 LARGEST_KEYS: Final = 1 << 20
-"""The largest file of keys, in bytes. A command cannot be longer."""
+"""The maximum size of a signing key file, in bytes. The keys must fit into one command."""
 _CREATED: Final = re.compile("create-db success")
 _DATA: Final = re.compile(
     r"(?:\A|(?<=;))(?:value|value-version|keys|changed|changed-version|removed|resolve|pending-ops"
     r"|conflitcts-list|signing-keys|dbs-list|cluster-state|metrics-state|commands-list) "
 )
-"""The beginning of a message with a key, a value or a name. It may hold a semicolon, and goes to
-its newline.
+"""Matches the start of a reply that contains a key, a value or a name. Such a reply may contain
+semicolons, so it extends to the next newline.
 """
 
 
 @click.command()
 @click.option("--db-name", "-d", required=True, type=word, help="Name of the database")
-@click.option("--db-token", "-t", type=word, help="Token that opens it; random with --rules")
-@click.option("--strategy", "-s", type=STRATEGIES, help="What a conflict of versions leads to")
+@click.option("--db-token", "-t", type=word, help="Token of the database; optional with --rules")
+@click.option("--strategy", "-s", type=STRATEGIES, help="How version conflicts are resolved")
 @click.option("--rules", metavar="FILE", help="Rules that say what visitors may do")
 @click.pass_obj
 def create_db(
@@ -48,8 +48,8 @@ def create_db(
 ) -> int:
     """Create a database.
 
-    On a terminal it says how to connect. Elsewhere it prints Response "...", as exec does, and
-    then a token that it has made. With --rules, the status is 1 if the database exists.
+    On a terminal, print how to connect. Otherwise print Response "..." as exec does, followed by
+    the token if one was generated. With --rules, the exit status is 1 if the database exists.
     """
     if db_token is None and rules is None:
         raise click.UsageError("Missing option '--db-token' / '-t'")
@@ -82,8 +82,8 @@ def create_db(
 
 
 def _create_with_rules(node: RemoteNode, command: str, name: str, file: str) -> str:
-    """Check a file of rules, create a database, and set them; return the answer to the command."""
-    # The other subcommands of this module need neither the client nor the parser.
+    """Validate a rules file, create the database and set its rules; return the response."""
+    # Import late: the other subcommands here need neither the client nor the rules parser.
     from nuntwist.access.rules import parser
     from nuntwist.cli.admin import read_rules
     from nuntwist.cli.python_client import admin, client_errors, sentence
@@ -108,16 +108,16 @@ def _create_with_rules(node: RemoteNode, command: str, name: str, file: str) -> 
 def run_commands(node: RemoteNode, commands: str) -> int:
     """Run commands, separated by semicolons, as in "use-db d token; set k v; get k".
 
-    COMMANDS is one argument, in quotes. They run as the admin; from a use-db DB USER TOKEN on,
-    they run with the rights of that user.
+    COMMANDS is a single quoted argument. The commands run as the admin; those after use-db DB USER
+    TOKEN run with the rights of that user.
     """
     return run_and_print(node, *split_sessions(commands, node.password))
 
 
 def run_and_print(node: RemoteNode, as_admin: str, *as_users: str) -> int:
-    """Send commands, and print the answers as one.
+    """Send commands, and print the joined responses on one line.
 
-    :param as_admin: commands of the admin.
+    :param as_admin: the commands to run as the admin.
     :param as_users: the commands of further sessions; each is sent as a request without login.
     :return: the exit status.
     """
@@ -132,10 +132,11 @@ def run_and_print(node: RemoteNode, as_admin: str, *as_users: str) -> int:
 
 
 def split_sessions(commands: str, password: str) -> list[str]:
-    """Split commands before each one that selects a database as a user.
+    """Split commands into sessions: a new one starts at each ``use-db DB USER TOKEN``.
 
-    :param password: the password of the admin, which may hold spaces and opens every database.
-    :return: the commands of the admin, perhaps none, then those of each session of a user.
+    :param password: the admin's password. It opens every database and may contain a space, in which
+        case it must not be mistaken for ``USER TOKEN``.
+    :return: the admin's commands (possibly empty), followed by those of each user session.
     """
     sessions: list[list[bytes]] = [[]]
     for command in split_commands(commands.encode()):
@@ -173,7 +174,7 @@ def parts_of(answer: str) -> Iterator[str]:
 
 
 def is_error(part: str) -> bool:
-    """Whether a command was refused: with a few exceptions, errors have no newline."""
+    """Whether a reply is an error. With a few exceptions, errors do not end in a newline."""
     if part in (INVALID, "permission denied\n") or part.startswith("error "):
         return True
     return part != "empty" and not part.endswith("\n")
@@ -203,20 +204,20 @@ def _escaped(match: re.Match[str]) -> str:
 @click.command()
 @click.option("--db-name", "-d", required=True, type=word, help="Name of the database")
 @click.option("--close", is_flag=True, help="Disconnect clients that used a signed token")
-@click.option("--remove", is_flag=True, help="Accept no signed tokens any more")
+@click.option("--remove", is_flag=True, help="Stop accepting signed tokens")
 @click.argument("file", required=False)
 @click.pass_obj
 def signing_keys(
     node: RemoteNode, db_name: str, close: bool, remove: bool, file: str | None
 ) -> int:
-    """Set the keys that check the signed tokens of a database.
+    """Set the keys that verify the signed tokens (JWTs) of a database.
 
-    FILE holds a JWK set, public keys in PEM, or a secret of 32 bytes or more; with --remove and
-    no FILE there are none any more. Without --close, clients that used a token of other keys stay
-    connected.
+    FILE contains a JWK set, public keys in PEM format, or a secret of at least 32 bytes. Use
+    --remove without FILE to remove all keys. Clients that logged in under the previous keys stay
+    connected unless --close is given.
     """
     if (file is None) != remove:
-        raise click.UsageError("signing-keys takes one FILE, or --remove and none")
+        raise click.UsageError("signing-keys needs either a FILE or --remove")
     keys = "none" if file is None else _keys_in(file)
     command = f"set-signing-keys {'close' if close else 'keep'} {keys}"
     # The admin's password opens any database.
@@ -224,7 +225,7 @@ def signing_keys(
 
 
 def _keys_in(path: str) -> str:
-    """Read and check keys before anything is sent: a private key does not leave this machine."""
+    """Read and validate a key file locally, so that a private key is never sent by mistake."""
     from nuntwist.access.tokens.jwt import keys_from
 
     with open(path, "rb") as file:
@@ -245,15 +246,15 @@ def _keys_in(path: str) -> str:
     if re.search(r"[;\r\n]", text):
         raise CliError(
             f"The secret in {path} holds a semicolon or a line break, which cannot be sent over"
-            " HTTP; another one, such as from openssl rand -hex 32, will do."
+            " HTTP; generate another, for example with openssl rand -hex 32."
         )
     return text
 
 
 def _from_pem(text: str) -> str:
-    """A JWK set of public keys in PEM."""
+    """Convert public keys in PEM format to a JWK set."""
     if re.search(r"-----BEGIN [A-Z ]{0,40}PRIVATE", text):
-        raise CommandError(b"it holds a private key: give the public one, and keep that")
+        raise CommandError(b"it holds a private key: give only the public key")
     blocks = re.split(r"(?=-----BEGIN )", text)[1:]
     return json.dumps({"keys": [_jwk_of(block) for block in blocks]})
 
@@ -270,4 +271,4 @@ def _jwk_of(pem: str) -> dict[str, Any]:
         kind: Any = jwt.algorithms.RSAAlgorithm if is_rsa else jwt.algorithms.ECAlgorithm
         return dict(kind.to_jwk(key, as_dict=True))
     except (jwt.PyJWTError, UnsupportedAlgorithm, ValueError, TypeError):
-        raise CommandError(b"a key in it is no RSA and no EC key") from None
+        raise CommandError(b"a key in it is neither an RSA nor an EC key") from None

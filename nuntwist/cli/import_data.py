@@ -1,13 +1,13 @@
-"""``nun-db import``: lines, another server or a directory of NunDB become an archive, which is
-restored.
+"""``nun-db import``: loads JSON Lines, another server's database, or a NunDB data directory.
 
-So an import is all or nothing as a restore is, and nothing is sent before all was read.
+The source is converted to an archive, which is then restored. An import is therefore as atomic as a
+restore, and nothing is sent until the whole source has been read.
 
-Another server, a NunDB or a nuntwist, is copied live over its text protocol. Each POST begins
-with ``use-db`` (and ``auth``, where there is an admin), then lists the keys or reads a batch of
-them. Messages end with a newline and no value holds one, so an answer is split at ``\\n;``,
-whatever semicolons the values have. If that does not give one value for each key, or the answer is
-too large for the server, the batch is halved, down to one key.
+A running server (NunDB or nuntwist) is copied with classic commands. Each POST begins with
+``use-db`` (after ``auth``, if an admin is given), then lists the keys or reads a batch of them.
+Replies end with a newline, which no value contains, so a response is split at ``\\n;`` even if
+values contain semicolons. If that does not yield one value per key, or the response exceeds the
+server's limit, the batch is halved, down to one key.
 """
 
 from __future__ import annotations
@@ -47,9 +47,9 @@ from nuntwist.storage.backups.entries import WrongEntry, entry
 from nuntwist.storage.backups.format import DatabaseHead, Head, archive_of
 
 COST: Final = 14
-"""The cost of scrypt for tokens, the same as a node uses."""
+"""The scrypt cost (log2 of N) for hashing tokens; the same as a node's."""
 BATCH_SIZE: Final = 60_000
-"""Characters of the keys that one request asks for."""
+"""The maximum total length of the keys that one request reads, in characters."""
 EMPTY, HIDDEN = "<Empty>", "<hidden>"
 TOO_LARGE: Final = 413
 _VALUE: Final = re.compile(r"value-version (-?[0-9]{1,19}) (.*)\Z", re.DOTALL)
@@ -64,10 +64,10 @@ Database = tuple[DatabaseHead, Iterable[LogEntry]]
 @force_option
 @merge_option
 @click.option("--host", help="URL of another server to copy from")
-@click.option("--source-token", type=word, help="Token of the database there; without it --token")
-@click.option("--source-user", help="Admin there; then users and permissions come too")
-@click.option("--source-pwd", help="Password there  [NUN_SOURCE_PWD]")
-@click.option("--nundb-dir", help="Directory of a NunDB to read")
+@click.option("--source-token", type=word, help="Token of the source database  [default: --token]")
+@click.option("--source-user", help="Admin of the source; also copies users and permissions")
+@click.option("--source-pwd", help="Password of that admin  [NUN_SOURCE_PWD]")
+@click.option("--nundb-dir", help="Data directory of a stopped NunDB")
 @click.argument("file", required=False)
 @click.pass_obj
 def import_data(
@@ -84,21 +84,21 @@ def import_data(
     nundb_dir: str | None,
     file: str | None,
 ) -> int:
-    """Put entries into the node that --host before the word import names.
+    """Import entries into the node given by the --host before the word import.
 
-    They come from FILE (- for standard input) with lines of JSON as export writes them, live from
-    another server (--host, a NunDB or a nuntwist), or from the directory of a NunDB that is
-    stopped. All of it is read before anything is sent, and all databases appear at once or none
-    does. Tokens that come in clear are hashed.
+    The source is FILE (JSON Lines as written by export; - for standard input), a running NunDB or
+    nuntwist server (--host after the word import), or the data directory of a stopped NunDB. The
+    whole source is read before anything is sent, and either all databases are created or none is.
+    Plaintext tokens are hashed.
     """
     if [file, host, nundb_dir].count(None) != 2:
         raise click.UsageError("import needs one of a file, --host and --nundb-dir")
     if nundb_dir is None and len(names) != 1:
         raise click.UsageError("import needs one --db")
     if nundb_dir is not None and token and len(names) != 1:
-        raise click.UsageError("--token is for one --db")
+        raise click.UsageError("--token needs exactly one --db")
     if host is None and any((source_token, source_user, source_pwd)):
-        raise click.UsageError("--source-token, --source-user and --source-pwd go with --host")
+        raise click.UsageError("--source-token, --source-user and --source-pwd require --host")
     mode = chosen_mode(force, merge)
     copy: _Copy | None = None
     with ExitStack() as opened:
@@ -173,10 +173,10 @@ def _of_directory(directory: str, names: list[str], strategy: str | None) -> lis
     if old:
         raise CliError(
             f"{shown(directory)} has a database of an early NunDB, {shown(old[0])}:"
-            " start a NunDB of today on it once, which rewrites it."
+            " start a current NunDB on it once to convert its files."
         )
     read = [_database(directory, name, strategy) for name in names or found]
-    # Leave out $admin if it has no entries of its own.
+    # Omit $admin if none of its entries is to be imported.
     return [one for one in read if one[0].name != ADMIN_NAME or one[1]]
 
 
@@ -198,10 +198,10 @@ def _database(directory: str, name: str, strategy: str | None) -> Database:
 
 @dataclass
 class _Copy:
-    """A copy of a database of another server.
+    """Copies one database from another running server.
 
-    :ivar source: the server; with a login if there is an admin.
-    :ivar token: the token of the database there.
+    :ivar source: the server, with its admin's credentials if they were given.
+    :ivar token: the token of the database on that server.
     :ivar missing: how many keys were listed and could not be read.
     :ivar hidden: keys whose values the server does not show.
     """
@@ -217,7 +217,8 @@ class _Copy:
         if strategy is None and self.source.user:
             strategy = self.source.databases().get(self.name)
         listed = self._keys()
-        # A key with a comma is listed as several, which may be the names of others.
+        # The listing is comma-separated, so a key that contains a comma appears as several names,
+        # which may duplicate other keys.
         keys = dict.fromkeys(listed)
         self.missing = len(listed) - len(keys)
         entries: list[LogEntry] = []
@@ -238,7 +239,7 @@ class _Copy:
             )
         if self.hidden:
             hidden = ", ".join(self.hidden)
-            complain(f"The server does not show these secrets, so set them anew: {hidden}.")
+            complain(f"The server does not show these secrets, so set them again: {hidden}.")
         return int(self.missing > 0)
 
     def _send(self, commands: str) -> str:
@@ -255,11 +256,11 @@ class _Copy:
         keys = [key for key in answer[5:-1].split(",") if key and key != skipped]
         odd = next((key for key in keys if ";" in key or key != key.strip()), None)
         if odd is not None:
-            raise CliError(f"The key {odd!r} cannot be asked for over HTTP; nothing was copied.")
+            raise CliError(f"The key {odd!r} cannot be requested over HTTP; nothing was copied.")
         return keys
 
     def _values(self, keys: Sequence[str]) -> Iterator[tuple[str, int, str]]:
-        """Key, version and value of each key."""
+        """Yield the key, version and value of each key; halve the batch if it cannot be read."""
         try:
             answer = self._send(";".join(f"get-safe {key}" for key in keys))
         except Refused as error:
@@ -272,7 +273,7 @@ class _Copy:
                 yield key, int(one[1]) if one else 0, one[2] if one else ""
         elif len(keys) == 1:
             reason = first_line(answer)
-            raise CliError(f"{self.source.host} does not give the key {keys[0]!r}: {reason}.")
+            raise CliError(f"{self.source.host} did not return the key {keys[0]!r}: {reason}.")
         else:
             middle = len(keys) // 2
             yield from self._values(keys[:middle])
@@ -290,6 +291,6 @@ class _Copy:
             try:
                 return [entry(name, value.encode(), version)]
             except WrongEntry as error:
-                sentence = f"The key {key!r} of {self.source.host} cannot be taken: {error}."
+                sentence = f"The key {key!r} of {self.source.host} cannot be imported: {error}."
                 raise CliError(sentence) from None
         return []

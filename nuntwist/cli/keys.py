@@ -1,6 +1,6 @@
 """``nun-db get``, ``set``, ``rm``, ``ls``, ``watch`` and ``publish``: the keys of one database.
 
-Values stay JSON text from the argument to the node and back, so that no number loses a digit.
+Values are passed through as JSON text, without decoding, so that numbers keep their precision.
 """
 
 from __future__ import annotations
@@ -35,12 +35,12 @@ from nuntwist.cli.python_client import (
     yes_option,
 )
 
-PAGE: Final = 1_000
-"""Keys that ``ls`` holds at a time."""
+BATCH_KEYS: Final = 1_000
+"""The number of keys that ``ls`` fetches in one request."""
 LARGEST_INPUT: Final = 64 << 20
-"""Bytes that are read from standard input. The limit of a node is usually lower."""
+"""The maximum size of a value on standard input, in bytes. A node's limit is usually lower."""
 CHECK_SECONDS: Final = 0.2
-"""How often a quiet ``watch`` checks that its output is still read."""
+"""The interval at which an idle ``watch`` checks whether its standard output is still open."""
 _TAKES_NEGATIVE_NUMBERS: Final = {"ignore_unknown_options": True}
 _Item = TypeVar("_Item")
 
@@ -57,7 +57,8 @@ def _say_entry(key: str, value: Raw, as_json: bool, **more: object) -> None:
 
 
 def _key(text: str) -> str:
-    """Refuse a mistyped option, which click passes on as it does a negative number."""
+    """Reject a mistyped option. To allow negative numbers, click treats unknown options as
+    arguments."""
     if text.startswith("--"):
         raise click.NoSuchOption(text, ctx=click.get_current_context())
     return text
@@ -87,7 +88,7 @@ def json_value(argument: str | None) -> Raw:
 @json_option
 @click.argument("key")
 def get(name: str, token: str | None, as_json: bool, key: str) -> None:
-    """Print the value of KEY as JSON. The status is 1 if there is no such key."""
+    """Print the value of KEY as JSON. Exit with 1 if the key does not exist."""
     if key.endswith("*"):
         raise CliError("get takes one key; ls lists the keys of a pattern.")
     with database(name, token) as db:
@@ -128,7 +129,7 @@ def set_key(
 @click.argument("key", type=_key)
 @click.argument("value", required=False)
 def publish(name: str, token: str | None, as_json: bool, key: str, value: str | None) -> None:
-    """Send VALUE to the clients that listen to KEY now. It is not stored.
+    """Send VALUE to the clients that currently listen to KEY, without storing it.
 
     VALUE is JSON; without it, or with -, it is read from standard input.
     """
@@ -146,7 +147,7 @@ def publish(name: str, token: str | None, as_json: bool, key: str, value: str | 
 @yes_option
 @click.argument("key")
 def remove(name: str, token: str | None, as_json: bool, yes: bool, key: str) -> None:
-    """Remove KEY if it exists, or all keys of a pattern such as 'cards/*' after a question."""
+    """Remove KEY if it exists, or, after confirmation, all keys of a pattern such as 'cards/*'."""
     is_pattern = key.endswith("*")
     if is_pattern and not yes:
         require_terminal("Removing by pattern")
@@ -169,22 +170,22 @@ def remove(name: str, token: str | None, as_json: bool, yes: bool, key: str) -> 
 @database_option
 @token_option
 @json_option
-@click.option("--order-by", metavar="MEMBER", help="Such as votes or author.name; . is the value")
+@click.option("--order-by", metavar="FIELD", help="Such as votes or author.name; . is the value")
 @click.option("--reverse", is_flag=True, help="Begin with the last key")
-@click.option("--from", "from_", metavar="BOUND", help="The lowest member or key")
-@click.option("--to", metavar="BOUND", help="The highest member or key")
-@click.option("--equal", metavar="BOUND", help="Both bounds at once")
-@click.option("--limit", type=click.IntRange(1), help="The most keys to list  [default: all]")
-@click.option("--after", metavar="CURSOR", help="Go on where an earlier --limit has ended")
-@click.option("--shallow", is_flag=True, help="Fold deeper keys into levels")
+@click.option("--from", "from_", metavar="BOUND", help="The lowest field value or key")
+@click.option("--to", metavar="BOUND", help="The highest field value or key")
+@click.option("--equal", metavar="BOUND", help="Set --from and --to to the same value")
+@click.option("--limit", type=click.IntRange(1), help="Maximum number of keys  [default: all]")
+@click.option("--after", metavar="CURSOR", help="Continue a listing that --limit cut short")
+@click.option("--shallow", is_flag=True, help="Group nested keys by prefix, like directories")
 @click.option("--count", is_flag=True, help="Print only the number of keys")
 @click.argument("pattern", default="*")
 def list_keys(
     name: str, token: str | None, as_json: bool, count: bool, pattern: str, **options: Any
 ) -> None:
-    """List the keys of PATTERN, such as 'cards/*', each with a tab and its value.
+    """List the keys that match PATTERN, such as 'cards/*', each with a tab and its value.
 
-    With --order-by, a BOUND is JSON if it reads as JSON, and otherwise a string.
+    With --order-by, a BOUND is parsed as JSON; if it is not valid JSON, it is taken as a string.
     """
     query = {option: one for option, one in options.items() if one is not None and one is not False}
     if "order_by" in query:
@@ -201,51 +202,52 @@ def list_keys(
 
 
 def _list(db: client.Database, pattern: str, query: dict[str, Any], as_json: bool) -> int:
-    """Print the answer of a query page by page; return the number of lines."""
+    """Page through the results of a query and print them; return the number of lines."""
     listed, limit = 0, query.get("limit", sys.maxsize)
     while True:
-        query["limit"] = min(PAGE, limit - listed)
-        page = db.query(pattern, type=Raw, **query)
-        names = [*page, *page.prefixes]
-        if page.prefixes:
+        query["limit"] = min(BATCH_KEYS, limit - listed)
+        batch = db.query(pattern, type=Raw, **query)
+        names = [*batch, *batch.prefixes]
+        if batch.prefixes:
             names.sort(reverse="reverse" in query)
         for name in names:
-            if name in page:
-                _say_entry(name, page[name], as_json)
+            if name in batch:
+                _say_entry(name, batch[name], as_json)
             elif as_json:
-                say_json({"prefix": name, "count": page.prefixes[name]})
+                say_json({"prefix": name, "count": batch.prefixes[name]})
             else:
-                say(f"{printable(name)}\t({counted(page.prefixes[name], 'key')})")
+                say(f"{printable(name)}\t({counted(batch.prefixes[name], 'key')})")
         flush()
         listed += len(names)
-        if page.next is None:
+        if batch.next is None:
             return listed
         if listed >= limit:
-            remark(printable(f"More keys follow: --after {shlex.quote(page.next)}"))
+            remark(printable(f"More keys follow: --after {shlex.quote(batch.next)}"))
             return listed
-        query["after"] = page.next
+        query["after"] = batch.next
 
 
 @click.command()
 @database_option
 @token_option
 @json_option
-@click.option("--messages", is_flag=True, help="Print what is published, not what is stored")
+@click.option("--messages", is_flag=True, help="Print published messages instead of values")
 @click.argument("pattern", default="*")
 def watch(name: str, token: str | None, as_json: bool, messages: bool, pattern: str) -> None:
-    """Print the keys of PATTERN, and then each change until Ctrl-C.
+    """Print the keys that match PATTERN, then each change until Ctrl-C.
 
-    It goes on after a lost connection. Of quick changes to one key, only the last may be printed.
+    The watch resumes after a lost connection. If a key changes several times in quick succession,
+    only its last value may be printed.
     """
-    with suppress(KeyboardInterrupt), database(name, token, shows_log=True) as db:
+    with suppress(KeyboardInterrupt), database(name, token, verbose=True) as db:
         if messages:
             for message in _while_read(db.listen(pattern, type=Raw)):
                 _say_entry(message.key, message.value, as_json, **{"from": message.sender})
             return
-        for picture in _while_read(db.watch(pattern, type=Raw)):
-            for key in sorted(picture.changed):
-                if key in picture:
-                    _say_entry(key, picture[key], as_json)
+        for view in _while_read(db.watch(pattern, type=Raw)):
+            for key in sorted(view.changed):
+                if key in view:
+                    _say_entry(key, view[key], as_json)
                 elif as_json:
                     say_json({"key": key, "removed": True})
                 else:
@@ -253,8 +255,11 @@ def watch(name: str, token: str | None, as_json: bool, messages: bool, pattern: 
 
 
 def _while_read(stream: client.Stream[_Item]) -> Iterator[_Item]:
-    """Give the items of a stream until the reader of standard output has gone. A failed write
-    would tell that too, but the next change may never come."""
+    """Yield the items of a stream until standard output is closed.
+
+    A failed write would detect the closed output too, but only at the next change, which may never
+    come.
+    """
     with stream:
         while not is_output_closed():
             try:

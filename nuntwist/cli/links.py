@@ -29,9 +29,9 @@ from nuntwist.cli.python_client import (
 from nuntwist.links.status import MOST_SKEW
 
 POLL_SECONDS: Final = 0.2
-"""How often ``link add`` asks whether the link has connected."""
+"""The interval at which ``link add`` checks whether the link has connected."""
 LONGEST_TOKEN: Final = 1 << 16
-"""Bytes that are read from standard input."""
+"""The maximum length of a token on standard input, in bytes."""
 
 
 @click.group(no_args_is_help=False)
@@ -54,11 +54,11 @@ def link() -> None:
 def add_link(node: RemoteNode, name: str, url: str, user: str, wait: float, as_json: bool) -> None:
     """Link a database to the database of the same name at URL.
 
-    If the other site is a set, URL names all its members, separated by commas. USER is a user of
-    that database with the permissions "s *". Its token is read from standard input.
+    If the other site is a replica set, URL lists all its members, separated by commas. USER is a
+    user of that database with the permissions "s *". Its token is read from standard input.
 
-    The status is 1 if the link has not connected in time. It is stored even then, and the node
-    keeps trying.
+    The exit status is 1 if the link has not connected within --wait seconds. The link is still
+    stored, and the node keeps retrying.
     """
     token = _read_token(user)
     with client_errors():
@@ -95,9 +95,10 @@ def _read_token(user: str) -> str:
 def _wait_for_connection(
     calls: client.Admin, database: str, url: str, seconds: float
 ) -> dict[str, Any]:
-    """Return the state of a link as soon as it is connected, or when the time is over.
+    """Return the state of a link as soon as it is connected, or after ``seconds``.
 
-    A problem does not end the wait, because the next member of a set may take the link.
+    A connection error does not end the wait, because another member of the remote replica set may
+    accept the link.
     """
     deadline = time.monotonic() + seconds
     while True:
@@ -117,10 +118,10 @@ def _wait_for_connection(
 @yes_option
 @click.pass_obj
 def remove_link(node: RemoteNode, name: str, link_name: str, as_json: bool, yes: bool) -> None:
-    """Remove LINK, as "link status" names it. The keys stay, and it can be added again.
+    """Remove LINK, a name shown by "link status". The keys are kept, and it can be added again.
 
-    With "all" as LINK, the database also forgets its conflicts and what it has exchanged, so the
-    other sites refuse it from then on. That asks first.
+    If LINK is "all", the database also discards its conflicts and its sync state, so the other
+    sites refuse to link with it again. This asks for confirmation.
     """
     is_all = link_name == "all"
     if is_all and not yes:
@@ -178,7 +179,7 @@ def link_status(node: RemoteNode, name: str, as_json: bool) -> None:
 def conflicts(node: RemoteNode, name: str, as_json: bool) -> None:
     """List the keys to which sites have written different values concurrently.
 
-    Clients read the winner. Any write of the key decides the conflict at all sites.
+    Clients read the winning value. Any write to the key resolves the conflict at all sites.
     """
     with client_errors():
         for one in _all_conflicts(admin(node, node.urls), name):
@@ -187,16 +188,16 @@ def conflicts(node: RemoteNode, name: str, as_json: bool) -> None:
                 continue
             say(printable(one["key"]))
             _say_value("winner", one["winner"])
-            for loser in one["losers"]:
-                _say_value("loser", loser)
+            for sibling in one["losers"]:
+                _say_value("loser", sibling)
 
 
 def _all_conflicts(calls: client.Admin, database: str) -> Iterator[dict[str, Any]]:
     after = None
     while True:
-        page = calls.conflicts(database, after=after)
-        yield from page["conflicts"]
-        if (after := page["next"]) is None:
+        batch = calls.conflicts(database, after=after)
+        yield from batch["conflicts"]
+        if (after := batch["next"]) is None:
             return
 
 
@@ -207,7 +208,7 @@ def _say_value(outcome: str, written: dict[str, Any]) -> None:
 
 
 def _moment(seconds: float | None) -> str:
-    """Format seconds since 1970. Another site may send a time that no calendar has."""
+    """Format a Unix time. Another site may send one that is out of range; print it as a number."""
     if seconds is None:
         return "-"
     try:

@@ -1,8 +1,7 @@
-"""``nun-db oplog``: reads, checks and repairs the log of a node in its data directory, and replays
-entries of it.
+"""``nun-db oplog``: inspects, repairs and replays the operation log in a data directory.
 
-``stat``, ``dump`` and ``verify`` only read, and may be used beside a running node; ``repair``
-takes the lock of the data directory. Hashes of tokens are never shown.
+``stat``, ``dump`` and ``verify`` only read, so they are safe while the node is running; ``repair``
+locks the data directory. Token hashes are never printed.
 """
 
 from __future__ import annotations
@@ -62,9 +61,9 @@ from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.storage.snapshots.stores.manifest import MANIFEST, WRITTEN
 
 HIDDEN: Final = b"<hidden>"
-ASK_REPAIR: Final = "nun-db oplog repair says what can be done."
+ASK_REPAIR: Final = "nun-db oplog repair shows how to repair it."
 REPLAYED_AT_ONCE: Final = 1 << 20
-"""Characters of the commands in one request."""
+"""The maximum total length of the ``replay`` commands in one request, in characters."""
 _1970 = datetime(1970, 1, 1, tzinfo=UTC)
 
 json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON")
@@ -75,7 +74,7 @@ json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON")
 def oplog(dbs_dir: str | None) -> None:
     """Read, check or repair the log of a node in its data directory.
 
-    Only replay asks a node.
+    Only replay contacts a running node.
     """
 
 
@@ -89,7 +88,8 @@ def _directory() -> str:
 def _files(name: str | None = None, repairing: bool = False) -> Iterator[DiskFiles]:
     """Open the data directory for reading.
 
-    :param name: the name of a file that is read in place of the log; it may name another directory.
+    :param name: a file to read instead of the log. If it includes a directory, that directory is
+        opened.
     :param repairing: whether the log may be missing.
     :raise CliError: if there is no log, or something cannot be read.
     """
@@ -105,7 +105,7 @@ def _files(name: str | None = None, repairing: bool = False) -> Iterator[DiskFil
                 raise CliError(f"The operation log in {directory} is missing: {ASK_REPAIR}")
         yield files
     except BrokenPipeError:
-        # The pipe of standard output was closed.
+        # Standard output was closed, which is not an error of the data directory.
         raise
     except OSError as error:
         path = os.path.basename(error.filename or "") or directory
@@ -115,9 +115,9 @@ def _files(name: str | None = None, repairing: bool = False) -> Iterator[DiskFil
 @oplog.command()
 @json_option
 def stat(as_json: bool) -> int:
-    """Check all of the log, as a start of the node does, and show its segments.
+    """Verify the whole log, as the node does at startup, and list its segments.
 
-    The status is 1 for damage.
+    The exit status is 1 if the log is damaged.
     """
     reports: list[SegmentReport] = []
     with _files() as files:
@@ -153,19 +153,19 @@ oplog.add_command(stat, "verify")
 
 @oplog.command()
 @json_option
+@click.option("--from", "first", type=click.IntRange(1), default=1, help="Index of the first entry")
 @click.option(
-    "--from", "first", type=click.IntRange(1), default=1, help="Index of the first operation"
+    "--db", type=click.IntRange(0), help="Print only the entries of the database with this id"
 )
-@click.option("--db", type=click.IntRange(0), help="Id of the only database to print operations of")
-@click.option("--count", type=click.IntRange(0), help="How many operations to print at most")
+@click.option("--count", type=click.IntRange(0), help="Maximum number of entries to print")
 @click.argument("file", required=False)
 def dump(as_json: bool, first: int, db: int | None, count: int | None, file: str | None) -> int:
-    """Print operations of the log.
+    """Print the entries of the log, one per line.
 
-    The fields, one operation a line, are index, time, kind, id of the database, key, value,
-    version, stamp, epoch and node, parted by tabs. Hashes of tokens are hidden. FILE is a file
-    of the data directory, or any path: what a node of a set has cut off its log
-    (divergent-EPOCH-INDEX.op); without it the log itself is printed.
+    The tab-separated fields are index, time, kind, database id, key, value, version, stamp, epoch
+    and node. Token hashes are hidden. With FILE (a name in the data directory, or a path), print
+    that file instead of the log: for example divergent-EPOCH-INDEX.op, which holds the entries that
+    a member of a replica set truncated from its log after a failover.
     """
     line_of = json_line if as_json else text_line
     with _files(file) as files:
@@ -182,15 +182,14 @@ def dump(as_json: bool, first: int, db: int | None, count: int | None, file: str
 
 
 @oplog.command()
-@click.option("--yes", is_flag=True, help="Do it")
+@click.option("--yes", is_flag=True, help="Carry out the repair instead of printing the plan")
 def repair(yes: bool) -> int:
-    """Repair the log, so that the node starts.
+    """Repair a log that prevents the node from starting.
 
-    It may be damaged, too short for its snapshots, or missing. A damaged log is cut where the
-    damage begins; where the snapshots hold more than what is left, a new log begins after them.
-    What is cut off is kept beside it, in files whose names hold .cut-; what it held is lost to the
-    node. Without --yes only says what it would do. Copy the data directory first. The node must be
-    stopped.
+    The log may be damaged, missing, or end before its snapshots. A damaged log is truncated where
+    the damage begins; if the snapshots are newer than the rest, a new log starts after them. The
+    truncated part is saved in files with .cut- in their names, but the node loses those writes.
+    Without --yes, only print the plan. Stop the node and copy its data directory first.
     """
     with _files(repairing=True) as files:
         if os.geteuid() == 0 != (owner := os.stat(_directory()).st_uid):
@@ -207,11 +206,11 @@ def repair(yes: bool) -> int:
 @click.argument("file")
 @click.pass_obj
 def replay(node: RemoteNode, file: str) -> int:
-    """Write again what a failover has cut off.
+    """Reapply the writes that a failover truncated from a node's log.
 
-    FILE is what was cut off the log of a node (divergent-EPOCH-INDEX.op); nun-db --host names the
-    running node that gets it. Of each key the last entry counts, and only where there is no later
-    change. Removals are not replayed. The status is 1 where some entries were not written.
+    FILE contains the truncated entries (divergent-EPOCH-INDEX.op); nun-db --host names the running
+    node that receives them. Only the last entry of each key is written, and only if the key has not
+    changed since. Removals are not replayed. The exit status is 1 if any entry was not written.
     """
     answers: Counter[str] = Counter()
     latest = _latest(os.path.expanduser(file))
@@ -231,7 +230,7 @@ def replay(node: RemoteNode, file: str) -> int:
 
 
 def _latest(path: str) -> dict[tuple[int, bytes], LogEntry]:
-    """The last entry of each key, by the id of its database and the key."""
+    """Return the last write of each key in a file, by database id and key; omit removed keys."""
     directory, name = os.path.split(path)
     latest: dict[tuple[int, bytes], LogEntry] = {}
     for found in operations(DiskFiles(directory or ".", create=False), name=name or "."):
@@ -243,8 +242,8 @@ def _latest(path: str) -> dict[tuple[int, bytes], LogEntry]:
 
 
 def _command(entry: LogEntry, lifetime: LogEntry | None) -> str:
-    ends = None if lifetime is None else lifetime[VALUE]
-    texts = [b64encode(text or b"").decode() for text in (entry[KEY], entry[VALUE], ends)]
+    expiry = None if lifetime is None else lifetime[VALUE]
+    texts = [b64encode(text or b"").decode() for text in (entry[KEY], entry[VALUE], expiry)]
     return f"replay {entry[DATABASE]} {entry[STAMP]} {entry[VERSION]} {' '.join(texts)}".rstrip()
 
 
@@ -252,14 +251,14 @@ def _command(entry: LogEntry, lifetime: LogEntry | None) -> str:
 
 
 def _snapshot_files(files: Files) -> tuple[str, ...]:
-    """The files of all snapshots, manifests last: a partition that no manifest names is removed by
-    the next start."""
+    """Return the names of all snapshot files, with the manifests last. A node deletes at startup
+    any partition file that no manifest refers to."""
     names = files.names()
     return tuple(n for kind in (WRITTEN, MANIFEST) for n in names if kind.fullmatch(n))
 
 
 def _held(files: Files) -> Held:
-    """Read all snapshots.
+    """Read all snapshots, to find out up to which log index they reach.
 
     :raise CorruptData: if one is damaged.
     :raise StartError: if they cannot be read.
@@ -289,7 +288,7 @@ def _repair(files: Files, yes: bool) -> int:
     if state_file.NAME in files.names():
         return complain(
             "This node was stopped in a full sync; nothing was changed. If it does not start, move"
-            " the data directory away: it gets everything from its primary."
+            " the data directory away: it then copies all data from its primary."
         )
     try:
         held = _held(files)
@@ -297,7 +296,7 @@ def _repair(files: Files, yes: bool) -> int:
         todo = plan(files)
         if todo.cuts or todo.first != 1 or not todo.last:
             return complain(f"{damage}; restore the data directory from a backup.")
-        # The log has every operation: the snapshots are not needed.
+        # The log is complete from index 1, so the damaged snapshots can be discarded.
         say(str(damage))
         held = Held(0, todo.last + 1, _snapshot_files(files))
     todo = plan(files, held)
@@ -324,7 +323,7 @@ def _repair(files: Files, yes: bool) -> int:
 def _consequences(todo: Plan, alone: bool, in_set: bool) -> Iterator[str]:
     """Describe the consequences of a repair, and what the operator can do about them.
 
-    :param alone: whether there are no snapshots beside the log.
+    :param alone: whether the data directory contains no snapshots.
     :param in_set: whether the node is a member of a replica set.
     """
     if todo.begin_after is None and any(cut.damage is None for cut in todo.cuts):
@@ -340,7 +339,7 @@ def _consequences(todo: Plan, alone: bool, in_set: bool) -> Iterator[str]:
         )
     else:
         lost = f"from {first} on" if last is None else f"{first} to {last}"
-        yield f"Lost are operations {lost}; the log ends at operation {todo.last}."
+        yield f"Operations {lost} are lost; the log ends at operation {todo.last}."
     if alone and todo.first != 1:
         yield (
             f"The log begins with operation {todo.first}, and there are no snapshots beside it:"
@@ -349,7 +348,7 @@ def _consequences(todo: Plan, alone: bool, in_set: bool) -> Iterator[str]:
     if in_set:
         yield (
             "This node is a member of a replica set: after the repair it has no vote, and its"
-            " acknowledgements do not count, until its primary has given it everything again."
+            " acknowledgements do not count, until it has caught up with its primary."
         )
 
 
@@ -361,7 +360,7 @@ def _incomplete(segment: Segment) -> str:
 
 
 def _in_words(report: SegmentReport) -> str:
-    """What a segment holds, in one line."""
+    """Describe a segment in one line."""
     parts = [f"{report.file_size} bytes"]
     if report.epochs:
         times = f"{_time(report.stamps[0])} to {_time(report.stamps[1])}"
@@ -377,7 +376,7 @@ def _in_words(report: SegmentReport) -> str:
 
 
 def _as_data(report: SegmentReport) -> dict[str, Any]:
-    """What a segment holds, for JSON."""
+    """Describe a segment for ``--json``."""
     damage = report.damage
     return {
         "name": report.name,
@@ -393,11 +392,11 @@ def _as_data(report: SegmentReport) -> dict[str, Any]:
     }
 
 
-# -- operations ----------------------------------------------------------------------------------
+# -- log entries ---------------------------------------------------------------------------------
 
 
 def _fields(logged: Logged) -> dict[str, bytes | str | int | None]:
-    """What is shown of an operation, in order."""
+    """Return the printed fields of a log entry, in order, with secrets hidden."""
     value, version, index, stamp, kind, database, key = logged.op
     if kind == CREATE_DATABASE:
         strategy, space, _ = (value or b"").partition(b" ")
@@ -419,7 +418,7 @@ def _fields(logged: Logged) -> dict[str, bytes | str | int | None]:
 
 
 def text_line(logged: Logged) -> str:
-    """Format an operation as tab-separated fields."""
+    """Format a log entry as tab-separated fields."""
     return "\t".join(
         "-" if field is None else _escaped(field) if isinstance(field, bytes) else str(field)
         for field in _fields(logged).values()
@@ -427,7 +426,7 @@ def text_line(logged: Logged) -> str:
 
 
 def json_line(logged: Logged) -> str:
-    """An operation as a JSON object. Bytes that are not UTF-8 are also given in hexadecimal."""
+    """Format a log entry as JSON. Bytes that are not UTF-8 are also given in hexadecimal."""
     data: dict[str, Any] = {}
     for name, field in _fields(logged).items():
         if isinstance(field, bytes):
@@ -451,7 +450,7 @@ def _escaped(text: bytes) -> str:
 
 
 def _time(stamp: int) -> str:
-    """The time in a stamp, UTC, to the millisecond; ``-`` if it is out of range."""
+    """Format the time in a stamp as UTC with milliseconds; ``-`` if it is out of range."""
     try:
         moment = _1970 + timedelta(milliseconds=stamp >> 16)
     except OverflowError:

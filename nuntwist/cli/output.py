@@ -1,6 +1,6 @@
-"""What ``nun-db`` prints: answers on standard output, sentences and progress on standard error.
+"""The output of ``nun-db``: results on standard output, errors and progress on standard error.
 
-Answers are UTF-8 whatever the locale says. ``main`` handles an output that cannot be written.
+Results are UTF-8 regardless of the locale. ``main`` handles errors in writing them.
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ from nuntwist.errors import NuntwistError
 
 
 class CliError(NuntwistError):
-    """The work cannot be done; the text is one sentence for the user."""
+    """A subcommand has failed; the message is one sentence for the user."""
 
 
 def say(line: str) -> None:
-    """Print a line."""
+    """Print a line on standard output."""
     write(f"{line}\n".encode("utf-8", "replace"))
 
 
 def say_json(value: object) -> None:
     """Print a value as one line of JSON."""
-    # The import is here because --help does not need it.
+    # Import late, so that --help starts faster.
     from msgspec import json
 
     say(printable(json.encode(value).decode()))
@@ -50,13 +50,13 @@ def write(data: bytes) -> None:
 
 
 def flush() -> None:
-    """Write what is buffered."""
+    """Flush standard output, unless it is closed."""
     if sys.stdout is not None:
         sys.stdout.flush()
 
 
 def is_output_closed() -> bool:
-    """Whether standard output is a pipe or a terminal whose other end has gone."""
+    """Whether standard output is a pipe or a terminal whose other end is closed."""
     if sys.stdout is None:
         return True
     poll = select.poll()
@@ -65,13 +65,13 @@ def is_output_closed() -> bool:
 
 
 def complain(sentence: str) -> int:
-    """Print a sentence as :func:`remark` does; return the exit status of a failure."""
+    """Print a sentence on standard error; return 1, the exit status of a failure."""
     remark(sentence)
     return 1
 
 
 def remark(sentence: str) -> None:
-    """Print a sentence on standard error, after all output so far."""
+    """Flush standard output, then print a sentence on standard error."""
     for act in (flush, lambda: print(sentence, file=sys.stderr, flush=True)):
         # If printing fails, the exit status still reports the error.
         with contextlib.suppress(OSError):
@@ -81,7 +81,7 @@ def remark(sentence: str) -> None:
 def progress(label: str, length: int) -> Any:
     """Make a progress bar, which is shown if standard error is a terminal.
 
-    :param length: the expected work.
+    :param length: the total number of steps, such as bytes or keys.
     """
     hidden = sys.stderr is None or not sys.stderr.isatty()
     return click.progressbar(
@@ -91,9 +91,9 @@ def progress(label: str, length: int) -> Any:
 
 @contextlib.contextmanager
 def interruptible(sentence: str) -> Iterator[None]:
-    """Turn Ctrl-C and SIGTERM into an error, after the work has cleaned up.
+    """Turn Ctrl-C and SIGTERM into a CliError, after the ``with`` block has cleaned up.
 
-    :param sentence: what the interruption means for the data.
+    :param sentence: the error message, which says in what state the data is left.
     """
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
@@ -103,8 +103,8 @@ def interruptible(sentence: str) -> Iterator[None]:
 
 
 def printable(text: str) -> str:
-    """Escape control characters and invisible ones as JSON does, so that stored text cannot
-    command a terminal. Compact JSON keeps its meaning."""
+    """Escape unprintable characters as JSON does, so that stored text cannot inject terminal escape
+    sequences. Compact JSON remains valid and equivalent."""
     if text.isprintable():
         return text
     return "".join(c if c.isprintable() else _escaped(c) for c in text)
@@ -121,7 +121,7 @@ def counted(number: int, noun: str) -> str:
 
 
 def size(number: int) -> str:
-    """Return a number of bytes in a unit that suits it."""
+    """Format a number of bytes as B, KiB, MiB or GiB."""
     for power, unit in ((30, "GiB"), (20, "MiB"), (10, "KiB")):
         if number >> power:
             return f"{number / (1 << power):.1f} {unit}"
@@ -129,5 +129,5 @@ def size(number: int) -> str:
 
 
 def shown(text: str) -> str:
-    """A name as it can be printed."""
+    """Return a name with its unprintable characters replaced by "?"."""
     return "".join(c if c.isprintable() else "?" for c in text) or "''"

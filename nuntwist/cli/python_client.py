@@ -1,4 +1,4 @@
-"""What the subcommands on the Python client share: the login, their options, and questions."""
+"""Helpers for the subcommands that use the Python client: login, options and confirmation."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from nuntwist import client
 from nuntwist.cli.classic_client import RemoteNode
 from nuntwist.cli.output import CliError, printable, remark
 
-json_option: Final = click.option("--json", "as_json", is_flag=True, help="One JSON object a line")
-yes_option: Final = click.option("--yes", "-y", is_flag=True, help="Do not ask")
+json_option: Final = click.option("--json", "as_json", is_flag=True, help="Print JSON Lines")
+yes_option: Final = click.option("--yes", "-y", is_flag=True, help="Do not ask for confirmation")
 database_option: Final = click.option(
     "--db", "--db-name", "-d", "name", required=True, metavar="NAME", help="Name of the database"
 )
@@ -25,8 +25,8 @@ token_option: Final = click.option(
 )
 
 
-class _Remarks(logging.Handler):
-    """Prints what the client logs, such as the loss of its connection."""
+class _StderrHandler(logging.Handler):
+    """Prints the client's log messages, such as a lost connection, on standard error."""
 
     def emit(self, record: logging.LogRecord) -> None:
         remark(sentence(record.getMessage()))
@@ -35,26 +35,26 @@ class _Remarks(logging.Handler):
 def sentence(message: object) -> str:
     """Turn a message of the client or of a node into a sentence that is safe to print."""
     text = printable(str(message).strip().rstrip("."))
-    # The first word may also be a key or a URL, whose case matters.
+    # Capitalise only an ordinary word: the case of a key or a URL matters.
     is_word = text.partition(" ")[0].isalpha()
     return f"{text[:1].upper()}{text[1:]}." if is_word else f"{text}."
 
 
 @contextmanager
-def client_errors(shows_log: bool = False) -> Iterator[None]:
+def client_errors(verbose: bool = False) -> Iterator[None]:
     """Turn the errors of the client into ``CliError``.
 
-    :param shows_log: whether the log of the client goes to standard error.
+    :param verbose: whether to print the client's log messages on standard error.
     """
     context = click.get_current_context()
     for value in (*context.params.values(), *vars(context.obj).values()):
         if isinstance(value, str):
             # This raises UnicodeEncodeError for an argument that is not UTF-8.
             value.encode()
-    log = logging.getLogger("nuntwist.client")
-    handler, level = _Remarks() if shows_log else logging.NullHandler(), log.level
-    log.addHandler(handler)
-    log.setLevel(logging.INFO)
+    logger = logging.getLogger("nuntwist.client")
+    handler, level = _StderrHandler() if verbose else logging.NullHandler(), logger.level
+    logger.addHandler(handler)
+    logger.setLevel(logging.INFO)
     try:
         yield
     except client.Unauthorized as error:
@@ -63,15 +63,15 @@ def client_errors(shows_log: bool = False) -> Iterator[None]:
     except client.NuntwistError as error:
         raise CliError(sentence(error)) from None
     finally:
-        log.removeHandler(handler)
-        log.setLevel(level)
+        logger.removeHandler(handler)
+        logger.setLevel(level)
 
 
 @contextmanager
-def database(name: str, token: str | None, shows_log: bool = False) -> Iterator[client.Database]:
+def database(name: str, token: str | None, verbose: bool = False) -> Iterator[client.Database]:
     """Connect to a database: with a token if one is given, otherwise with user and password.
 
-    :param shows_log: as for :func:`client_errors`.
+    :param verbose: as for :func:`client_errors`.
     :raise CliError: if the login or a call is refused, or no node answers.
     """
     context = click.get_current_context()
@@ -80,9 +80,9 @@ def database(name: str, token: str | None, shows_log: bool = False) -> Iterator[
     # The option --pwd overrides NUN_TOKEN, but not the option --token.
     is_option = context.get_parameter_source("token") is ParameterSource.COMMANDLINE
     if token and (is_option or not context.find_root().params["pwd"]):
-        # NUN_USER names the admin, so only the option --user goes with a token.
+        # NUN_USER names the admin, so a token is combined only with an explicit --user.
         user, secret = context.find_root().params["user"], token
-    with client_errors(shows_log):
+    with client_errors(verbose):
         try:
             db = client.connect(
                 node.urls, name, user=user, token=secret, timeout=node.timeout, ca_file=node.ca_file
@@ -94,12 +94,12 @@ def database(name: str, token: str | None, shows_log: bool = False) -> Iterator[
 
 
 def admin(node: RemoteNode, urls: Sequence[str]) -> client.Admin:
-    """Make the client of the admin for some URLs."""
+    """Create an admin client for ``urls``, with the credentials and options of ``node``."""
     return client.Admin(urls, node.user, node.password, timeout=node.timeout, ca_file=node.ca_file)
 
 
 def require_terminal(action: str) -> None:
-    """Refuse an action that needs a question if nobody can answer it.
+    """Refuse an action that needs confirmation if standard input is not a terminal.
 
     :param action: the subject of the sentence, such as "Dropping a database".
     """
@@ -108,7 +108,7 @@ def require_terminal(action: str) -> None:
 
 
 def confirm(question: str) -> None:
-    """Ask on standard error.
+    """Ask for confirmation on standard error, and read the answer from standard input.
 
     :raise CliError: unless the answer is yes.
     """

@@ -15,8 +15,8 @@ from nuntwist.tap import Options
 def start(context: click.Context, /, **options: str | None) -> None:
     """Run a node in this process until SIGTERM or Ctrl-C.
 
-    In brackets: the environment variable that an option overrides, and the default. --user and
-    --pwd stand before the word start; without them the node listens on 127.0.0.1 only.
+    The brackets show the environment variable that an option overrides, and its default. Put --user
+    and --pwd before the word start. Without credentials the node listens on 127.0.0.1 only.
     """
     before = context.find_root().params
     for name, variable in (("user", "NUN_USER"), ("pwd", "NUN_PWD")):

@@ -105,7 +105,7 @@ def test_stored_text_cannot_command_a_terminal(run: Run, db: Database, shared: P
 
 
 def test_ls_pages_through_a_query(run: Run, db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(keys, "PAGE", 2)
+    monkeypatch.setattr(keys, "BATCH_KEYS", 2)
     db.set_many({"a": 1, **{f"q/{n}": {"votes": 9 - n} for n in range(6)}, "z": "x"})
 
     def listed(words: str) -> list[str]:

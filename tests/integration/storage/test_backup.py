@@ -356,7 +356,7 @@ def test_backups_in_s3(start: Start, s3: dict[str, str]) -> None:
     name = "s3://bucket/some/where.nun"
     to, back = ("-h", url(node), "backup"), ("-h", url(fresh), "restore")
     done(nun_db(*to, name, **s3))
-    is_refused(nun_db(*to, name, **s3), f"{name} is there already: --force replaces it.")
+    is_refused(nun_db(*to, name, **s3), f"{name} already exists: --force replaces it.")
     done(nun_db(*to, "--force", name, **s3))
     done(nun_db(*back, name, **s3))
     assert lines_of(fresh, "shop") == {"k": ("v", 0)}

@@ -161,7 +161,7 @@ def test_a_damaged_file_is_found_before_anything_is_sent(run: Run, net: Network)
 
 def test_files_that_are_there(run: Run, net: Network) -> None:
     Path(FILE).write_text("old")
-    is_refused(run("-h", "http://a", "backup", FILE), f"{FILE} is there already: --force")
+    is_refused(run("-h", "http://a", "backup", FILE), f"{FILE} already exists: --force")
     assert net.bodies == []
     assert Path(FILE).read_text() == "old"
     os.symlink(FILE, "link")
@@ -188,7 +188,7 @@ def test_a_file_that_came_meanwhile_is_kept(run: Run, net: Network, tmp_path: Pa
         Path(FILE).write_text("of another")
 
     net.faults = come
-    is_refused(run("-h", "http://a", "backup", FILE), "is there already")
+    is_refused(run("-h", "http://a", "backup", FILE), "already exists")
     assert Path(FILE).read_text() == "of another"
     assert os.listdir(tmp_path) == [FILE]
 
@@ -225,8 +225,8 @@ def test_a_node_that_refuses(run: Run, net: Network, tmp_path: Path) -> None:
     ("answer", "words"),
     [
         ("no such backup", "http://a refused: no such backup."),
-        ("backup-data ****\n", "gave a piece that is no base64."),
-        ("backup-data é\n", "gave a piece that is no base64."),
+        ("backup-data ****\n", "sent a chunk that is not valid base64."),
+        ("backup-data é\n", "sent a chunk that is not valid base64."),
         ("backup-data \n;backup-end\n", "the backup is damaged at byte 0: it is cut short."),
         (f"backup-data {base64.b64encode(b'x' * 99).decode()}\n", "does not begin as a backup"),
         ("", "http://a refused: an empty answer."),
@@ -308,7 +308,7 @@ def test_ctrl_c_in_a_restore(run: Run, net: Network, fresh: MemoryNode) -> None:
     assert not fresh.node.archives.restores._under_way
     is_refused(
         run("-h", "http://b", "restore", "--merge", FILE),
-        "sent before are set.",
+        "sent before have been applied.",
     )
 
 
@@ -326,7 +326,7 @@ def test_an_export(run: Run) -> None:
     everything = run("-h", "http://a", "export", "--db", "d", "--all", "-")
     assert '{"key": "$$token", "value": "$scrypt$' in everything.out
     assert everything.err.startswith("2,501 keys, ")
-    is_refused(run("-h", "http://a", "export", "--db", "d", "x.jsonl"), "is there already")
+    is_refused(run("-h", "http://a", "export", "--db", "d", "x.jsonl"), "already exists")
 
 
 def test_nobody_reads_the_export(

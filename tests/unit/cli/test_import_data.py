@@ -271,7 +271,7 @@ def test_what_a_batch_does_not_tell_is_asked_for_alone(
     )
     net.faults = lambda body: "empty;permission denied\n" if "k-0100" in body else None
     refused = run(*HERE, *FROM, "--token", "tok", "--force")
-    is_refused(refused, "http://s does not give the key 'k-0100': permission denied.")
+    is_refused(refused, "http://s did not return the key 'k-0100': permission denied.")
 
 
 def test_keys_with_commas_are_told(run: Run, fresh: MemoryNode, source: FakeNunDB) -> None:
@@ -299,7 +299,7 @@ def test_a_source_that_hides_its_tokens(run: Run, net: Network, fresh: MemoryNod
     words = ("--token", "tok", "--source-user", "nun", "--source-pwd", "nun-pwd")
     done = run(*HERE, *FROM, *words)
     assert done.status == 0
-    assert done.err == ("The server does not show these secrets, so set them anew: $$user_ann.\n")
+    assert done.err == ("The server does not show these secrets, so set them again: $$user_ann.\n")
     assert fresh.post("use-db shop tok; get k") == "empty;value v\n"
     assert "shop : newer" in fresh.admin().ask("debug list-dbs")
 
@@ -321,9 +321,15 @@ def test_a_source_that_refuses(
 @pytest.mark.parametrize(
     ("spoil", "part"),
     [
-        (lambda s: s.keys.update({"a;b": ("v", 0)}), "The key 'a;b' cannot be asked for"),
-        (lambda s: s.keys.update({"bad": ("v", -7)}), "The key 'bad' of http://s cannot be taken"),
-        (lambda s: s.keys.update({"bad": ("a\nb", 1)}), "cannot be taken: the value holds a line"),
+        (lambda s: s.keys.update({"a;b": ("v", 0)}), "The key 'a;b' cannot be requested"),
+        (
+            lambda s: s.keys.update({"bad": ("v", -7)}),
+            "The key 'bad' of http://s cannot be imported",
+        ),
+        (
+            lambda s: s.keys.update({"bad": ("a\nb", 1)}),
+            "cannot be imported: the value holds a line",
+        ),
     ],
 )
 def test_what_cannot_be_taken(

@@ -155,7 +155,7 @@ def test_an_incomplete_last_record_is_told_and_is_no_failure(run: Run, directory
 def test_damage_is_told_with_status_1(run: Run, directory: Path) -> None:
     flip(directory / TWO, -1)
     before = contents(directory)
-    sentence = "The log is damaged: nun-db oplog repair says what can be done.\n"
+    sentence = "The log is damaged: nun-db oplog repair shows how to repair it.\n"
     told = run("verify")
     assert told == run("stat")
     assert (told.status, told.err) == (1, sentence)
@@ -277,7 +277,7 @@ def test_repair_without_yes_only_says_what_it_would_do(run: Run, directory: Path
         f" {size} bytes go to {TWO}.cut-16",
         f"{THREE} is damaged at byte 0: it begins with index 6, where 5 must stand:"
         f" the file goes to {THREE}.cut-0",
-        "Lost are operations 5 to 7; the log ends at operation 4.",
+        "Operations 5 to 7 are lost; the log ends at operation 4.",
     ]
 
 
@@ -288,7 +288,7 @@ def test_repair(run: Run, directory: Path) -> None:
     assert (told.status, told.err) == (0, "")
     assert f" bytes go to {TWO}.cut-16" in told.out
     assert f"the file goes to {THREE}.cut-0" in told.out
-    assert "Lost are operations 5 to 7" in told.out
+    assert "Operations 5 to 7 are lost" in told.out
     assert contents(directory) == {
         ONE: before[ONE],
         TWO: before[TWO][:16],
@@ -321,7 +321,7 @@ def test_a_log_without_its_beginning_needs_a_backup(run: Run, directory: Path) -
     (directory / ONE).unlink()
     flip(directory / THREE, -1)
     told = run("repair", "--yes")
-    assert "Lost are operations from 7 on; the log ends at operation 6." in told.out
+    assert "Operations from 7 on are lost; the log ends at operation 6." in told.out
     assert "restore the whole data directory from a backup" in told.out
 
 

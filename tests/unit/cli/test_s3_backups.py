@@ -64,7 +64,7 @@ def test_an_object_is_written_whole_or_not_at_all(run: Run, net: Network, object
     assert run("-h", "http://a", "backup", OBJECT).status == 0
     assert run("restore", "--check", OBJECT).status == 0
     before = dict(objects.held)
-    is_refused(run("-h", "http://a", "backup", OBJECT), f"{OBJECT} is there already: --force")
+    is_refused(run("-h", "http://a", "backup", OBJECT), f"{OBJECT} already exists: --force")
     net.faults = lambda body: (500, "") if "backup-read" in body else None
     is_refused(run("-h", "http://a", "backup", "--force", OBJECT), "status 500")
     assert objects.held == before
