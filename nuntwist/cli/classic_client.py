@@ -183,7 +183,7 @@ class RemoteNode:
         if not sound or not url.path.isascii() or re.search(r"[\s\x00-\x1f\x7f]", self.host):
             raise CliError(f"{self.host!r} is not the URL of a node, as in http://127.0.0.1:3013.")
         if url.username is not None:
-            raise CliError("The URL must not contain a user or password: use --user and --pwd.")
+            raise CliError("The URL of a node must not contain credentials: use --user and --pwd.")
         return url
 
     def _tls(self) -> ssl.SSLContext:

@@ -1,8 +1,9 @@
-"""What the connections of TCP and WebSocket clients have in common.
+"""The base class of TCP and WebSocket client connections, and the command rate limiter.
 
-Their protocol is the ``connection`` of its session: the engine calls it to send, to
-pause reading, and to close. A connection is not read while its session has a backlog, while the
-client does not read its replies, and while it has sent too many commands (:class:`RateLimiter`).
+The Twisted protocol of a client is the ``connection`` of its session: the pipeline calls it to send
+output, to pause reading, and to close. A connection is not read while its session has a backlog of
+commands, while the client does not read its replies, or while the client is over its command rate
+(:class:`RateLimiter`).
 """
 
 from __future__ import annotations
@@ -24,19 +25,19 @@ from nuntwist.protocol.jsonrpc.encoding import JsonEncoding
 from nuntwist.sessions.session import Inputs, Session
 
 LINE_BYTES: Final = 50
-"""The memory of a command that waits, beside its text."""
+"""The memory overhead of a queued command in bytes, in addition to its text."""
 SHORTEST_WAIT: Final = 0.001
-"""A wait of fewer seconds than this is not worth a timer."""
+"""The rate limiter ignores delays shorter than this many seconds, to save a timer."""
 
 
 class RateLimiter:
-    """Limits how many commands a second a connection may send; one second's worth may come at once.
+    """Limits the commands per second of a connection, allowing a burst of one second's worth.
 
-    All commands that were read are run. If they were too many, the connection is not read, nor an
-    HTTP request answered, until the time that they may take has passed. So nothing is refused, and
-    no other client waits.
+    Commands that have been read always run. If they exceed the rate, reading from the connection
+    (or the HTTP response) is delayed until the average is back within the limit. So no command is
+    refused, and no other client is delayed.
 
-    :ivar is_waiting: whether the connection is not to be read.
+    :ivar is_waiting: whether reading is paused because the rate was exceeded.
     """
 
     __slots__ = ("_policy", "_until", "is_waiting")
@@ -47,7 +48,7 @@ class RateLimiter:
         self.is_waiting = False
 
     def receiver(self, pipeline: Pipeline) -> Callable[[Session, tuple[Inputs, bool]], None]:
-        """The function that takes commands: without a limit it is that of the pipeline."""
+        """Return ``pipeline.receive``, wrapped with the rate limit if one is configured."""
         rate = self._policy.settings.rate
         if not rate:
             return pipeline.receive
@@ -81,9 +82,9 @@ class RateLimiter:
 
 @implementer(IPushProducer)
 class ClientConnection:
-    """The connection of one session; a mixin for a protocol.
+    """A mixin for a Twisted protocol that makes it the connection of one session.
 
-    :ivar client: the session; None before the end of the handshake.
+    :ivar session: None until the handshake is complete.
     """
 
     transport: Any
@@ -94,9 +95,10 @@ class ClientConnection:
     _json: JsonEncoding | None = None
     """The encoding of a session of the JSON dialect."""
     _has_partial = False
-    """Whether a command has begun to arrive."""
+    """Whether an incomplete command has been received."""
     _partial_size = _waiting_size = 0
-    """The bytes of that command, and of earlier ones that wait for their turn."""
+    """The size in bytes of the incomplete command, and of the complete ones that have not run yet.
+    """
 
     def _open_session(self, pipeline: Pipeline, encoding: Encoding, peer: str) -> Session:
         session = self.session = Session(self, encoding, peer)
@@ -112,7 +114,7 @@ class ClientConnection:
         return session
 
     def _speak_json(self, wrap: Callable[[bytes], bytes]) -> None:
-        """Let the new session speak the JSON dialect.
+        """Switch the new session to the JSON dialect.
 
         :param wrap: puts a message into a frame or line of the transport.
         """
@@ -121,7 +123,7 @@ class ClientConnection:
         self.session.use_json(self._json.notify)
 
     def _messages(self, texts: list[bytes]) -> Chunk:
-        """Return messages of that dialect as the pipeline takes them, and forget old ids."""
+        """Wrap JSON messages as pipeline input, and drop the ids of old answered requests."""
         session, encoding = self.session, self._json
         if session and encoding and len(encoding.answered) > encoding.trim_at:
             held = sum([count for _, _, count, _ in session.held])
@@ -131,13 +133,15 @@ class ClientConnection:
     # -- the producer of the transport's output ------------------------------------------------
 
     def pauseProducing(self) -> None:
-        """The transport's buffer is full: until it is empty the client can send no more commands.
+        """The transport's send buffer is full: stop reading commands until it has drained.
 
-        :mod:`nuntwist.sessions.output` limits what may wait, and closes connections above that.
+        :mod:`nuntwist.sessions.output` limits the pending output, and closes connections that
+        exceed the limit.
         """
         if self.session is not None and not self.session.paused:
             if self.session.account is not None:
-                # The session counts only what is sent after this pause.
+                # Count the transport's buffer here; the session counts only output after this
+                # pause.
                 self._policy.output_memory.set_size(self, unsent_bytes(self.transport))
             self._set_paused(self.session, True)
             self.session.connection.pause_reading()
@@ -159,7 +163,7 @@ class ClientConnection:
         self._has_partial = self._policy.track_input(self, size, is_new, self._waiting_size)
 
     def _is_busy(self) -> bool:
-        """Whether the client may be waiting for the node, so that its own time does not count."""
+        """Whether the client may be waiting for the node, in which case it must not time out."""
         session = self.session
         return session is not None and (
             session.waiting
@@ -185,14 +189,14 @@ class ClientConnection:
         self.transport.pauseProducing()
 
     def resume_reading(self) -> None:
-        """Deliver input again, unless the client has to wait because of its rate."""
+        """Resume reading, unless the client is over its command rate."""
         if self._waiting_size:
             self._waiting_size = 0
             self._policy.input_memory.set_size(self, self._partial_size)
         if not self._limiter.is_waiting:
             if self._has_partial:
-                # Restart the timeout: the client could not finish its command while it was not
-                # read.
+                # Restart the timeout: the client could not complete its command while reading was
+                # paused.
                 self._policy.commands.start(self)
             self.transport.resumeProducing()
 

@@ -1,12 +1,12 @@
-"""What all client connections of a node share: limits, timeouts, and the log of refusals.
+"""Limits shared by all client connections: their number, their buffer memory and their timeouts.
 
-Each transport is given the same :class:`ConnectionPolicy`. It also counts what is refused or closed
-and logs it. Any client can cause such log lines, so the first event is logged at once, and the next
-ones once a minute with their number (:class:`LogThrottle`).
+The TCP, WebSocket and HTTP servers share one :class:`ConnectionPolicy`. It also counts and logs the
+connections that are refused or closed. Any client can cause such messages, so :class:`LogThrottle`
+logs the first event at once, and later ones as a count once a minute.
 
-A connection is the protocol of a client. Besides its ``transport`` it has two methods: ``abort``
-closes it at once, and ``timed_out`` closes it because a handshake or a command takes too long.
-``timed_out`` returns the address of the client for the log, or None if the connection stays.
+Here, a "connection" is the Twisted protocol of a client. Besides ``transport`` it has two methods:
+``abort`` closes it immediately, and ``timed_out`` is called when a handshake or a command takes too
+long. ``timed_out`` returns the client's address to log, or None if there is nothing to report.
 """
 
 from __future__ import annotations
@@ -30,14 +30,14 @@ from nuntwist.net.tls import failed_tls
 from nuntwist.sessions.eviction import VISITOR, Holder, holder_of, victims
 
 LOG_SECONDS: Final = 60.0
-"""Time between two log lines for the same reason."""
+"""The minimum time between two logged messages with the same reason."""
 MOST_REASONS: Final = 16
-"""Reasons that are logged separately."""
+"""The maximum number of distinct reasons; any further ones are logged as ``OTHER_REASONS``."""
 OTHER_REASONS: Final = "other reasons"
 COUNTED_BYTES: Final = 16 << 10
-"""Unfinished commands up to this length are not counted in :class:`BufferMemory`."""
+""":class:`BufferMemory` does not count buffers of up to this many bytes."""
 LONGEST_HEAD: Final = 16 << 10
-"""Bytes of the head of an HTTP request."""
+"""How many bytes of an HTTP request are searched for X-Forwarded-For."""
 EVENTS: Final = {
     "refused_connections": (
         "connections refused as there were too many (NUN_MAX_CONNECTIONS,"
@@ -60,17 +60,17 @@ EVENTS: Final = {
     "failed_downloads": "files of the public directory that could not be sent (NUN_PUBLIC_DIR)",
     "failed_handshakes": "failed TLS handshakes",
 }
-"""What the log says of each event, by its counter."""
+"""The message that is logged for each event, by the name of the event's counter."""
 
-_log = Logger()
+_logger = Logger()
 
 
 class LogThrottle:
-    """Logs frequent events: the first one at once, then once a minute, for each reason.
+    """Rate-limits logging: for each reason, logs the first event at once, then once a minute.
 
-    There is no timer, so the last events are not logged if none follows.
+    There is no timer: suppressed events are reported only with the next event that is logged.
 
-    :param log: is given the number of events, the address of the last one, and the reason.
+    :param log: called with the number of events, the address of the last one, and the reason.
     """
 
     def __init__(self, clock: IClock, log: Callable[[int, str, str], object]) -> None:
@@ -97,15 +97,16 @@ class LogThrottle:
 class ConnectionLimit:
     """Limits how many connections there are, in total and from one address.
 
-    Connections over a limit are closed as they are accepted, before any memory is used for them. A
-    port may take a few more (``spare``), which need not be clients.
+    A connection over a limit is closed as soon as it is accepted, before it uses any memory. A port
+    may allow a few extra connections (``spare``), so that other nodes and monitoring can still
+    connect.
 
     A connection of a trusted proxy counts towards the total, and towards the limit of an address
     once its client is known (:meth:`add_client`). A unix socket has no address.
 
     :param total: the limit of all connections; 0 for any number.
     :param per_address: the limit for one address; 0 for any number.
-    :param refused: is told of each connection that was refused.
+    :param refused: called with a description of each refused connection.
     :param trusted: the proxies, whose own address has no limit.
     """
 
@@ -126,7 +127,7 @@ class ConnectionLimit:
         """Count a connection, if it is within the limits.
 
         :param host: None for a unix socket.
-        :param spare: how many connections beyond the limits there may be.
+        :param spare: the number of extra connections allowed beyond the limits.
         """
         if self._total and self._count >= self._total + spare:
             self.refuse(host)
@@ -142,7 +143,7 @@ class ConnectionLimit:
         self.remove_client(host)
 
     def add_client(self, host: str | None, spare: int = 0) -> bool:
-        """Count the address of a client, if it is within the limit; as for :meth:`add`."""
+        """Count a connection for its address only; return False if the address is at its limit."""
         if host is None or self._trusted.includes(host):
             return True
         address = address_of(host)
@@ -162,7 +163,8 @@ class ConnectionLimit:
             del self._by_address[address]
 
     def is_over(self, host: str | None) -> bool:
-        """Whether a connection that was counted is one of the spare ones."""
+        """Whether the total, or the count of ``host``, exceeds its limit, so a spare slot is in
+        use."""
         of_address = self._by_address[address_of(host or "")]
         return 0 < self._total < self._count or 0 < self._per_address < of_address
 
@@ -172,15 +174,15 @@ class ConnectionLimit:
 
 
 class BufferMemory:
-    """The memory of one kind of buffer of all connections: for input that has not run, or for
-    answers that the clients have not read.
+    """Limits the total size of one kind of buffer across all connections: either input that has not
+    run yet, or output that clients have not read yet.
 
-    Each command has a limit, but thousands of connections may each hold back the end of a long one.
-    Where the sum is over the limit, connections are closed (:mod:`nuntwist.sessions.eviction`).
-    Small buffers are not counted.
+    The size of a single command is limited, but thousands of connections could each withhold the
+    end of a long one. When the total exceeds the limit, :mod:`nuntwist.sessions.eviction` selects
+    connections to close. Small buffers are not counted.
 
     :param limit: the most bytes that all connections may hold together.
-    :param closed: is told of each connection that was closed.
+    :param closed: called with a description of each connection that was closed.
     """
 
     def __init__(self, limit: int, closed: Callable[[str], object]) -> None:
@@ -190,7 +192,7 @@ class BufferMemory:
         self.total = 0
 
     def set_size(self, connection: Any, size: int) -> None:
-        """Set the bytes that a connection holds; 0 if it is gone."""
+        """Record the buffer size of a connection; pass 0 when it has closed."""
         self.total -= self._sizes.pop(connection, 0)
         if size > COUNTED_BYTES:
             self._sizes[connection] = size
@@ -207,13 +209,14 @@ class BufferMemory:
 
 
 def _peer_of(connection: Any) -> str:
-    """Prefer the session's address; the transport's may be a proxy's."""
+    """Return the client's address. Prefer the session's, as the transport's may be a proxy's."""
     session = getattr(connection, "session", None)
     return peer_name(connection.transport) if session is None else session.peer
 
 
 def _holder(connection: Any) -> Holder:
-    """An HTTP request has no session before its body is complete."""
+    """Return the owner of a connection, for eviction. A connection without a session, such as an
+    HTTP request with an incomplete body, counts as a visitor from its address."""
     session = getattr(connection, "session", None)
     return holder_of(session) if session else Holder(VISITOR, address_of(_peer_of(connection)))
 
@@ -225,11 +228,12 @@ class PolicySettings:
     :ivar connections: the limit of all connections; 0 for any number.
     :ivar per_address: connections from one address; 0 for any number.
     :ivar handshake: seconds for a handshake, or for the head of an HTTP request; 0 for any time.
-    :ivar command: seconds for a command, message or body that has begun; 0 for any time.
+    :ivar command: seconds from the first to the last byte of a command or body; 0 for no limit.
     :ivar ping: seconds between two pings to a WebSocket; 0 for none.
     :ivar rate: commands a second of a connection; 0 for any number.
     :ivar proxies: addresses and networks of trusted proxies.
-    :ivar input_total: bytes of unfinished commands, of all connections.
+    :ivar input_total: the limit in bytes of the input buffers of all connections together. The same
+        limit applies separately to their output buffers.
     """
 
     connections: int = 0
@@ -243,9 +247,9 @@ class PolicySettings:
 
 
 class ConnectionPolicy:
-    """What the transports share.
+    """The limits, timeouts and event counters that the TCP, WebSocket and HTTP servers share.
 
-    :ivar trusted: the proxies that may name the address of a client.
+    :ivar trusted: the proxies that are trusted to report a client's address.
     """
 
     def __init__(
@@ -256,7 +260,7 @@ class ConnectionPolicy:
     ) -> None:
         settings = settings or PolicySettings()
         self._counters = counters
-        self._throttles = {name: LogThrottle(clock, partial(self._log, name)) for name in EVENTS}
+        self._throttles = {name: LogThrottle(clock, partial(self._warn, name)) for name in EVENTS}
         self.settings, self.call_later, self.seconds = settings, clock.callLater, clock.seconds
         self.trusted = TrustedProxies(settings.proxies)
         self.connections = ConnectionLimit(
@@ -279,20 +283,20 @@ class ConnectionPolicy:
         self.closing = Closing(clock, partial(self.report, "cut_off"))
 
     def report(self, event: str, address: str, reason: str = "") -> None:
-        """Count an event, and log it now and then.
+        """Count an event, and log it subject to :class:`LogThrottle`.
 
         :param event: one of ``EVENTS``.
-        :param address: the address of the client, and any details for the log.
+        :param address: the address of the client, and any details to log.
         :param reason: each reason is logged separately, so use only a few different ones.
         """
         setattr(self._counters, event, getattr(self._counters, event) + 1)
         self._throttles[event].add(address, reason)
 
     def client_behind(self, host: str | None, forwarded: Sequence[bytes]) -> str | None:
-        """As :meth:`TrustedProxies.client_behind`; warn once of a proxy that is not trusted."""
+        """Call :meth:`TrustedProxies.client_behind`, and warn once about an untrusted proxy."""
         if forwarded and not self._has_warned_of_proxy and not self.trusted.includes(host):
             self._has_warned_of_proxy = True
-            _log.warn(
+            _logger.warn(
                 "{host} sends X-Forwarded-For, but is not in NUN_TRUSTED_PROXIES. If it is your"
                 " proxy, add it there: until then all its visitors share the limits of one address",
                 host=host or "a unix socket",
@@ -300,8 +304,10 @@ class ConnectionPolicy:
         return self.trusted.client_behind(host, forwarded)
 
     def peer_in(self, transport: Any, request: bytes) -> str:
-        """Return the address that pays for parsing an HTTP request: the client's, also if a trusted
-        proxy has sent it."""
+        """Return the client address to which the scheduler charges the parsing of an HTTP request.
+
+        If the request comes from a trusted proxy, the address is taken from X-Forwarded-For.
+        """
         host = getattr(transport.getPeer(), "host", None)
         if not self.trusted.includes(host):
             return peer_name(transport)
@@ -309,12 +315,12 @@ class ConnectionPolicy:
         return self.trusted.client_behind(host, forwarded) or peer_name(transport)
 
     def track_input(self, connection: Any, size: int, is_new: bool, waiting: int = 0) -> bool:
-        """Limit the time and the memory of a command that has begun to arrive.
+        """Apply the command timeout and the memory limit to a partly received command.
 
-        :param size: bytes that the connection holds of it; 0 if there is none.
-        :param is_new: whether an earlier one has ended, so that this one has the whole time.
+        :param size: the buffered bytes of the incomplete command; 0 if there is none.
+        :param is_new: whether the previous command has just been completed; restarts the timeout.
         :param waiting: bytes of earlier commands that have not run yet.
-        :return: whether there is one.
+        :return: whether a command is incomplete.
         """
         if not size:
             self.commands.cancel(connection)
@@ -324,7 +330,7 @@ class ConnectionPolicy:
         return size > 0
 
     def connection_lost(self, connection: Any, reason: Failure, port: str) -> None:
-        """A connection is gone; report it if its TLS handshake has failed.
+        """Release a closed connection's timeouts and memory, and report a failed TLS handshake.
 
         :param reason: the argument of its ``connectionLost``.
         :param port: the kind of the port: TCP, WebSocket or HTTP.
@@ -351,7 +357,7 @@ class ConnectionPolicy:
 
     def _late_handshake(self, connection: Any) -> None:
         if has_unread_input(connection.transport):
-            # The node is late, not the client.
+            # The client has sent data that the busy node has not read yet, so allow more time.
             self.handshakes.start(connection)
         else:
             self._late("late_handshakes", connection)
@@ -361,6 +367,6 @@ class ConnectionPolicy:
         if address is not None:
             self.report(event, address)
 
-    def _log(self, event: str, count: int, last: str, reason: str) -> None:
+    def _warn(self, event: str, count: int, last: str, reason: str) -> None:
         text = EVENTS[event].format(**asdict(self.settings)) + ": {count}, the last one from {last}"
-        _log.warn(text + ": {reason}" * bool(reason), count=count, last=last, reason=reason)
+        _logger.warn(text + ": {reason}" * bool(reason), count=count, last=last, reason=reason)

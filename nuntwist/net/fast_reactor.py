@@ -1,26 +1,26 @@
-"""Faster replacements for parts of Twisted.
+"""Faster replacements for Twisted's TCP transport and for the event loop of its epoll reactor.
 
-:class:`FastTransport` sends at once. Twisted's ``write`` queues the bytes, and the reactor sends
-them in its next iteration: two more system calls and a pass through the reactor for every reply,
-which is half of the time of a server of small replies. With nothing queued, this transport gives
-the bytes to the socket right away; what the socket does not take goes through Twisted's queue.
+:class:`FastTransport` writes to the socket immediately. Twisted's ``write`` queues the bytes, and
+the reactor sends them in its next iteration. That costs two more system calls and a pass through
+the reactor per reply, which is half of the time spent on a small reply. When its queue is empty,
+this transport calls ``send`` directly, and queues only the bytes that the socket does not accept.
 
-:class:`FastLoop` replaces the iteration of the epoll reactor (wait for what is ready, read all of
-it); with other reactors a node runs without it. Two things make Twisted's own expensive for small
+:class:`FastLoop` replaces the iteration of the epoll reactor (poll, then read the ready sockets);
+it is not used with other reactors. Two things make Twisted's iteration expensive for small
 requests:
 
-- A node commits its batch at the end of an iteration. Asking for that with ``callLater(0)`` builds,
-  sorts and times a delayed call in every iteration. Here the iteration is wrapped, so its end is
-  known.
-- Every event goes through four calls that set up a logging context and examine all kinds of
-  descriptors. Nearly every event means that a :class:`FastTransport` has something to read and
-  nothing else. It is read directly; everything else goes through the reactor's own code.
+- A node commits its batch of writes at the end of an iteration. Scheduling that with
+  ``callLater(0)`` creates and sorts a delayed call in every iteration. ``FastLoop`` runs such calls
+  itself, without a timer.
+- Twisted passes every event through four calls that set up a logging context and handle every kind
+  of descriptor. Nearly every event only means that a :class:`FastTransport` is readable, so
+  ``FastLoop`` reads those directly, and passes all other events to the reactor's code.
 
-On a busy node several iterations are run before the reactor looks at its timers again, which it
-still does within a few milliseconds.
+On a busy node, several iterations run before the reactor checks its timers, which delays the timers
+by a few milliseconds at most.
 
-Other services in the process are served by the reactor's own code as before. An iteration that
-somebody else has replaced is left alone, and the reactor gets its own back when the node stops.
+The reactor's code still handles other services in the process. If other code has already replaced
+the iteration, ``FastLoop`` is not installed. The original is restored when the node stops.
 """
 
 from __future__ import annotations
@@ -42,36 +42,39 @@ from nuntwist.sessions.session import Session, takes_nothing
 SMALL_READ = 16 << 10
 LARGE_READ = 64 << 10
 ITERATIONS = 4
-"""Iterations run in a row while there is something to read."""
+"""The maximum number of consecutive iterations before the reactor checks its timers."""
 ACCEPTS = 8
-"""Connections that a port accepts in one iteration. Each brings a handshake and a login; if
-thousands came at once after a restart, all other clients would wait for seconds."""
+"""The maximum number of connections that a port accepts in one iteration. Each needs a handshake
+and a login; accepting thousands at once after a restart would delay other clients for seconds."""
 BULK_READS = 8
-"""How many connections with much input one iteration reads, which takes about 3 ms. Reading
-thousands of them would take half a second and delay every client. So they take turns, after the
-connections with little input."""
+"""The maximum number of bulk connections (whose last read filled the buffer) that one iteration
+reads, which takes about 3 ms. Reading thousands would delay every client by half a second, so they
+are read round-robin, after the other connections."""
 MANY_EVENTS = 32
 READ_SECONDS = 0.02
-"""With more events than ``MANY_EVENTS``, an iteration reads for this long, and postpones the other
-clients. Thousands of handshakes or disconnections at once would otherwise stop the heartbeats."""
+"""With more than ``MANY_EVENTS`` events, an iteration reads for this long and postpones the
+remaining clients. Thousands of simultaneous handshakes or disconnections would otherwise delay the
+heartbeats between nodes."""
 EVENT_SECONDS = 8e-6
-"""It reads at least this long for each event, because epoll reports all of them each time."""
+"""The minimum read time of an iteration, per event. Each poll reports all postponed events again,
+so with very many events a fixed time would be spent mostly on polling."""
 _READABLE = 1
 """``select.EPOLLIN``, a name that exists only on Linux."""
 
 
 class CountedTransport:
-    """The server side of a connection that counts towards the limit of connections. A mixin that
-    goes before Twisted's own class, for ports of :mod:`nuntwist.net.listeners`.
+    """A transport mixin that releases its slot in the connection limit when the connection closes.
+
+    List it before Twisted's class. It is used by the ports of :mod:`nuntwist.net.listeners`.
     """
 
     server: Any
     _client: IPv4Address | IPv6Address | None = None
 
     def set_client(self, client: IPv4Address | IPv6Address) -> bool:
-        """Set the address of the client that a proxy has named with the PROXY protocol.
+        """Set the client address that a proxy has reported with the PROXY protocol.
 
-        :return: False where that client has too many connections.
+        :return: False if that client has too many connections.
         """
         factory = self.server.factory
         if not factory.limit.add_client(client.host, factory.spare):
@@ -91,7 +94,7 @@ class CountedTransport:
 
 
 class FastTransport(CountedTransport, tcp.Server):
-    """The server side of a TCP connection, which sends at once.
+    """A server-side TCP transport that writes to the socket immediately when it can.
 
     :ivar expected: the size of the next read; ``LARGE_READ`` if the last read filled its buffer.
     :ivar is_peer: whether the other side is a node; its input never waits for that of clients.
@@ -131,7 +134,8 @@ class FastTransport(CountedTransport, tcp.Server):
         super().stopWriting()
 
     def abortConnection(self) -> None:
-        """Send no more: what is queued is lost, so nothing may follow it."""
+        """Abort, and disable direct writes: the queued output is lost, so later output would leave
+        a gap."""
         super().abortConnection()
         self._queued = True
         if self._sender is not None:
@@ -144,8 +148,11 @@ class FastTransport(CountedTransport, tcp.Server):
         self.dataBuffer, self._tempDataBuffer, self._tempDataLen = b"", [], 0
 
     def pauseProducing(self) -> None:
-        """Read no more. The reactor is told only if input comes: most clients wait for their
-        answers, and two system calls for each wait would take a tenth of a busy node's time."""
+        """Pause reading lazily: the socket is removed from the reactor only if input arrives.
+
+        Most clients send nothing while they wait for a reply, and two system calls per pause would
+        take a tenth of a busy node's time.
+        """
         self._is_paused = True
 
     def resumeProducing(self) -> None:
@@ -156,9 +163,9 @@ class FastTransport(CountedTransport, tcp.Server):
         return self.stopReading() if self._is_paused else super().doRead()
 
     def read_ready(self) -> BaseException | None:
-        """Read what is there and give it to the protocol; called by :class:`FastLoop`.
+        """Read the available input and pass it to the protocol; called by :class:`FastLoop`.
 
-        :return: why the connection is over; None where it is not.
+        :return: the reason to close the connection, or None if it stays open.
         """
         if self._is_paused:
             self.stopReading()
@@ -171,7 +178,7 @@ class FastTransport(CountedTransport, tcp.Server):
             return CONNECTION_LOST
         if not data:
             return CONNECTION_DONE
-        # A buffer of 64 KiB for a request of 30 bytes costs more than the request.
+        # Use a small buffer if possible: allocating 64 KiB costs more than a short request.
         self.expected = LARGE_READ if len(data) == self.expected else SMALL_READ
         try:
             self.protocol.dataReceived(data)
@@ -181,15 +188,15 @@ class FastTransport(CountedTransport, tcp.Server):
         return None
 
     def write(self, data: bytes) -> None:
-        """Send now if nothing is queued; queue what is left."""
+        """Send immediately if the queue is empty; queue the bytes that were not sent."""
         if self._queued or self.TLS:
             tcp.Server.write(self, data)
             return
         try:
             sent = self._send(data)
         except OSError:
-            # The socket is full, broken or closed. Twisted's own write finds out which, and tells
-            # the protocol as usual.
+            # The socket is full, broken or closed. Twisted's write detects which, and notifies the
+            # protocol as usual.
             sent = 0
         if sent < len(data):
             tcp.Server.write(self, data[sent:])
@@ -201,18 +208,18 @@ class FastPort(tcp.Port):
     transport: type[tcp.Server] = FastTransport
 
     def doRead(self) -> None:
-        """Accept a few connections. Twisted raises their number while more wait."""
+        """Accept at most ``ACCEPTS`` connections; Twisted would raise the number under load."""
         self.numberAccepts = ACCEPTS
         super().doRead()
 
 
 def fast_loop(reactor: Any, clock: IClock) -> FastLoop | None:
-    """Make the replacement for the loop of a reactor; None where it is not the epoll reactor."""
+    """Return a :class:`FastLoop` for the epoll reactor, or None for any other reactor."""
     if not hasattr(select, "epoll"):
         return None
     from twisted.internet.epollreactor import EPollReactor
 
-    # A subclass may have an iteration of its own.
+    # Require the exact type, because a subclass may override the iteration.
     return FastLoop(reactor, clock) if type(reactor) is EPollReactor else None
 
 
@@ -221,9 +228,9 @@ def _is_client(selectable: object) -> bool:
 
 
 class FastLoop:
-    """The iterations of one epoll reactor.
+    """Replaces ``doIteration`` of an epoll reactor.
 
-    :param reactor: left as it is until :meth:`install`.
+    :param reactor: not modified until :meth:`install`.
     """
 
     def __init__(self, reactor: Any, clock: IClock) -> None:
@@ -239,12 +246,12 @@ class FastLoop:
         vars(self._reactor).setdefault("doIteration", self._run)
 
     def uninstall(self) -> None:
-        """Give the reactor its own iteration back."""
+        """Restore the reactor's original iteration."""
         if self._reactor.doIteration == self._run:
             del self._reactor.doIteration
 
     def call_at_end(self, call: Callable[[], None]) -> None:
-        """Call at the end of this iteration; soon, if none is running."""
+        """Schedule a call for the end of the current iteration; outside one, with callLater(0)."""
         if self._is_running:
             self._calls.append(call)
         else:
@@ -256,7 +263,7 @@ class FastLoop:
             for _ in range(ITERATIONS):
                 is_busy = self._read_ready(delay)
                 if self._calls:
-                    # Calls that these calls add run at the end of the next iteration.
+                    # Any calls that are added meanwhile run at the end of the next iteration.
                     calls, self._calls = self._calls, []
                     for call in calls:
                         call()
@@ -295,8 +302,11 @@ class FastLoop:
         return bool(events)
 
     def _in_time(self, events: dict[int, int]) -> Iterator[tuple[int, int]]:
-        """Yield the events for which there is time; epoll reports the others again. New events go
-        first, so that one request does not wait for a burst of thousands."""
+        """Yield events until the time budget is spent; epoll reports the postponed ones again.
+
+        New events come before postponed ones, so that a single request does not wait for a burst of
+        thousands. Events of other nodes are not postponed.
+        """
         selectables, earlier = self._reactor._selectables, self._postponed
         late: list[int] = []
         seconds = max(READ_SECONDS, len(events) * EVENT_SECONDS)
@@ -316,7 +326,7 @@ class FastLoop:
         self._postponed = dict.fromkeys(chain(waiting, late))
 
     def _read_bulk(self, descriptors: list[int]) -> None:
-        """Read some of the connections with much input. If there are many, they take turns."""
+        """Read up to ``BULK_READS`` of the connections with much input, round-robin."""
         reactor, count = self._reactor, len(descriptors)
         if count > BULK_READS:
             self._next_bulk = start = (self._next_bulk + BULK_READS) % count

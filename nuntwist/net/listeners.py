@@ -1,11 +1,12 @@
-"""Listeners: opens the endpoints of a node, and counts the connections that come to them.
+"""Opens the listening endpoints of a node, and applies the connection limits to them.
 
-An accepted connection passes these, in this order, before its protocol is made::
+An accepted connection passes through these layers, in order::
 
     limit of connections ──▶ PROXY protocol, with ``haproxy:`` ──▶ TLS, with ``ssl:`` ──▶ protocol
 
-Twisted parses endpoint strings, and then it asks a reactor for a port. :class:`ListeningReactor`
-stands in for that reactor and makes the ports of this module.
+Twisted parses an endpoint string and then calls the reactor to open a port.
+:class:`ListeningReactor` is passed in place of the reactor, so that the node's own port classes are
+used.
 """
 
 from __future__ import annotations
@@ -32,12 +33,12 @@ from nuntwist.net.proxy import BadHeader, read_header
 from nuntwist.net.tls import ENDPOINT_ERRORS, Certificates, ReloadableContext, TlsTransport
 
 SPARE: Final = 64
-"""Connections beyond the limits on ports that also take other nodes, or monitoring."""
+"""The extra connections allowed beyond the limits on ports for other nodes or for monitoring."""
 TWISTED_BACKLOG: Final = 50
-"""The backlog of an endpoint that names none."""
+"""Twisted's default listen backlog; an endpoint with this value gets ``BACKLOG`` instead."""
 BACKLOG: Final = 4096
-"""Connections that may wait to be accepted. Front ends reconnect all at once after a restart or a
-fault of the network, and a client that finds the backlog full tries again a second later."""
+"""The listen backlog. It is large because all clients reconnect at once after a restart or a
+network failure, and a client that finds the backlog full retries only a second later."""
 
 
 class UnixTransport(CountedTransport, unix.Server):
@@ -51,7 +52,7 @@ class UnixPort(unix.Port):
 
 
 class InheritedUnixPort(UnixPort):
-    """A unix socket whose file belongs to the parent process, and must stay as it is.
+    """A unix socket inherited from the parent process; its file is neither changed nor removed.
 
     :ivar path: the name of the socket.
     """
@@ -61,7 +62,7 @@ class InheritedUnixPort(UnixPort):
     def startListening(self) -> None:
         path = os.fsencode(self.path)
         if path[:1] != b"\0":
-            # Twisted sets the mode of the file again.
+            # Twisted calls chmod on the file, so give it the file's current mode.
             self.mode = stat.S_IMODE(os.stat(path).st_mode)
         super().startListening()
 
@@ -70,11 +71,11 @@ class InheritedUnixPort(UnixPort):
 
 
 class PortFactory:
-    """The factory of a port: it makes no protocol for connections that are refused.
+    """Wraps a protocol factory, and refuses connections over a limit or from untrusted proxies.
 
     :param factory: makes the protocols.
     :param proxied: whether only trusted proxies may connect, with the PROXY protocol.
-    :ivar spare: how many connections beyond the limits there may be.
+    :ivar spare: the number of extra connections allowed beyond the limits.
     """
 
     def __init__(
@@ -107,7 +108,7 @@ class PortFactory:
 
 
 class ProxyHeaderProtocol(Protocol):
-    """A connection of a proxy that has not named its client yet.
+    """Reads the PROXY protocol header, and then hands the connection to the next protocol.
 
     :param factory: makes the protocol that comes after the header.
     """
@@ -137,9 +138,9 @@ class ProxyHeaderProtocol(Protocol):
         if found is None:
             return
         self._policy.handshakes.cancel(self)
-        session, size = found
+        address, size = found
         made = None
-        if session is None or transport.set_client(session):
+        if address is None or transport.set_client(address):
             made = self._factory.buildProtocol(transport.getPeer())
         if made is None:
             transport.abortConnection()
@@ -160,8 +161,8 @@ class ProxyHeaderProtocol(Protocol):
 class ListeningReactor:
     """Wraps a reactor, so that endpoints listen with the ports of this module.
 
-    :param proxied: as for :class:`PortFactory`; so is ``spare``.
-    :param peer_ca: as for :class:`ReloadableContext`.
+    :param proxied: whether only trusted proxies may connect, with the PROXY protocol.
+    :param peer_ca: the path of the CA certificates that verify other nodes; empty for none.
     :param inherited: the descriptor of a listening socket, which is used instead of a new one.
     :ivar contexts: the keys and certificates of ports with TLS.
     """
@@ -236,7 +237,7 @@ class ListeningReactor:
 
 def share_port(port: Any) -> int:
     """Prepare a port for child processes, and return its descriptor."""
-    # Twisted would shut the socket down as it closes it, which ends it for all processes.
+    # Twisted would call shutdown() when it closes the port, which stops it for all processes.
     port._shouldShutdown = False
     descriptor: int = port.fileno()
     return descriptor
@@ -246,8 +247,8 @@ class Listeners:
     """The listeners of a node.
 
     :param certificates: collects the certificates of the listeners.
-    :param peer_ca: the path of the certificates of the authority for nodes; empty where nodes need
-        no certificate.
+    :param peer_ca: the path of the CA certificates that verify other nodes; empty if nodes need no
+        certificate.
     """
 
     def __init__(
@@ -271,9 +272,9 @@ class Listeners:
         """Listen on an endpoint.
 
         :param variable: the environment variable that sets the endpoint, for error messages.
-        :param spare: how many connections beyond the limits there may be.
-        :param nodes: whether other nodes connect there; they may be asked for their certificates.
-            A browser would show its user such a request.
+        :param spare: the number of extra connections allowed beyond the limits.
+        :param nodes: whether other nodes connect to this endpoint. Only then is a client
+            certificate requested, because a browser would prompt its user for one.
         :param inherited: the descriptor of the socket that the parent process has opened for it.
         :raise StartError: if it cannot be listened on.
         """
@@ -283,7 +284,8 @@ class Listeners:
             self._reactor, self._policy, below != endpoint, spare, peer_ca, inherited
         )
         if inherited is not None and below.startswith("systemd:"):
-            # Only the parent process has the variables of systemd.
+            # The socket is inherited, and only the parent process has systemd's environment
+            # variables. Use a placeholder endpoint.
             below = "tcp:0"
         outcome: list[Any] = []
         try:

@@ -1,12 +1,13 @@
-"""The web pages that may use a node, by the ``Origin`` and ``Host`` headers of their requests.
+"""Decides which web pages may use a node, by the ``Origin`` and ``Host`` headers of a request.
 
-A configured list names the origins that are allowed. Without a list, a node with credentials takes
-every request in the classic language, whatever its ``Origin`` header holds: some programs send one,
-too, in forms that no browser knows (Java clients on Tyrus send ``HOST:PORT``).
+NUN_ALLOWED_ORIGINS lists the allowed origins. If it is not set, a node with credentials accepts
+classic requests with any ``Origin``, because some clients that are not browsers send the header in
+nonstandard forms (Java clients on Tyrus send ``HOST:PORT``).
 
-A node without credentials has a password that every page knows, so it takes only pages of this
-machine, and those on the list. It also checks ``Host``. A site can make its own name resolve to
-this machine (DNS rebinding), and a browser sends no ``Origin`` with a GET to the page's own site.
+A node without credentials uses the well-known default password, so it accepts only pages from this
+machine and from the listed origins. It also checks ``Host``, because a web site can make its own
+name resolve to this machine (DNS rebinding), and a browser sends no ``Origin`` with a same-origin
+GET.
 """
 
 from __future__ import annotations
@@ -57,22 +58,23 @@ def full_origin(origin: str) -> str:
 
 
 def sent_origin(headers: Iterable[bytes]) -> str | None:
-    """The origin that a request names.
+    """Return the origin of a request.
 
     :param headers: the value of each of its ``Origin`` headers. Browsers send one at most; several
-        are joined, and the result is on no list.
-    :return: None where there is no such header.
+        are joined, so that the result matches no allowed origin.
+    :return: None if there is no such header.
     """
     values = [value.strip(b" \t") for value in headers]
     return b", ".join(values).decode("latin-1") if values else None
 
 
 class Origins:
-    """The pages that may connect, and send commands.
+    """Decides which web pages may connect and send commands.
 
-    :param allowed: their origins, in lower case; empty if there is no list.
-    :param local_only: whether the node has no credentials; see the module.
-    :ivar own_ports: the HTTP ports of this node. Its own page comes from there and may connect.
+    :param allowed: the allowed origins, in lower case; empty if none are configured.
+    :param local_only: whether to accept only local pages and the allowed origins, as a node without
+        credentials does.
+    :ivar own_ports: the HTTP ports of this node. Pages that the node serves may always connect.
     """
 
     def __init__(self, allowed: Sequence[str] = (), local_only: bool = False) -> None:
@@ -84,9 +86,9 @@ class Origins:
         self._names = frozenset(filter(None, map(_host_name, set(allowed) - {NULL})))
 
     def admit_host(self, host: str | None, has_tls: bool = False) -> bool:
-        """Whether the node answers under the name in a ``Host`` header.
+        """Whether the name in a ``Host`` header is acceptable; a guard against DNS rebinding.
 
-        :param host: the header; None or empty where there is none, which no browser does.
+        :param host: the header; None or empty if it is missing, so the client is not a browser.
         :param has_tls: whether the request came over TLS, where a browser has checked the name.
         """
         if not self.local_only or not host or has_tls:
@@ -97,7 +99,7 @@ class Origins:
     def admit(self, origin: str | None, host: str | None = None, has_tls: bool = False) -> bool:
         """Whether a page of an origin may send commands.
 
-        :param origin: the header; None where there is none.
+        :param origin: the header; None if it is missing.
         :param host: the Host header of the same request.
         :param has_tls: whether the request came over TLS.
         """
@@ -117,8 +119,8 @@ class Origins:
     def admit_page(self, origin: str | None, host: str | None, has_tls: bool = False) -> bool:
         """Whether a page of an origin may use the JSON dialect.
 
-        Without a list these are the pages of this node, and of the machine of the browser: other
-        sites must not use a token without their visitor's knowledge.
+        If no origins are configured, only pages served by this node or from localhost are allowed:
+        other web sites must not be able to use a token without their visitor's knowledge.
         """
         if self.local_only or not self._any or origin is None:
             return self.admit(origin, host, has_tls)
@@ -131,10 +133,10 @@ class Origins:
         )
 
     def _is_own(self, origin: str, host: str | None, has_tls: bool) -> bool:
-        """Whether it is the origin of this node's own pages.
+        """Whether ``origin`` is that of the pages that this node serves.
 
-        A page of another site can reach the node under a host name of that site (DNS rebinding).
-        So a name counts only over TLS, where the browser has checked that it is the node's.
+        Another web site can make its own host name resolve to this node (DNS rebinding). So a host
+        name is accepted only over TLS, where the browser has checked it against the certificate.
         """
         page, asked = urlsplit(origin.lower()), urlsplit(f"//{(host or '').lower()}")
         if page.hostname is None or page.hostname != asked.hostname:

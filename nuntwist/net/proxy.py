@@ -1,15 +1,15 @@
-"""Proxies in front of a node: how it learns the address of the client behind one.
+"""Determines the address of a client that connects through a proxy.
 
-Only trusted proxies are believed (``NUN_TRUSTED_PROXIES``, :class:`TrustedProxies`). There are two
-ways:
+Only the proxies in ``NUN_TRUSTED_PROXIES`` (:class:`TrustedProxies`) are believed. They can report
+the address in two ways:
 
-- ``X-Forwarded-For``, for HTTP and WebSocket. Each proxy adds the address that has connected to it.
-  Read from the right, what trusted proxies have written is true, up to the first address that is
-  none of theirs: that is the client. It may have written the rest itself.
-- The PROXY protocol of HAProxy, for every port whose endpoint begins with ``haproxy:``. The proxy
-  begins each connection with a header, version 1 (a line) or 2 (binary), before TLS and all else.
-  Connections without one, or from other addresses, are refused. (Twisted has such an endpoint, too.
-  It takes no header that comes in pieces, and trusts every address.)
+- ``X-Forwarded-For``, for HTTP and WebSocket. Each proxy appends the address that connected to it.
+  The client is the rightmost address that is not a trusted proxy. The client could have forged any
+  address to the left of that.
+- HAProxy's PROXY protocol, on every port whose endpoint begins with ``haproxy:``. The proxy starts
+  each connection with a header, version 1 (text) or 2 (binary), even before TLS. Connections
+  without the header, or from untrusted addresses, are refused. Twisted's own ``haproxy:`` endpoint
+  is not used: it fails on a fragmented header, and trusts every address.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ from nuntwist.base.addresses import UNIX, ip_address
 
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 MAX_HOPS: Final = 16
-"""Addresses of ``X-Forwarded-For`` that are read."""
+"""The maximum number of addresses that are read from ``X-Forwarded-For``, from the right."""
 _FORMS = re.compile(
     r"\[([0-9A-Fa-f:.]{2,45})\](?::[0-9]{1,5})?|([0-9.]{7,15})(?::[0-9]{1,5})?"
     r"|([0-9A-Fa-f:.]{2,45})"
 )
-"""An address, with a port or without."""
+"""Matches an IPv4 or IPv6 address with an optional port."""
 
 
 def parse_address(text: str) -> Address | None:
@@ -40,9 +40,9 @@ def parse_address(text: str) -> Address | None:
 
 
 class TrustedProxies:
-    """The proxies that may name the address of a client.
+    """The proxies that are trusted to report a client's address.
 
-    :param networks: addresses and networks, and perhaps :data:`UNIX`.
+    :param networks: IP addresses and networks; :data:`UNIX` trusts connections over unix sockets.
     """
 
     def __init__(self, networks: Sequence[str] = ()) -> None:
@@ -64,7 +64,7 @@ class TrustedProxies:
     def client_behind(self, host: str | None, forwarded: Sequence[bytes]) -> str | None:
         """Find the address of the client behind a proxy.
 
-        :param host: the other side of the connection; None for a unix socket.
+        :param host: the remote address of the connection; None for a unix socket.
         :param forwarded: each ``X-Forwarded-For`` of the request, in order.
         :return: None if it is not known, or the client is the proxy itself.
         """
@@ -79,12 +79,12 @@ class TrustedProxies:
 
 
 def headers_in(head: bytes, *wanted: bytes) -> list[bytes]:
-    """The value of each header with one of some names in the head of a request.
+    """Return the values of the wanted headers in the head of an HTTP request.
 
     :param wanted: the names, in lower case.
 
-    Lines end only where HTTP ends them. Otherwise a client could hide a header in another one that
-    a proxy passes on.
+    The head is split only at CRLF. Otherwise a client could smuggle a header inside another header
+    that a proxy passes on.
     """
     headers = (line.partition(b":") for line in head.split(b"\r\n")[1:])
     return [value for name, _, value in headers if name.lower() in wanted]
@@ -94,7 +94,7 @@ SIGNATURE: Final = b"\r\n\r\n\0\r\nQUIT\n"
 LONGEST_LINE: Final = 107
 """The longest header of version 1, in bytes, by its specification."""
 LONGEST_HEADER: Final = 4096
-"""Bytes that may follow the fixed part of a header of version 2."""
+"""The maximum length of the variable part of a version 2 header, in bytes."""
 _HEAD = 16
 _WORD = b"PROXY "
 _LINE = re.compile(rb"PROXY (?:UNKNOWN(?: .*)?|TCP[46] ([0-9A-Fa-f:.]+) [0-9A-Fa-f:.]+ (\d+) \d+)")
@@ -111,11 +111,11 @@ class BadHeader(Exception):
 
 
 def read_header(data: bytes) -> tuple[Client | None, int] | None:
-    """Parse the header of the PROXY protocol at the beginning
+    """Parse the PROXY protocol header at the start of ``data``
     (https://www.haproxy.org/download/3.0/doc/proxy-protocol.txt).
 
-    :return: the client (None if the proxy connects for itself, or names none) and the length of the
-        header; None if it is incomplete.
+    :return: the client (None for the proxy's own connections, such as health checks, or if it gives
+        no address) and the length of the header; None if it is incomplete.
     :raise BadHeader: if it is not a header.
     """
     if data.startswith(_WORD) or _WORD.startswith(data):

@@ -1,16 +1,16 @@
-"""Clients over TCP: one command a line, ``ok`` on connect.
+"""The TCP server: it greets a client with ``ok``, and then reads one command per line.
 
-Each chunk that arrives is cut into lines, which the pipeline runs. When the client stops sending
-(half-close), everything it has asked is still answered, then the connection ends.
+Input is split into lines, which the pipeline runs. If the client half-closes the connection, all
+commands that it has sent are answered before the connection is closed.
 
-The first bytes tell which protocol the other side speaks:
+The first bytes identify the protocol:
 
-- ``peer``, where nodes may connect: another node. The connection is handed over to
+- ``peer``: another node, if this node is in a replica set. The connection is handed over to
   :mod:`nuntwist.cluster.peers.connection`.
-- An HTTP request: refused, as the lines of its body would be commands, and any page in a browser
-  can send them.
-- The first record of TLS: a client that expects TLS here.
-- The line ``hello v1``: the JSON dialect follows, a message a line.
+- An HTTP request: refused, because any web page can send one, and the lines of its body would run
+  as commands.
+- A TLS record: refused with an explanation, because this port does not use TLS.
+- The line ``hello v1``: the JSON dialect follows, one message per line.
 - Anything else: commands.
 """
 
@@ -49,9 +49,9 @@ HELLO: Final = (b"hello v1\n", b"hello v1\r\n")
 """The first line that a client of the JSON dialect sends."""
 GREETING: Final = b"ok \n"
 ERROR: Final = b"error %b \n"
-"""The last line of a connection that the node closes for a reason."""
+"""The last line sent to a client when the node closes the connection; it gives the reason."""
 NO_CERTIFICATE: Final = b"refused links need a certificate that NUN_PEER_CA has signed, over TLS\n"
-"""The answer to a node without a certificate, as a line of its handshake."""
+"""The handshake reply to a node that has presented no certificate."""
 CERTIFICATE_MISSING: Final = (
     "no certificate: on that node, addresses must have the form tls:host:port:certificate=FILE:"
     "privateKey=FILE"
@@ -85,10 +85,10 @@ class TcpProtocol(ClientConnection, Protocol):
             self._begin()
 
     def handshakeCompleted(self) -> None:
-        """The TLS handshake is done.
+        """Greet the client, now that the TLS handshake is complete.
 
-        Nothing may be sent earlier: it would fill the buffer, a full buffer stops reading, and the
-        handshake would never end.
+        Output written earlier would be buffered by TLS, which pauses reading, so the handshake
+        would never complete.
         """
         self._policy.handshakes.cancel(self)
         self._begin()
@@ -100,7 +100,8 @@ class TcpProtocol(ClientConnection, Protocol):
         host = getattr(self.transport.getPeer(), "host", None)
         self._is_excess = self._policy.connections.is_over(host)
         if self._is_excess:
-            # This may be another node, so give it time to identify itself.
+            # The connection limit is exceeded, but other nodes are exempt from it. Give the other
+            # side time to identify itself.
             self._policy.handshakes.start(self)
 
     def dataReceived(self, data: bytes) -> None:
@@ -119,7 +120,7 @@ class TcpProtocol(ClientConnection, Protocol):
             self._track_input(framer.pending or framer.begun, chunk is not None)
 
     def _check_first_bytes(self, data: bytes) -> bytes:
-        """Return the input if it consists of commands; ignore input on a closing connection."""
+        """Detect the protocol, and return the input if it consists of commands, or else b""."""
         if self._is_ending:
             return b""
         data = self._first_bytes + data
@@ -148,7 +149,7 @@ class TcpProtocol(ClientConnection, Protocol):
     def _accept_node(self, data: bytes) -> bool:
         """Hand the connection of another node over, or refuse it.
 
-        :return: False where nodes are not accepted any more; then it is treated as a client.
+        :return: False if peer connections are no longer accepted; it is then treated as a client.
         """
         if self.factory.certified and not has_certificate(self.transport):
             self._policy.report("nodes_refused", f"{self.session.peer} (TCP)", CERTIFICATE_MISSING)
@@ -162,7 +163,7 @@ class TcpProtocol(ClientConnection, Protocol):
         return True
 
     def _hand_over(self, peer: IProtocol, data: bytes) -> None:
-        """Let the protocol for nodes take over the connection."""
+        """Switch the connection to the peer protocol."""
         transport = self.transport
         self._policy.forget(self)
         # The session must no longer write to this socket.
@@ -175,7 +176,7 @@ class TcpProtocol(ClientConnection, Protocol):
         switch_protocol(transport, peer, data)
 
     def readConnectionLost(self) -> None:
-        """The client sends no more; it still gets its answers."""
+        """Handle a half-close by the client, which still receives its replies."""
         self._has_ended_input = True
         if self._is_ending:
             self.transport.loseConnection()
@@ -183,7 +184,7 @@ class TcpProtocol(ClientConnection, Protocol):
             self._pipeline.connections.finish(self.session)
 
     def writeConnectionLost(self) -> None:
-        """The node sends no more."""
+        """Do nothing when the node's own half-close has completed."""
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._policy.connection_lost(self, reason, "TCP")
@@ -217,7 +218,7 @@ class TcpProtocol(ClientConnection, Protocol):
         self.end()
 
     def end(self) -> None:
-        """Send what is buffered and the reason, then close."""
+        """Send the buffered output and the reason for closing, then close."""
         if self._is_ending:
             return
         reason = self.session.close_reason
@@ -237,8 +238,8 @@ class TcpProtocol(ClientConnection, Protocol):
 class TcpFactory(Factory):
     """Makes the protocol of each TCP connection.
 
-    :param peers: makes the protocol for the connection of another node, or gives None when no more
-        are accepted; None on a node without a replica set.
+    :param peers: returns a protocol for a peer connection, or None if no more are accepted. It is
+        None itself if the node is not in a replica set.
     :param certified: whether other nodes need a certificate.
     :ivar clients: the open connections.
     """
@@ -262,7 +263,7 @@ class TcpFactory(Factory):
         return TcpProtocol(self)
 
     def finish_all(self) -> None:
-        """Let all connections finish the commands that have come, then close them."""
+        """Let all connections finish the commands already received, then close them."""
         for protocol in tuple(self.clients):
             protocol.pause_reading()
             self.pipeline.connections.finish(protocol.session)

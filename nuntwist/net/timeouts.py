@@ -1,21 +1,21 @@
 """Timeouts of client connections, and how connections are closed.
 
 ========== ========================================== ==========================================
-timeout    begins                                     ends
+timeout    starts                                     when it expires
 ========== ========================================== ==========================================
-handshake  with the connection                        the connection is closed
-command    with a command that has not ended; anew    the client is told, and the connection is
-           when the node reads the connection again   closed
-ping       when a WebSocket opens, and with each      the next ping is sent; the connection is
-           ping                                       closed if nothing came since the last one
-closing    when the node closes the connection        it is aborted if the client takes nothing
+handshake  when the connection is accepted            the connection is closed
+command    at the first byte of a command; restarts   the client gets an error, and the
+           when paused reading resumes                connection is closed
+ping       when a WebSocket opens, and at each ping   the next ping is sent; the connection is
+                                                      closed if it was silent since the last one
+closing    when the node closes the connection        it is aborted if the client reads nothing
 ========== ========================================== ==========================================
 
-All are a :class:`Timeout`: one delayed call for all connections, and none while there is nothing to
-wait for. Bytes of a handshake or a command do not extend its time, so a client that sends one a
-second is closed as well.
+Each kind is one :class:`Timeout`, which uses a single timer for all connections, and none when no
+connection is waiting. Receiving part of a handshake or a command does not extend the timeout, so a
+client that sends one byte per second is closed too.
 
-The operating system finds clients that have vanished without closing (:func:`set_socket_options`).
+TCP keep-alive detects clients that vanish without closing (:func:`set_socket_options`).
 """
 
 from __future__ import annotations
@@ -31,37 +31,37 @@ from nuntwist.base.addresses import peer_name
 from nuntwist.base.clock import IClock
 
 CHECKS: Final = 20
-"""The most checks within one timeout period. A connection may expire one check late."""
+"""The maximum number of checks per timeout period. A timeout may fire one check interval late."""
 EXPIRED_AT_ONCE: Final = 64
-"""Connections that expire in one turn: thousands that came together would hold up all others."""
+"""The most connections that time out in one reactor iteration; thousands would delay other work."""
 PING_SECONDS: Final = 25.0
 """The time between two pings to a WebSocket. Proxies close connections that are idle for 60 s."""
 PONG_SECONDS: Final = 10.0
 """The time in which a client of the JSON dialect has to answer a ping."""
 LINGER_SECONDS: Final = 1.0
-"""How long a connection is read after the node has closed its own side."""
+"""How long the node keeps reading from a connection after half-closing it."""
 CLOSING_SECONDS: Final = 15.0
-"""How long a closed connection stays open while the client takes nothing of what is left for it."""
+"""How long a closing connection is kept while the client reads none of the remaining output."""
 KEEP_ALIVE: Final = (
     ("TCP_KEEPIDLE" if hasattr(socket, "TCP_KEEPIDLE") else "TCP_KEEPALIVE", 30),
     ("TCP_KEEPINTVL", 10),
     ("TCP_KEEPCNT", 3),
 )
-"""When the system probes a silent client (seconds; macOS has another name for this option), the
-time between probes (seconds), and their number. Its own defaults take over two hours."""
+"""The TCP keep-alive options: idle seconds before the first probe (macOS names this option
+differently), seconds between probes, and the number of probes. The defaults take over two hours."""
 VANISHED_MS: Final = 60_000
-"""Milliseconds after which the system drops a client that does not acknowledge or read its data.
-Keep-alive probes do not cover this, because none are sent while data is in flight."""
+"""TCP_USER_TIMEOUT: the kernel drops a client that does not acknowledge or read data for this long.
+Keep-alive does not cover that case, because no probes are sent while data is in flight."""
 
 
 class Timeout:
-    """Calls a function for each connection that is not done in time.
+    """Calls a function for each connection whose timeout has expired.
 
     All connections have the same time limit, so they expire in the order in which they were
     started. One delayed call for the first of them is enough.
 
     :param limit: in seconds; 0 for no timeout.
-    :param expire: is given the connection, which it may start again.
+    :param expire: called with the expired connection; it may restart the timeout.
     """
 
     def __init__(
@@ -81,7 +81,7 @@ class Timeout:
         return connection in self._since
 
     def start(self, connection: object) -> None:
-        """Start the time of a connection, or restart it."""
+        """Start or restart the timeout of a connection."""
         if self.limit:
             self._since.pop(connection, None)
             self._since[connection] = self._seconds()
@@ -107,8 +107,8 @@ class Timeout:
                 connection, since = next(iter(self._since.items()), (None, now))
                 if connection is None or since + self.limit > now:
                     return
-                # Expiring may cancel or start other timeouts. The delayed call is set after the
-                # loop.
+                # The callback may cancel or start other timeouts, so the timer is set only after
+                # the loop.
                 del self._since[connection]
                 self._expire(connection)
         finally:
@@ -120,15 +120,15 @@ class Timeout:
 
 
 class Closing:
-    """Connections that the node has closed, and that are not gone yet.
+    """Tracks the connections that the node is closing, until they are closed (lingering close).
 
-    A socket that is closed with unread input sends a reset, and the last answer is lost. So the
-    node closes its own side first, and reads on for a moment; the protocol ignores what comes.
+    Closing a socket with unread input sends a TCP reset, which can destroy the last reply. So the
+    node half-closes first, and reads and discards input for a moment.
 
     Some clients never read their remaining output, or never answer the TLS shutdown. Twisted would
     wait for them forever, so they are aborted after a time.
 
-    :param aborted: is given the address of each client that was not waited for any longer.
+    :param aborted: called with the address of each client whose connection had to be aborted.
     """
 
     def __init__(
@@ -144,7 +144,7 @@ class Closing:
         return len(self._progress)
 
     def close(self, transport: Any) -> None:
-        """Close a connection on which input may still come."""
+        """Begin a lingering close of a connection on which input may still arrive."""
         if below_tls(transport) is transport and hasattr(transport, "loseWriteConnection"):
             transport.loseWriteConnection()
             transport.resumeProducing()
@@ -159,7 +159,7 @@ class Closing:
             self._timeout.start(transport)
 
     def gone(self, transport: Any) -> None:
-        """A connection is gone, whether it was closed here or not."""
+        """Stop tracking a connection that has closed; ignore one that was not tracked."""
         if self._progress.pop(transport, None) is not None:
             self._timeout.cancel(transport)
 
@@ -183,21 +183,21 @@ class Closing:
 
 
 def below_tls(transport: Any) -> Any:
-    """The transport that has the socket."""
+    """Return the underlying socket transport, below any TLS layers."""
     while isinstance(transport, TLSMemoryBIOProtocol):
         transport = transport.transport
     return transport
 
 
 def unsent_bytes(transport: Any) -> int:
-    """Bytes that wait for the socket, as far as that is known."""
+    """Return the size of Twisted's send buffer; 0 for a transport of an unknown type."""
     below = below_tls(transport)
     waiting = len(getattr(below, "dataBuffer", b"")) - getattr(below, "offset", 0)
     return int(waiting + getattr(below, "_tempDataLen", 0))
 
 
 def has_unread_input(transport: Any) -> bool:
-    """Whether bytes have arrived that the node has not read; then the client is not silent."""
+    """Whether the socket has input that the node has not read yet."""
     below = below_tls(transport)
     if not hasattr(below, "getHandle") or not below.connected:
         return False
@@ -208,7 +208,7 @@ def has_unread_input(transport: Any) -> bool:
 
 
 def set_socket_options(transport: Any, vanished_ms: int = VANISHED_MS) -> None:
-    """Send small writes at once, and notice that the other side has vanished.
+    """Enable TCP_NODELAY, and the options that detect a vanished client.
 
     :param vanished_ms: see :data:`VANISHED_MS`.
     """

@@ -1,17 +1,15 @@
 """TLS: certificates that are reloaded while a node runs, and the reasons of failed handshakes.
 
-A listener with TLS has its key and certificate from an endpoint string (``ssl:…``). Each new
-connection asks :class:`ReloadableContext` for them. SIGHUP reads them again
-(:class:`Certificates`); if that fails the old ones stay. Open connections keep what they have. The
-log warns of a certificate that is about to expire when a listener opens, when it is reloaded, and
-once a day.
+A TLS listener takes its key and certificate from its endpoint string (``ssl:…``), and each new
+connection gets them from a :class:`ReloadableContext`. On SIGHUP, :class:`Certificates` reloads
+them, or keeps the old ones if that fails. Open connections are not affected. A certificate that is
+about to expire causes a warning when the listener opens, on each reload, and once a day.
 
-Where a replica set has a certificate authority of its own (``NUN_PEER_CA``), the TCP listeners
-request a certificate from every client. Clients need none. If there is one, that authority must
-have signed it, or the handshake fails: its owner may connect as a node.
+If a replica set has its own certificate authority (``NUN_PEER_CA``), the TCP listeners request a
+client certificate. Ordinary clients need not present one. A certificate that is presented must be
+signed by that authority, or the handshake fails; its owner may connect as a node.
 
-OpenSSL says little about a failed handshake. :func:`failed_tls` turns it into a sentence for an
-operator, with what can be done.
+OpenSSL's handshake errors are cryptic; :func:`failed_tls` turns them into advice for the operator.
 """
 
 from __future__ import annotations
@@ -51,9 +49,10 @@ TLS_SPOKEN: Final = (
 )
 """Logged for a client that uses TLS on a port without it."""
 NO_TLS: Final = b"this port does not speak TLS"
-"""The answer to such a client. Its TLS library reports at once that this is no TLS."""
+"""The reply to a client that uses TLS on a plain port; it makes the client's handshake fail at
+once."""
 TLS_NEEDED: Final = b"this port speaks TLS: connect with https://, wss:// or TLS"
-"""The answer to a client without TLS on a port with it."""
+"""The reply to a client that does not use TLS on a TLS port."""
 VERIFY_FAILED: Final = "certificate verify failed"
 NO_TLS_SPOKEN: Final = "no TLS, which this port needs"
 OLD_TLS: Final = "the client has no TLS 1.2 or later, or no cipher in common with this node"
@@ -72,7 +71,7 @@ _CLIENT_ERRORS: Final = {
         "the certificate of this node is not for servers: its extended key usage needs serverAuth"
     ),
 }
-"""Why a handshake with a client has failed, by a part of the error of OpenSSL."""
+"""Explanations of failed handshakes, by a substring of OpenSSL's error message."""
 UNKNOWN_ERROR: Final = (
     '"{}" (from OpenSSL): to see the whole handshake, run "openssl s_client -connect HOST:PORT"'
 )
@@ -86,9 +85,9 @@ def failed_tls(transport: Any, reason: Failure) -> tuple[str, bool] | None:
     """Find out why the handshake of a lost connection has failed.
 
     :param reason: the argument of its ``connectionLost``.
-    :return: the reason (one of a few fixed phrases), and whether it failed because
-        of the client's certificate; None if there was no handshake, it was done, or the client has
-        closed the connection.
+    :return: the reason (one of a few fixed phrases), and whether the client's certificate caused
+        the failure. None if TLS was not used, the handshake succeeded, or the client simply
+        disconnected.
     """
     if not isinstance(transport, TLSMemoryBIOProtocol) or not reason.check(SSL.Error):
         return None
@@ -103,7 +102,7 @@ def failed_tls(transport: Any, reason: Failure) -> tuple[str, bool] | None:
 
 
 def error_text(reason: Failure) -> str:
-    """The message of a failure for an operator, without names of functions."""
+    """Return the message of a failure for an operator, without OpenSSL's function names."""
     error = reason.value
     if isinstance(error, SSL.Error):
         # OpenSSL gives a list of (library, function, reason); current versions leave the function
@@ -118,8 +117,8 @@ def error_text(reason: Failure) -> str:
 def select_protocol(connection: Any, offered: Sequence[bytes]) -> Any:
     """Choose one of the protocols that a client offers in its handshake (ALPN).
 
-    :return: HTTP/1.1 if it is offered, which WebSocket needs too; otherwise none, and the handshake
-        goes on without: this refuses no client.
+    :return: HTTP/1.1, which WebSocket needs too, if it is offered. Otherwise the handshake
+        continues without ALPN, so that no client is refused.
     """
     return b"http/1.1" if b"http/1.1" in offered else SSL.NO_OVERLAPPING_PROTOCOLS
 
@@ -128,8 +127,9 @@ def select_protocol(connection: Any, offered: Sequence[bytes]) -> Any:
 class ReloadableContext:
     """Gives each connection the current key and certificate.
 
-    :param peer_ca: as for :func:`read_authorities`; empty to ask no client for a certificate.
-    :ivar current: the context factory with them.
+    :param peer_ca: the path of the CA certificates that verify other nodes; empty to request no
+        client certificate.
+    :ivar current: the Twisted context factory that holds the current key and certificate.
     """
 
     def __init__(self, current: Any, peer_ca: str = "") -> None:
@@ -137,12 +137,12 @@ class ReloadableContext:
         self.replace(current)
 
     def replace(self, current: Any) -> None:
-        """Use another key and certificate for new connections, if they belong together."""
+        """Use another key and certificate for new connections; raise if they do not match."""
         if self._peer_ca:
             current.trustRoot = trustRootFromCertificates(read_authorities(self._peer_ca))
             current.verify, current.requireCertificate = True, False
-        # Twisted's own callback ends the handshake with an internal error where a client offers
-        # protocols, as browsers do, and the factory names none of them.
+        # Twisted's ALPN callback fails the handshake with an internal error if a client offers
+        # protocols, as browsers do, and the factory lists none of them.
         current.getContext().set_alpn_select_callback(select_protocol)
         self.current = current
 
@@ -152,10 +152,10 @@ class ReloadableContext:
 
 
 class TlsTransport(BufferingTLSTransport):
-    """TLS over a connection, which leaves no cycle of references when it is closed.
+    """A TLS transport that leaves no reference cycles behind when it is closed.
 
-    Twisted's own leaves two, each with the connection in it: the error that ended it refers to the
-    frame that has caught it, and the producer refers to the protocol.
+    Twisted's class leaves two, and each keeps the connection in memory: the closing error refers to
+    the stack frame that caught it, and the producer refers to the protocol.
     """
 
     transport: Any
@@ -186,7 +186,7 @@ class TlsTransport(BufferingTLSTransport):
 
 
 def read_authorities(path: str) -> list[Certificate]:
-    """Read certificates of authorities.
+    """Read CA certificates.
 
     :param path: a PEM file, or a directory of ``.pem`` files, which may hold keys too.
     :raise OSError: if they cannot be read.
@@ -227,8 +227,8 @@ def has_certificate(transport: Any) -> bool:
 def read_context(endpoint: str) -> Any:
     """Read the key and the certificate that an endpoint string names.
 
-    :return: for :attr:`ReloadableContext.current`.
-    :raise Exception: whatever Twisted and OpenSSL raise for what cannot be used.
+    :return: a context factory for :meth:`ReloadableContext.replace`.
+    :raise Exception: one of ``ENDPOINT_ERRORS``, if the string or its files are invalid.
     """
     found: list[Any] = []
     # This object replaces the reactor, so that the endpoint is parsed but no port is opened.
@@ -247,17 +247,16 @@ ENDPOINT_ERRORS: Final = (
 CHECK_SECONDS: Final = 86_400.0
 """How often the expiry of certificates is checked."""
 WARNING: Final = timedelta(days=14)
-"""How long before it expires the log warns of a certificate."""
+"""How long before a certificate expires the warnings begin."""
 
 
 class Certificates:
-    """The certificates of a node's listeners, and those of the authority for nodes.
+    """Reloads the listeners' certificates, and warns when they or the peer CA are about to expire.
 
-    :param peer_ca: the certificates of that authority, as for :func:`read_authorities`; empty if
-        there is none.
+    :param peer_ca: the path of the CA certificates that verify other nodes; empty for none.
     """
 
-    _log = Logger()
+    _logger = Logger()
 
     def __init__(self, clock: IClock, peer_ca: str) -> None:
         self._clock = clock
@@ -266,7 +265,7 @@ class Certificates:
         self._daily = LoopingCall(self.check_expiry)
 
     def check_authority(self) -> None:
-        """Check the certificates of the authority for nodes.
+        """Check that the CA certificates in NUN_PEER_CA can be read, and warn if they expire soon.
 
         :raise StartError: if they cannot be used.
         """
@@ -292,13 +291,13 @@ class Certificates:
     def reload(self) -> None:
         """Read keys and certificates again, for new connections."""
         if not self._listeners:
-            self._log.info("SIGHUP reloads certificates; there are none")
+            self._logger.info("SIGHUP reloads certificates; there are none")
         for endpoint, context in self._listeners:
             try:
                 context.replace(read_context(endpoint))
-                self._log.info("reloaded the certificate of {endpoint}", endpoint=endpoint)
+                self._logger.info("reloaded the certificate of {endpoint}", endpoint=endpoint)
             except ENDPOINT_ERRORS as error:
-                self._log.error(
+                self._logger.error(
                     "the certificate of {endpoint} cannot be reloaded: {why}; the previous one"
                     " stays in use",
                     endpoint=endpoint,
@@ -313,21 +312,20 @@ class Certificates:
         try:
             self._check_authority()
         except ENDPOINT_ERRORS as error:
-            self._log.error(
+            self._logger.error(
                 "NUN_PEER_CA is {path}: {why}; the listeners keep what they have read before",
                 path=self._peer_ca,
                 why=reason_of(error),
             )
 
     def _check_listener(self, endpoint: str, context: ReloadableContext) -> None:
-        # Endpoints of other packages may have none.
+        # The context factory of a third-party endpoint may have no certificate attribute.
         certificate = getattr(context.current, "certificate", None)
         if certificate is not None:
             self._check(certificate.to_cryptography(), endpoint, "replace it and send SIGHUP")
 
     def _check_authority(self) -> None:
-        """Warn only if all certificates of the authority expire soon; an old one may have a
-        successor."""
+        """Warn only if all CA certificates expire soon: during a rotation, an old one remains."""
         if self._peer_ca:
             roots = [one.original.to_cryptography() for one in read_authorities(self._peer_ca)]
             last = max(roots, key=lambda one: one.not_valid_after_utc)
@@ -343,7 +341,7 @@ class Certificates:
             problem = f"expires in {counted((until - now).days, 'day')}, on {until:%Y-%m-%d %H:%M}"
         else:
             problem = f"is valid from {since:%Y-%m-%d %H:%M} to {until:%Y-%m-%d %H:%M}"
-        self._log.warn(
+        self._logger.warn(
             "the certificate of {whose} {problem} UTC; {remedy}",
             whose=whose,
             problem=problem,

@@ -1,14 +1,13 @@
-"""Clients over WebSocket: commands in text frames, every reply a frame of its own.
+"""The WebSocket server: commands arrive in text frames, and each reply is a separate frame.
 
-Autobahn does the handshake, control frames, fragments, large frames and every error. It takes tens
-of microseconds a frame, and nearly every frame of a client is small text; so these are taken from
-each chunk in one go (:func:`read_small_frames`), and replies are written to the transport already
-framed.
+Autobahn handles the handshake, control frames, fragments, large frames and all errors. It needs
+tens of microseconds per frame, and nearly all client frames are small text frames. So
+:func:`read_small_frames` parses those in bulk, and replies are framed without Autobahn.
 
-A long message may hold half a million commands. So input is taken a few frames, or a part of a
-message, at a time. When other work goes first (:mod:`nuntwist.commit.scheduler`), the rest waits,
-and the connection is not read meanwhile. A partial frame at the end of a chunk waits in
-``_pending`` until it is whole (or, if it is large, until Autobahn has begun it).
+A long message may contain half a million commands, so input is processed a few frames, or one part
+of a message, at a time. While :mod:`nuntwist.commit.scheduler` prefers other work, the remaining
+input is buffered and the connection is not read. An incomplete frame stays in ``_pending`` until it
+is complete; a large one is passed to Autobahn as it arrives.
 """
 
 from __future__ import annotations
@@ -41,26 +40,27 @@ from nuntwist.protocol.framing import frame, is_plain, is_text, parts_of, split_
 from nuntwist.sessions.session import SIGNED_OUT, SILENT
 
 HEAD: Final = 6
-"""Bytes before the payload: two of head, four of mask."""
+"""The header size of a small client frame: two bytes, and four for the mask."""
 _FINAL_TEXT = 0x81
 _MASKED = 0x80
 LONGEST_SMALL: Final = 125
 """The longest payload whose length fits in the second byte of a frame."""
 LONGEST_TAKEN: Final = 1 << 10
-"""Bytes of the longest frame that is parsed here."""
+"""The largest payload that :func:`read_small_frames` parses, in bytes; Autobahn parses larger ones.
+"""
 AT_ONCE: Final = 16 << 10
-"""Bytes of frames parsed at once: up to 2,700 frames, some 2 ms."""
+"""The most bytes that one call of :func:`read_small_frames` parses: 2,700 frames, about 2 ms."""
 
 
 def read_small_frames(data: bytes, limit: int = LONGEST_TAKEN) -> tuple[list[bytes], int]:
-    """Parse small text frames at the beginning, ``AT_ONCE`` bytes at most.
+    """Parse the small text frames at the start of ``data``, up to ``AT_ONCE`` bytes.
 
-    :param limit: bytes of a message; Autobahn refuses longer ones.
+    :param limit: the maximum message size; longer frames are left for Autobahn to reject.
     :return: their unmasked payloads, and how many bytes of ``data`` they took.
     """
     size = len(data) - HEAD
     if 0 <= size <= LONGEST_SMALL and data[1] == _MASKED + size and data[0] == _FINAL_TEXT:
-        # Take a shortcut for a single frame, as a client sends that waits for each answer.
+        # Fast path for exactly one frame, typical of a client that waits for each reply.
         mask = int.from_bytes((data[2:HEAD] * 32)[:size])
         return [(int.from_bytes(data[HEAD:]) ^ mask).to_bytes(size)], HEAD + size
     at, end = 0, len(data) if len(data) < AT_ONCE else AT_ONCE
@@ -69,7 +69,7 @@ def read_small_frames(data: bytes, limit: int = LONGEST_TAKEN) -> tuple[list[byt
         size = data[at + 1] - _MASKED
         start = at + HEAD
         if not 0 <= size <= LONGEST_SMALL:
-            # Most messages of the JSON dialect say their length in two more bytes.
+            # Most JSON messages are long enough to need the 16-bit extended length.
             size = data[at + 2] << 8 | data[at + 3] if size == LONGEST_SMALL + 1 else 0
             start += 2
             if not LONGEST_SMALL < size <= LONGEST_TAKEN or size > limit:
@@ -86,9 +86,9 @@ def read_small_frames(data: bytes, limit: int = LONGEST_TAKEN) -> tuple[list[byt
 
 
 def frame_size(data: bytes) -> int | None:
-    """The length of the frame at the beginning, its head included.
+    """Return the length of the first frame in ``data``, including its header.
 
-    :return: None if its head is incomplete.
+    :return: None if the header is incomplete.
     """
     if len(data) < 2:
         return None
@@ -104,16 +104,16 @@ def frame_size(data: bytes) -> int | None:
 
 
 FRAMES_A_TURN: Final = 32
-"""Frames given to the general parser in one turn of one connection."""
+"""The maximum number of frames that one connection passes to Autobahn before it yields."""
 LONGEST_HEAD: Final = 14
-"""Bytes of the longest frame head."""
+"""The maximum size of a frame header, in bytes."""
 LONGEST_HANDSHAKE: Final = 16 << 10
-"""Bytes of the longest request for an upgrade; browsers with many cookies send some KiB."""
+"""The maximum size of an upgrade request, in bytes; browsers with many cookies send several KiB."""
 ORIGIN_HEADERS: Final = (b"origin", b"sec-websocket-origin")
 """The headers that name the origin of a page; the second one in drafts before RFC 6455."""
 UNREAD_HEADERS: Final = (*ORIGIN_HEADERS, b"sec-websocket-extensions")
-"""The headers that are hidden from Autobahn, because it refuses forms that clients may send.
-Extensions are only offers, and the node accepts none."""
+"""The headers that are hidden from Autobahn, because it rejects values that some clients send.
+Extensions can be ignored safely: they are only offers, and the node accepts none."""
 NORMAL: Final = 1000
 GOING_AWAY: Final = 1001
 UNSUPPORTED_DATA: Final = 1003
@@ -143,16 +143,16 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
     inside_message: bool
     message_data_total_length: int
     CONFIG_ATTRS: list[str] = []  # noqa: RUF012  # as Autobahn declares it
-    """Autobahn copies these options from the factory for each connection, and formats them for a
-    debug log. That is half the cost of a connection, so ``_configured_protocol`` sets them
-    instead."""
+    """Autobahn would copy the options named here from the factory to each connection, and format
+    them for a debug message. That is half the cost of a connection, so the list is empty and
+    ``_configured_protocol`` sets the options on the class."""
 
     def connectionMade(self) -> None:
         self._policy = self.factory.policy
         self._pending = b""
         self._parts: list[bytes] = []
-        # Whether input waits here for its turn, and whether a message has ended since the last one
-        # that was tracked.
+        # _is_feeding: buffered input is waiting for the scheduler. _has_ended: a message was
+        # completed since the last call of _track_message.
         self._is_feeding = self._has_ended = False
         self._is_refused = self._is_lost = False
         self._is_alive = True
@@ -167,8 +167,8 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
     # -- the handshake -------------------------------------------------------------------------
 
     def _queue_handshake(self, data: bytes) -> None:
-        """Let the scheduler decide when the request is read. The connection is still read
-        meanwhile, so that a client which gives up costs no handshake."""
+        """Queue the upgrade request with the scheduler. The socket is still read meanwhile, so that
+        a client that disconnects is noticed before any time is spent on its handshake."""
         is_queued, self._pending = bool(self._pending), self._pending + data
         if is_queued:
             self.transport.pauseProducing()
@@ -185,9 +185,9 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
                 self.dataReceived(frames)
 
     def _read_handshake(self, data: bytes) -> bytes:
-        """Give Autobahn the request for the upgrade, and only that.
+        """Pass Autobahn the upgrade request, without any bytes that follow it.
 
-        :return: the frames that came right behind it, where it was accepted.
+        :return: the bytes that followed the request, if the upgrade was accepted.
         """
         if self._is_refused:
             return b""
@@ -213,7 +213,7 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
         self._policy.closing.close(self.transport)
 
     def processHandshake(self) -> None:
-        """Take out the headers that Autobahn is not to see."""
+        """Record the origin, and remove ``UNREAD_HEADERS`` before Autobahn parses the request."""
         head, end, rest = self.data.partition(b"\r\n\r\n")
         if end:
             self._origin = sent_origin(headers_in(head, *ORIGIN_HEADERS))
@@ -223,33 +223,33 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
         super().processHandshake()
 
     def onConnect(self, request: ConnectionRequest) -> str | None:
-        """Decide on a valid request for an upgrade; a proxy may say for which client it asks.
+        """Accept or deny an upgrade by its Host, its Origin and the client's connection count.
 
         :return: the subprotocol.
         """
         policy = self._policy
         host = getattr(self.transport.getPeer(), "host", None)
         forwarded = headers_in(self.http_request_data, b"x-forwarded-for")
-        session = policy.client_behind(host, forwarded)
+        behind = policy.client_behind(host, forwarded)
         has_tls = ISSLTransport.providedBy(self.transport)
         self._is_json = JSON_PROTOCOL in request.protocols or is_json_path(request.path)
         origins = self.factory.origins
         admit = origins.admit_page if self._is_json else origins.admit
         asked = request.headers.get("host")
-        peer = session or peer_name(self.transport)
+        peer = behind or peer_name(self.transport)
         if not origins.admit_host(asked, has_tls):
             policy.report("pages_refused", f"{peer}, for the host {asked!s:.100}", FOREIGN_HOST)
             raise ConnectionDeny(400, FOREIGN_HOST)
         if not admit(self._origin, asked, has_tls):
             policy.report("pages_refused", f"{peer}, of the origin {self._origin!s:.100}")
             raise ConnectionDeny(400, "pages of this origin may not connect")
-        if not policy.connections.add_client(session):
+        if not policy.connections.add_client(behind):
             raise ConnectionDeny(429, "too many connections")
-        self._forwarded = session
+        self._forwarded = behind
         return JSON_PROTOCOL if JSON_PROTOCOL in request.protocols else None
 
     def onOpen(self) -> None:
-        """The handshake is done: from here on there is a session."""
+        """Create the session, now that the handshake is complete."""
         self._policy.handshakes.cancel(self)
         self._policy.pings.start(self)
         self.factory.clients[self] = None
@@ -261,7 +261,7 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
     # -- input ---------------------------------------------------------------------------------
 
     def dataReceived(self, data: bytes) -> None:
-        """Take small text frames in one go; return the rest to Autobahn."""
+        """Process input now if the scheduler allows it; otherwise buffer it."""
         self._is_alive = True
         if self.session is None:
             self._queue_handshake(data)
@@ -288,7 +288,8 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
             # Count at least 1 byte, because a fragment may be empty.
             size += 1 + int(self.message_data_total_length)
             if self.current_frame is not None:
-                # Autobahn counts a frame as soon as it begins.
+                # Autobahn's total includes the whole current frame; subtract the part that has not
+                # arrived yet.
                 size -= int(self.current_frame.length - self.current_frame_masker.pointer())
         self._track_input(size, self._has_ended)
         self._has_ended = False
@@ -327,7 +328,7 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
             self._keep(data)
 
     def _keep(self, data: bytes) -> None:
-        """Keep input until it is the turn of this connection, and read no more meanwhile."""
+        """Buffer input and pause reading until the scheduler runs this connection again."""
         self._pending, self._is_feeding = data, True
         self.transport.pauseProducing()
         self._feed_later()
@@ -335,7 +336,7 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
     def _feed_later(self) -> None:
         assert self.session is not None
         if self.session.closed:
-            # The answer to our close frame is still to be read.
+            # The session is closed, but the client's reply to the close frame must still be read.
             self.factory.pipeline.scheduler.submit(self.session.account, self._feed_more)
         else:
             # The pipeline calls resume_reading when it is this session's turn.
@@ -398,8 +399,8 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
         assert self.session is not None
         lines = [line for text in texts for line in split_commands(text)]
         if lines:
-            # Check the commands after their line ends were removed. Before that, a line end could
-            # hide a secure key by separating its "$" from the space.
+            # Call is_plain only after splitting. A line ending between a space and "$" would
+            # otherwise hide a reserved "$" key from the check.
             self._receive(self.session, (lines, is_plain(b"\n".join(lines))))
 
     def onMessage(self, payload: bytes, isBinary: bool) -> None:
@@ -415,7 +416,7 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
 
     def timed_out(self) -> str | None:
         if self.session is None and self._pending:
-            # The node is late, not the client.
+            # The handshake has arrived and is waiting for the scheduler, so allow more time.
             self._policy.handshakes.start(self)
             return None
         if self.session is None:
@@ -431,9 +432,10 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
         return peer
 
     def ping(self) -> None:
-        """Send a ping, unless nothing has come since the last one; then close the connection."""
+        """Send a ping, or close the connection if nothing has arrived since the previous ping."""
         if self.session is None or self._is_feeding or self._is_busy() or self.session.streaming:
-            # The connection is paused or in the middle of an answer, so silence means nothing.
+            # Reading is paused or a reply is being streamed, so silence does not mean that the
+            # client is dead.
             self._is_alive = True
         elif self._is_alive:
             self._is_alive = False
@@ -467,13 +469,13 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
     def sendCloseFrame(
         self, code: int | None = None, reasonUtf8: bytes | None = None, isReply: bool = False
     ) -> None:
-        """Nothing may follow a close frame, so the session ends here."""
+        """End the session and send a close frame; no data may follow that frame."""
         self._end_session()
         super().sendCloseFrame(code, reasonUtf8, isReply)
         self._policy.closing.watch(self.transport)
 
     def dropConnection(self, abort: bool = False) -> None:
-        """Send what is left, then close; or close at once."""
+        """Close after the buffered output has been sent, or immediately if ``abort`` is true."""
         super().dropConnection(abort)
         if not (abort or self._is_lost):
             self._policy.closing.watch(self.transport)
@@ -484,10 +486,10 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
         self._forwarded = None
         self._end_session()
         self._policy.connection_lost(self, reason, "WebSocket")
-        # Autobahn would log each of these as an error without a reason.
+        # Report TLS errors as a lost connection; Autobahn would log each as an unexplained error.
         super().connectionLost(Failure(ConnectionLost()) if reason.check(SSL.Error) else reason)
-        # ``is_closed`` holds this protocol; clear it to break the cycle (see
-        # nuntwist.base.log_entry).
+        # The result of the Deferred is_closed is this protocol. Break that cycle: it would never be
+        # collected if gc.freeze has run while the connection was open.
         self.is_closed.addCallback(lambda _: None)
         self._pending = self.data = b""
         self.message_data = []
@@ -508,7 +510,7 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
     # -- the connection of the session ---------------------------------------------------------
 
     def resume_reading(self) -> None:
-        """Deliver input again, first what still waits here."""
+        """Resume reading, starting with the buffered input."""
         if self._is_feeding and not self._limiter.is_waiting:
             self._feed_more()
         elif not self._is_feeding:
@@ -523,7 +525,7 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
             farewell = self.session.close_reason
             if self._json is not None:
                 self.write(self._json.farewell(farewell))
-        # With 1001 clients reconnect, which is useless after they were signed out.
+        # Clients reconnect after close code 1001, which is useless if they were signed out.
         self.sendCloseFrame(POLICY_VIOLATION if farewell == SIGNED_OUT else GOING_AWAY, farewell)
 
 
@@ -531,7 +533,7 @@ class WebSocketProtocol(ClientConnection, WebSocketServerProtocol):  # type: ign
 def _configured_protocol(longest: int) -> type:
     """Make a protocol class with Autobahn's options, which saves 2 KB for each connection.
 
-    :param longest: bytes of a message.
+    :param longest: the maximum size of a message, in bytes.
     """
     # This factory only holds options. Without a clock it would install the global reactor.
     factory = WebSocketServerFactory(reactor=Clock())
@@ -541,7 +543,7 @@ def _configured_protocol(longest: int) -> type:
         failByDrop=False,
         echoCloseCodeReason=True,
         webStatus=False,
-        # The policy has timeouts for both, on the node's own clock.
+        # ConnectionPolicy enforces both timeouts, with the node's clock.
         openHandshakeTimeout=0,
         closeHandshakeTimeout=0,
     )
@@ -553,9 +555,9 @@ def _configured_protocol(longest: int) -> type:
 class WebSocketFactory(WebSocketServerFactory):
     """Makes the protocol of each WebSocket connection.
 
-    :param origins: the origins of the pages that may connect, in lower case; empty if there is no
-        list.
-    :param local_only: whether the node has no credentials, and takes only pages of this machine.
+    :param origins: the allowed origins of web pages, in lower case; empty if none are configured.
+    :param local_only: whether to accept only pages from this machine, as a node without credentials
+        does.
     :ivar clients: the connections that are past their handshake.
     """
 
@@ -575,12 +577,12 @@ class WebSocketFactory(WebSocketServerFactory):
         self.pipeline = pipeline
         self.policy = policy
         self.origins = Origins(origins, local_only)
-        # A dict, unlike a set, closes them in the same order in each run of a simulation.
+        # Use a dict as an ordered set, so that simulations close connections in a fixed order.
         self.clients: dict[WebSocketProtocol, None] = {}
         self.protocol = _configured_protocol(pipeline.limits.line)
 
     def finish_all(self) -> None:
-        """Answer what is in flight on every connection, then close it with a close frame."""
+        """Finish the received commands of every connection, then close it with a close frame."""
         for protocol in tuple(self.clients):
             if protocol.session is not None:
                 protocol.pause_reading()

@@ -1,10 +1,18 @@
-"""HTTP: commands and REST for programs, files for browsers, figures for monitoring.
+"""The HTTP port: REST and classic commands, files for browsers, and monitoring.
 
-- ``site``        the protocol and its limits; commands in the body of a POST
-- ``rest``        the routes below ``/v1``; ``request`` runs one, or streams its events
-- ``public``      the console, and the module for pages
-- ``static``      the files of the public directory
-- ``monitoring``  ``/metrics``, ``/healthz``, ``/readyz``
+In reading order:
 
-Read ``site`` first: it finds the resource that answers a request.
+- ``routes``            selects the handler of a request, and checks its origin
+- ``server``            the HTTP protocol, with size limits and timeouts
+- ``responses``         helpers that write responses
+- ``classic_commands``  classic commands in the body of a POST
+- ``rest``              translates a request below ``/v1`` into a call
+- ``rest_session``      runs that call, and sends its result or a stream of events
+- ``openapi``           ``/v1/openapi.json``
+- ``nuntwist_js``       ``/nuntwist.js``, the JavaScript client, and its types
+- ``console``           ``/console``, the admin console
+- ``public_dir``        static files from the public directory
+- ``monitoring``        ``/metrics``, ``/healthz`` and ``/readyz``
+
+``fetch`` is the only HTTP client here; it downloads the keys of OpenID providers.
 """

@@ -24,7 +24,7 @@ from nuntwist.sessions.session import Session
 
 
 class CommandRequest:
-    """A POST whose commands are running: the connection of its session.
+    """Runs the commands of one POST, and acts as the connection of their session.
 
     :param peer: the address of the client.
     """
@@ -52,7 +52,7 @@ class CommandRequest:
         self._run_parts()
 
     def _run_parts(self) -> None:
-        """Give the parts of the body to the pipeline, one by one, until one has to wait."""
+        """Pass the parts of the body to the pipeline in order, until the session has to wait."""
         session, pipeline, parts = self._session, self._pipeline, self._parts
         limit = self._pipeline.limits.line
         self._is_running = True
@@ -66,14 +66,14 @@ class CommandRequest:
                 self._receive(session, (lines, False))
             is_waiting = session.backlog or session.waiting or pipeline.scheduler.turn_is_over()
             if self._limiter.is_waiting or (parts and is_waiting):
-                # resume_reading continues when these commands are done.
+                # The pipeline calls resume_reading when these commands are done.
                 self._is_running = False
                 pipeline.scheduler.enqueue(session)
                 return
         self._pipeline.connections.finish(session)
 
     def _hold(self, size: int) -> None:
-        """Count further bytes that stay in memory until the request is answered."""
+        """Count ``size`` more bytes towards the memory limit until the request is answered."""
         self._held += size
         if not (self._done or self._channel.is_closing):
             self._channel.site.policy.input_memory.set_size(self._channel, self._held)
@@ -84,14 +84,14 @@ class CommandRequest:
             answer(self._request, code, text, cors_headers(self._request))
 
     def _ended(self, _: object) -> None:
-        """Clean up after the answer, which Twisted may have sent, or after a lost connection."""
+        """Close the session when the response is finished or the connection is lost."""
         self._done = True
         self._pipeline.connections.disconnect(self._session)
 
     # -- the connection of the session ---------------------------------------------------------
 
     def write(self, data: bytes) -> None:
-        """Keep the answers until all commands have run."""
+        """Buffer output until all commands have run; respond with 413 if there is too much."""
         self._size += len(data)
         if self._size <= self._pipeline.limits.output_limit:
             self._output.append(data)

@@ -61,7 +61,8 @@ def console_response(path: bytes, compressed: bool = False) -> tuple[bytes, Head
         (b"X-Content-Type-Options", b"nosniff"),
         (b"Referrer-Policy", b"no-referrer"),
         (b"Cross-Origin-Resource-Policy", b"same-origin"),
-        # A page of the public directory has the same origin, and must get no handle on the window.
+        # Pages in the public directory share the console's origin, so deny them a reference to the
+        # console's browser window.
         (b"Cross-Origin-Opener-Policy", b"noopener-allow-popups"),
         (b"Content-Security-Policy", _CONSOLE_POLICY),
     )

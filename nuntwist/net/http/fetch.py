@@ -1,8 +1,7 @@
-"""Fetches a small document from a server that may be slow, broken or hostile.
+"""Fetches a small document, such as an OpenID provider's keys, from a server that may be hostile.
 
-By itself treq follows redirects, unzips and buffers without limit, and its timeout ends when the
-headers have arrived. This module bounds all four. Certificates are verified against the system's
-authorities.
+By default, treq follows redirects, decompresses and buffers without limit, and its timeout covers
+only the headers. This module bounds all four. Certificates are verified against the system's CAs.
 """
 
 from __future__ import annotations
@@ -22,7 +21,8 @@ from nuntwist.access.tokens.openid import FetchError, may_follow
 FETCH_SECONDS: Final = 5.0
 """How long a fetch may take, from the look-up of the name to the end of the last body."""
 LARGEST_DOCUMENT: Final = 256 << 10
-"""The bytes that a fetch may receive, with headers and redirects; also the size after unzipping."""
+"""The maximum bytes that a fetch may receive, including headers and redirects. The same limit
+applies after decompression."""
 MOST_REDIRECTS: Final = 3
 _REDIRECTS: Final = (301, 302, 303, 307, 308)
 _TOO_LARGE: Final = f"the answer has more than {LARGEST_DOCUMENT} bytes"
@@ -30,7 +30,7 @@ _GZIP: Final = b"\x1f\x8b"
 
 
 class _Connections(HTTPConnectionPool):
-    """The connections of one fetch. They are cut when they have received too much."""
+    """The connections of one fetch. They are aborted when they have received too much."""
 
     def __init__(self, reactor: Any) -> None:
         super().__init__(reactor, persistent=False)
@@ -61,7 +61,7 @@ class _Connections(HTTPConnectionPool):
 
 
 class _RawAgent(Agent):
-    """Hides the encoding of an answer from treq, which would unzip it without a limit."""
+    """Hides Content-Encoding from treq, which would decompress the body without a size limit."""
 
     def request(
         self, method: bytes, uri: bytes, headers: Any = None, bodyProducer: Any = None
@@ -76,7 +76,7 @@ class _RawAgent(Agent):
 def fetch(reactor: Any, url: str, seconds: float = FETCH_SECONDS) -> Deferred[bytes]:
     """Get a document.
 
-    :param url: with https, or with http and a loopback address.
+    :param url: an https URL, or an http URL with a loopback address.
     :return: fires with the body of an answer with the status 200, and fails with ``FetchError``
         in any other case, also when it is cancelled. No connection is left open.
     """
@@ -92,7 +92,8 @@ def fetch(reactor: Any, url: str, seconds: float = FETCH_SECONDS) -> Deferred[by
         if connections.received > LARGEST_DOCUMENT:
             raise FetchError(_TOO_LARGE)
         if isinstance(result, Failure):
-            # Twisted wraps the errors of a connection, such as that of a certificate.
+            # Unwrap connection errors, such as an invalid certificate, which Twisted wraps in a
+            # list.
             cause = getattr(result.value, "reasons", [result])[0]
             raise FetchError(cause.getErrorMessage()[:300] or type(cause.value).__name__)
         return result

@@ -6,16 +6,11 @@
 /metrics metrics in the text format of Prometheus
 ======== ===================================================================================
 
-The HTTP port answers ``/metrics`` to local requests only. The addresses in ``NUN_METRICS_ADDR``
-answer all three paths to every client, and take no commands.
+The HTTP port serves ``/metrics`` only to local requests. The addresses in ``NUN_METRICS_ADDR``
+serve all three paths to every client, and accept no commands.
 
-A request is local if its connection is local and no proxy has passed it on. For a trusted proxy the
-address of the client counts; a request through any other proxy is not local. Nor is a request with
-another name in its Host header: a page can let its own name lead to this machine (DNS rebinding).
-
-Metrics are read when they are asked for, from counters that the node keeps anyway. Their names
-follow the conventions of Prometheus: ``_total`` for what only grows, and base units (seconds,
-bytes).
+Metrics are computed on request, from counters that the node keeps anyway. Their names follow the
+Prometheus conventions: ``_total`` for counters, and base units (seconds, bytes).
 """
 
 from __future__ import annotations
@@ -69,14 +64,15 @@ GET_ONLY: Final = b"this path takes GET and HEAD; POST commands to /\n"
 
 
 class Monitoring(Resource):
-    """Answers the three paths. As the resource of a site it answers every client.
+    """Serves ``/metrics``, ``/healthz`` and ``/readyz``; as a site's root resource, to every
+    client.
 
-    :param replica_set: gives the set of this node.
+    :param replica_set: returns the node's current replica set.
     :param lines: the factory of TCP connections; ``frames`` is that of WebSocket connections.
     :param links: describes the links of all linked databases.
     :ivar is_main_silent: whether this is a worker whose main process does not answer.
-    :ivar gather: fires with the metrics of all processes of a node with workers; else None.
-    :ivar by_path: what answers each path on the HTTP port.
+    :ivar gather: on a node with workers, collects the metrics of all processes; otherwise None.
+    :ivar by_path: the handlers for the HTTP port, which serve ``/metrics`` only to local requests.
     """
 
     isLeaf = True
@@ -126,11 +122,11 @@ class Monitoring(Resource):
         return NOT_DONE_YET
 
     def families(self) -> list[Metric]:
-        """All figures of this process."""
+        """Return all metrics of this process."""
         return [*self.collect(), *PROCESS_COLLECTOR.collect()]
 
     def text(self) -> bytes:
-        """All figures, as text for Prometheus."""
+        """Return all metrics of this process in the Prometheus text format."""
         return generate_latest(self) + generate_latest(PROCESS_COLLECTOR)
 
     def collect(self) -> Iterable[Metric]:
@@ -180,15 +176,15 @@ class Monitoring(Resource):
             yield GaugeMetricFamily(f"nuntwist_{name}", text, value)
         others = {in_short(one.address): one for one in view.replicas if not one.is_self}
         lags = {name: one.lag for name, one in others.items() if one.lag is not None}
-        links = {name: float(one.connected) for name, one in others.items()}
+        connected = {name: float(one.connected) for name, one in others.items()}
         lacks = "On the primary: operations that a replica does not have yet."
-        linked = "1 where this node is connected to a replica."
+        reached = "1 where this node is connected to a replica."
         yield _labelled(GaugeMetricFamily, "replica_lag_operations", lacks, "replica", lags)
-        yield _labelled(GaugeMetricFamily, "replica_connected", linked, "replica", links)
+        yield _labelled(GaugeMetricFamily, "replica_connected", reached, "replica", connected)
         yield from _of_links(self.links())
 
     def _gauges(self, view: SetView) -> Iterator[tuple[str, str, float]]:
-        """Single values: name, help text, value."""
+        """Yield the name, help text and value of each gauge without labels."""
         pipeline, catalogue, counters = self.pipeline, self.catalogue, self.pipeline.counters
         watched, journal = pipeline.subscriptions, pipeline.journal
         oplog = journal.oplog
@@ -215,7 +211,7 @@ class Monitoring(Resource):
         yield "log_pending_operations", "Operations not as durable as NUN_DURABILITY asks.", pending
         yield "log_failing", "1 while the disk is full or broken, so that writes fail.", failing
 
-        # After a restart the last snapshot is that of the process before.
+        # The counter is zero after a restart, so also consider the snapshot that was loaded.
         last = max(counters.snapshot_at, stamp_milliseconds(catalogue.admin.saved_stamp) / 1e3)
         if last:
             name = "snapshot_last_success_timestamp_seconds"
@@ -241,7 +237,7 @@ class _Merged(dict[str, Metric]):
 
 
 def worker_metrics(is_up: bool, restarts: int) -> list[Metric]:
-    """The figures that the main process has of a worker, even of one that is down."""
+    """Return the metrics that the main process keeps about a worker, even one that is down."""
     return [
         GaugeMetricFamily("nuntwist_worker_up", "1 while a worker takes clients.", is_up),
         CounterMetricFamily("nuntwist_worker_restarts", "Times that a worker has ended.", restarts),
@@ -249,7 +245,7 @@ def worker_metrics(is_up: bool, restarts: int) -> list[Metric]:
 
 
 def merged_metrics(by_worker: Mapping[int, Iterable[Metric]]) -> bytes:
-    """The figures of several processes as text for Prometheus, each with the label ``worker``."""
+    """Merge the metrics of several processes into Prometheus text, adding the label ``worker``."""
     merged = _Merged()
     for number, families in by_worker.items():
         for family in families:
@@ -278,7 +274,7 @@ def _of_links(reports: Sequence[LinksReport]) -> Iterator[Metric]:
     conflicts = {one.database: one.conflicts for one in reports}
     text = "Keys that linked sites have written at the same time, until somebody decides."
     yield _labelled(GaugeMetricFamily, "link_conflicts", text, "database", conflicts)
-    for name, member, text in (
+    for name, field, text in (
         ("connected", "connected", "1 where a link is connected."),
         ("lag_seconds", "lag", "age of the oldest change that the other site has not confirmed."),
         ("last_contact_timestamp_seconds", "last_contact", "when the other site was last heard."),
@@ -290,13 +286,13 @@ def _of_links(reports: Sequence[LinksReport]) -> Iterator[Metric]:
         )
         for report in reports:
             for link in report.links:
-                if (value := getattr(link, member)) is not None:
+                if (value := getattr(link, field)) is not None:
                     family.add_metric([report.database, link.name], value)
         yield family
 
 
 def _labelled(kind: Any, name: str, text: str, label: str, values: Mapping[str, float]) -> Metric:
-    """A metric with a value for each value of its label."""
+    """Build a metric with one label, and one sample for each item of ``values``."""
     family = kind(f"nuntwist_{name}", text, labels=[label])
     for key, value in values.items():
         family.add_metric([key], value)
@@ -305,14 +301,19 @@ def _labelled(kind: Any, name: str, text: str, label: str, values: Mapping[str, 
 
 
 def is_local_request(request: Request, trusted: TrustedProxies) -> bool:
-    """Whether a request is local; see the module's header."""
+    """Whether a request comes from this machine.
+
+    Behind a trusted proxy, the client's address decides; a request through any other proxy is not
+    local. A direct request also needs a loopback name in its Host header, because a web site can
+    make its own name resolve to this machine (DNS rebinding).
+    """
     host: str | None = getattr(request.getClientAddress(), "host", None)
     headers = request.requestHeaders
     if any(headers.hasHeader(name) for name in FORWARDING):
-        session = trusted.client_behind(host, headers.getRawHeaders(b"x-forwarded-for", []))
-        return session is not None and is_loopback(session)
+        client = trusted.client_behind(host, headers.getRawHeaders(b"x-forwarded-for", []))
+        return client is not None and is_loopback(client)
     if request.clientproto == b"HTTP/1.0":
-        # nginx uses this version, and adds no header in its minimal configuration.
+        # This may be nginx, which by default proxies with HTTP/1.0 and adds no forwarding header.
         return False
     try:
         name = urlsplit(

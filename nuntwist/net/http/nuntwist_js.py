@@ -15,17 +15,18 @@ MODULES: Final = {
     b"/nuntwist.js": "text/javascript; charset=utf-8",
     b"/nuntwist.d.ts": "text/plain; charset=utf-8",
 }
-"""The paths of the module and of its types."""
+"""The content types of the JavaScript client and of its type declarations, by URL path."""
 
 _IMPORT: Final = re.compile(rb'^import \{[^}]*\} from "\./(\w+)\.js";\n', re.MULTILINE)
 _EXPORT: Final = re.compile(rb"^export (?:\{\};)?", re.MULTILINE)
 
 
 def _joined(template: str) -> bytes:
-    """Join the module and the files that it imports, so that a page needs one request.
+    """Bundle ``nuntwist.js`` (or its types) with its imports, so that a page needs one request.
 
-    Each file follows those that it imports, and only the module keeps its exports. This relies on
-    plain ``import { name } from "./file.js"`` and on top-level names that differ between the files.
+    Each file is placed after the files that it imports, and only the entry file keeps its exports.
+    This relies on imports of the form ``import { name } from "./file.js"``, and on top-level names
+    being unique across the files.
 
     :param template: the path of a file in ``nuntwist/web``, with ``{}`` for its name.
     """
@@ -45,9 +46,9 @@ def _joined(template: str) -> bytes:
 
 @functools.cache
 def module_response(path: bytes) -> tuple[bytes, Headers]:
-    """The body and the headers of one of :data:`MODULES`; pages of any origin may load it."""
+    """Return the body and headers for a path in :data:`MODULES`; any origin may load it."""
     if path.endswith(b".js"):
-        # Comments and white space are half of the size. The type declarations keep the comments.
+        # Minifying halves the size. The type declarations keep their comments, for editors.
         text: bytes = jsmin(_joined("{}.js"))
     else:
         text = _joined("types/{}.d.ts")

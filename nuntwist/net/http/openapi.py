@@ -1,8 +1,8 @@
 """The OpenAPI description of a node's routes.
 
-``openapi.json`` has the routes of keys and events. Each method of the registry that REST takes is
-added to them, so the description has the commands of the node's plugins too. The parameters of a
-query come from ``QueryParams``.
+``openapi.json`` describes the routes for keys and events. Every registered method that is available
+over REST is added, including the commands of plugins. The query parameters are generated from
+``QueryParams``.
 """
 
 from __future__ import annotations
@@ -27,21 +27,21 @@ OPENAPI_HEADERS: Final = (
     (b"cross-origin-resource-policy", b"cross-origin"),
 )
 _LEFT_OUT: Final = ("op", "once", "answered", "again", "ephemeral", "renew")
-"""The path names the kind of a write. The other parameters need a named session, and a request has
-none."""
+"""The parameters omitted from the description. ``op`` is given by the path; the others need a
+session that outlives one request."""
 _RESULTS: Final[dict[str, Any]] = {
     "version": {"type": ["string", "null"]},
     "values": {"type": "array", "items": {"type": ["integer", "null"]}},
     "removed": {"type": ["integer", "null"]},
     "more": {"type": "boolean"},
 }
-"""The members of results that have a type; any other is any JSON value."""
+"""The schemas of result fields; a field that is not listed may be any JSON value."""
 _BOUND: Final = "With order_by it is JSON, or else a string; without order_by it is a key."
 _QUERY: Final = {
     "limit": "The most keys to give: 1,000 unless given; at most 10,000, or 1,000 if live.",
     "reverse": "Begin with the last key.",
-    "after": "The member next of the answer before.",
-    "order_by": "A member of the values, such as votes or author.name; . for the value itself.",
+    "after": "The field next of the previous response.",
+    "order_by": "A field of the values, such as votes or author.name; . for the value itself.",
     "from": f"The lowest value, inclusive. {_BOUND}",
     "to": f"The highest value, inclusive. {_BOUND}",
     "equal": f"The only value. {_BOUND}",
@@ -94,19 +94,19 @@ def _query_parameters() -> list[dict[str, Any]]:
 
 
 def _type_in_address(field: structs.FieldInfo) -> Any:
-    """Return the type of a parameter in an address, where JSON is text and nothing is null."""
+    """Return the type of a parameter in a URL, where JSON is plain text and null does not exist."""
     if get_origin(field.type) is Union:
         return next(one for one in get_args(field.type) if one is not NoneType)
-    # The limit of a cursor's length would mislead, because the head of a request ends earlier.
+    # Omit the cursor's maximum length, because the limit on request headers is lower.
     return str if field.type is Raw or field.name == "after" else field.type
 
 
 def _operation(name: str, method: Method) -> dict[str, Any]:
-    members = method.gives.split()
+    fields = method.gives.split()
     result = {
         "type": "object",
         "required": _required(method.gives),
-        "properties": {one.strip("[]"): _RESULTS.get(one.strip("[]"), {}) for one in members},
+        "properties": {one.strip("[]"): _RESULTS.get(one.strip("[]"), {}) for one in fields},
     }
     body = _parameters(method.params, _required(method.takes))
     if "pattern" in body["properties"]:

@@ -1,12 +1,12 @@
-"""The files of the public directory.
+"""Serves static files from the public directory (NUN_PUBLIC_DIR).
 
-A request names a file after its path is decoded. Only regular files inside the directory are
-served, and none with a name that begins with a dot, except for those below ``/.well-known``. The
-same holds for the target of a symbolic link.
+The percent-decoded path of a request names the file. Only regular files inside the directory are
+served, and no path may have a component that begins with a dot, except a leading ``/.well-known``.
+The target of a symbolic link must obey the same rules.
 
-A file is sent in pieces, and only while the client reads. It is opened anew for each piece, so a
-slow client holds no descriptor but its socket, which is what the limit of connections assumes. If
-the file changes meanwhile, the connection is aborted: no client gets parts of two versions.
+A file is sent in chunks, as fast as the client reads. It is reopened for each chunk, so a slow
+client uses only one descriptor, its socket, as the connection limit assumes. If the file changes
+during the download, the connection is aborted, so that no client receives a mix of two versions.
 
 Anonymous clients reach this code, so it does not use ``twisted.web.static``, which loops or fails
 on some ``Range`` headers.
@@ -35,10 +35,10 @@ from nuntwist.net.http.responses import respond, tags_in
 INDEX: Final = "index.html"
 WELL_KNOWN: Final = ".well-known"
 PIECE: Final = 64 << 10
-"""The bytes of a file that are read and sent at once."""
+"""The size of the chunks in which a file is read and sent, in bytes."""
 PIECES_A_TURN: Final = 8
-"""The pieces that all downloads together send in one turn of the reactor, so that many downloads
-do not delay other clients."""
+"""The maximum number of chunks that all downloads together send in one reactor iteration, so that
+downloads do not delay other clients."""
 _EXTENSIONS: Final = {
     "application/epub+zip": "epub",
     "application/json": "json map",
@@ -102,8 +102,8 @@ _URL_CHARACTERS: Final = "%/?:@!$&'()*+,;="
 def _tag_of(status: os.stat_result) -> bytes:
     """Make the entity tag of a file.
 
-    A build may give each version the same size and date, but it cannot set the time of the last
-    status change. The hash keeps the details of the file system from clients.
+    The tag includes the ctime, because a reproducible build may give every version the same size
+    and mtime. It is hashed to hide file system details from clients.
     """
     facts = (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
     return sha256(repr(facts).encode()).hexdigest()[:24].encode()
@@ -116,7 +116,7 @@ class _File:
     :ivar path: its path, without symbolic links.
     :ivar size: its length in bytes.
     :ivar tag: its entity tag, without quotes.
-    :ivar content_type: the type that belongs to the name under which it was requested.
+    :ivar content_type: the content type of the requested name, not of a link's target.
     """
 
     path: Path
@@ -129,7 +129,7 @@ class _File:
 
         :raise OSError: if the file cannot be read, or is no longer this version.
         """
-        # A FIFO may have taken the place of the file, and opening that would wait for a writer.
+        # Use O_NONBLOCK: if a FIFO has replaced the file, opening it would wait for a writer.
         descriptor = os.open(self.path, os.O_RDONLY | os.O_NONBLOCK | os.O_NOFOLLOW)
         try:
             data = os.pread(descriptor, size, start)
@@ -151,7 +151,10 @@ def _type_of(name: str) -> str | None:
 
 
 def _is_navigation(request: Request, names: Sequence[str]) -> bool:
-    """Whether a browser asks for a page, and not for a file or a route that is missing."""
+    """Whether a browser is navigating to a page, rather than loading a missing file or API route.
+
+    Such a request falls back to the root ``index.html``, as single-page applications expect.
+    """
     is_reserved = bool(names) and (names[0] in ("v1", WELL_KNOWN) or bool(_type_of(names[-1])))
     return not is_reserved and b"text/html" in (request.getHeader(b"accept") or b"")
 
@@ -159,8 +162,8 @@ def _is_navigation(request: Request, names: Sequence[str]) -> bool:
 def _requested_range(request: Request, file: _File) -> range | None:
     """Find the bytes that the ``Range`` header asks for, clamped to the file.
 
-    :return: an empty range if none of them exists. None stands for the whole file, which RFC 9110
-        allows as the answer to any header, so also to several ranges and to invalid ones.
+    :return: an empty range if it is unsatisfiable, or None to send the whole file. RFC 9110 allows
+        a server to ignore the header, which is done for multiple or invalid ranges.
     """
     match = _ONE_RANGE.fullmatch(request.getHeader(b"range") or b"")
     is_current = request.getHeader(b"if-range") in (None, b'"%b"' % file.tag)
@@ -187,7 +190,7 @@ class PublicFiles:
 
     def __init__(self, directory: str) -> None:
         self._directory = directory
-        self._turns = _Turns()
+        self._queue = _DownloadQueue()
 
     def serve(self, request: Request) -> bool:
         """Answer a request, now or piece by piece.
@@ -218,7 +221,7 @@ class PublicFiles:
         try:
             root = os.path.realpath(self._directory, strict=True)
             requested = "/".join([root, *names])
-            # The system refuses long paths and chains of links faster than realpath does.
+            # Call stat first: it rejects long paths and symlink chains faster than realpath does.
             status = os.stat(requested)
             path = Path(os.path.realpath(requested, strict=True))
         except OSError:
@@ -232,9 +235,9 @@ class PublicFiles:
         return _File(path, status.st_size, _tag_of(status), content_type)
 
     def _add_slash(self, request: Request) -> None:
-        """Redirect to a directory, so that the relative links of its page work."""
+        """Redirect to the path with a trailing slash, so that the page's relative URLs work."""
         path, mark, query = request.uri.partition(b"?")
-        # A relative address works below the prefix of a proxy, and cannot name another host.
+        # A relative URL works behind a proxy that adds a prefix, and cannot point to another host.
         location = b"./%b/%b%b" % (path.rpartition(b"/")[2], mark, query)
         request.setHeader(b"location", quote_from_bytes(location, _URL_CHARACTERS))
         request.setHeader(b"cache-control", b"no-cache")
@@ -265,11 +268,11 @@ class PublicFiles:
             request.setHeader(b"content-type", file.content_type)
             request.setHeader(b"content-length", b"%d" % len(part))
             unsent = range(0) if request.method == b"HEAD" else part
-            _Download(request, file, unsent, self._turns).send_piece()
+            _Download(request, file, unsent, self._queue).send_piece()
 
 
-class _Turns:
-    """The downloads whose clients can take another piece; there is one at most per connection."""
+class _DownloadQueue:
+    """A round-robin queue of the downloads that are ready to send another chunk."""
 
     def __init__(self) -> None:
         self._waiting: dict[_Download, None] = {}
@@ -306,13 +309,13 @@ class _Download:
     :param unsent: the offsets of the bytes to send.
     """
 
-    def __init__(self, request: Request, file: _File, unsent: range, turns: _Turns) -> None:
+    def __init__(self, request: Request, file: _File, unsent: range, queue: _DownloadQueue) -> None:
         channel: Any = request.channel
         self._request = request
         self._channel = channel
         self._file = file
         self._unsent = unsent
-        self._turns = turns
+        self._queue = queue
         self._is_paused = self._is_stopped = False
         self.policy: ConnectionPolicy = channel.site.policy
         request.registerProducer(self, True)
@@ -332,12 +335,12 @@ class _Download:
             request.unregisterProducer()
             request.finish()
         elif not (self._is_paused or self._is_stopped):
-            self._turns.add(self)
+            self._queue.add(self)
 
     def _fail(self, error: OSError) -> None:
         request = self._request
-        session = f"{peer_name(self._channel.transport)}, for {self._file.path}"
-        self.policy.report("failed_downloads", session, str(error.strerror))
+        client = f"{peer_name(self._channel.transport)}, for {self._file.path}"
+        self.policy.report("failed_downloads", client, str(error.strerror))
         self.stopProducing()
         if request.startedWriting:
             self._channel.abort("the file cannot be read")
@@ -347,21 +350,21 @@ class _Download:
             _respond_empty(request, 403 if isinstance(error, PermissionError) else 503)
 
     def pauseProducing(self) -> None:
-        """Wait until the client has read what was sent, but not longer than for a command."""
+        """Pause until the client has read the output; the command timeout limits the wait."""
         self._is_paused = True
-        self._turns.discard(self)
+        self._queue.discard(self)
         self.policy.commands.start(self._channel)
 
     def resumeProducing(self) -> None:
-        """Go on, because the client has read what was sent."""
+        """Resume, because the client has read the output."""
         self._is_paused = False
         self.policy.commands.cancel(self._channel)
-        self._turns.add(self)
+        self._queue.add(self)
 
     def stopProducing(self) -> None:
         """Send nothing more."""
         self._is_stopped = True
-        self._turns.discard(self)
-        # The request and this object refer to each other, which would keep both in memory.
+        self._queue.discard(self)
+        # Break the reference cycle between the request and this object, so that both are freed.
         self._request.producer = None
         self._channel.unregisterProducer()

@@ -14,10 +14,10 @@ PLAIN_TEXT: Final = (
     (b"content-security-policy", b"default-src 'none'; frame-ancestors 'none'"),
     (b"cache-control", b"no-store"),
 )
-"""The headers of all answers but files. They hold data of clients, so a browser is to treat them
-as text, run nothing and keep nothing."""
+"""The headers of all responses except files. They may contain client data, so a browser must treat
+them as plain text, run no scripts and cache nothing."""
 SERVER: Final = b"nuntwist"
-"""The ``Server`` header; without versions."""
+"""The ``Server`` header, which reveals no version numbers."""
 HEAD_TOO_LARGE: Final = (
     b"431 Request Header Fields Too Large",
     b"the head of a request may have at most 16 KiB and 500 headers: send fewer cookies\n",
@@ -27,10 +27,10 @@ HEAD_TOO_LARGE: Final = (
 def cors_headers(
     request: Request | None, others: Headers = PLAIN_TEXT
 ) -> list[tuple[bytes, bytes]]:
-    """The headers of an answer that the page which has sent the request may read (CORS).
+    """Return ``others`` plus the CORS headers that let the requesting page read the response.
 
-    Use these only for answers to commands and for errors: a page that is not allowed to send
-    commands is answered with an error before anything is run.
+    This allows any origin, so use it only for errors and for requests whose origin has already been
+    checked.
 
     :param request: the request, which may be incomplete; None if nothing of it is known.
     """
@@ -42,10 +42,10 @@ def cors_headers(
 
 
 def plain_response(status: bytes, text: bytes, request: Request | None = None) -> bytes:
-    """An answer to an incomplete or invalid request; the connection is closed after it.
+    """Build the raw response to an incomplete or invalid request, with ``Connection: close``.
 
     :param status: the code and the reason phrase.
-    :param request: as for :func:`cors_headers`.
+    :param request: the request, for its Origin header; None if it has not been parsed.
     """
     headers = (
         *((b"server", SERVER), (b"connection", b"close")),
@@ -57,7 +57,7 @@ def plain_response(status: bytes, text: bytes, request: Request | None = None) -
 
 
 def answer(request: Request, code: int, text: bytes, headers: Headers = PLAIN_TEXT) -> int:
-    """Answer a request. The answer to HEAD has no body.
+    """Send a complete response with the given headers; for HEAD, omit the body.
 
     :return: the value that ``render`` must return.
     """
@@ -70,7 +70,7 @@ def answer(request: Request, code: int, text: bytes, headers: Headers = PLAIN_TE
 
 
 def respond(request: Request, status: int, body: bytes = b"", kind: bytes = b"json") -> None:
-    """Answer a request."""
+    """Send a complete response. A body gets the content type ``application/`` plus ``kind``."""
     request.setResponseCode(status)
     if body:
         request.setHeader(b"content-type", b"application/" + kind)
@@ -80,6 +80,9 @@ def respond(request: Request, status: int, body: bytes = b"", kind: bytes = b"js
 
 
 def tags_in(request: Request, header: bytes) -> list[bytes]:
-    """The versions in ``If-Match`` or ``If-None-Match``. Some proxies mark them as weak."""
+    """Return the entity tags in a header such as ``If-Match``.
+
+    The weak prefix ``W/`` is ignored, because some proxies add it.
+    """
     text = b",".join(request.requestHeaders.getRawHeaders(header, []))
     return [one.strip().removeprefix(b"W/").strip(b'"') for one in text.split(b",") if one.strip()]

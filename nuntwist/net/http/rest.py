@@ -6,8 +6,8 @@
                                                     a command of a plugin
     GET                   /v1/db/DB/events?watch=   each change, as it is made; also a live query
 
-This module translates a request into a login and one call. ``request`` runs
-them, and ``openapi`` describes the routes.
+This module translates a request into a login and one call. ``rest_session`` runs them, and
+``openapi`` describes the routes.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ PREFLIGHT: Final = (
     ),
     (b"access-control-max-age", b"7200"),
 )
-"""What the answer to a preflight allows a page; the methods of this module."""
+"""The response headers for a CORS preflight of a REST request."""
 _JSON: Final = b"application/json"
 _ROUTES: Final = {
     "key": (b"GET", b"HEAD", b"PUT", b"PATCH", b"DELETE"),
@@ -78,7 +78,7 @@ def _argument(request: Request, name: bytes) -> str | None:
 
 
 def _number(request: Request, name: str) -> dict[str, int]:
-    """An optional number in the query, as a parameter."""
+    """Return ``{name: number}`` for an integer query parameter, or ``{}`` if it is absent."""
     text = _argument(request, name.encode())
     if text is not None and not re.fullmatch("[0-9]{1,18}", text):
         raise Problem.of(ErrorKind.INVALID, f"{name} must be a whole number")
@@ -86,8 +86,8 @@ def _number(request: Request, name: str) -> dict[str, int]:
 
 
 def _credentials(request: Request) -> dict[str, str]:
-    """The token, and the user if there is one: ``Bearer TOKEN``, ``Basic USER:TOKEN``, or
-    ``?token=``, for pages that cannot set a header. A visitor may have none."""
+    """Return the token and the user, from ``Bearer TOKEN``, ``Basic USER:TOKEN``, or the query
+    parameters, which serve clients that cannot set a header. A visitor may send no credentials."""
     scheme, _, given = (request.getHeader(b"authorization") or b"").partition(b" ")
     if scheme.lower() == b"bearer":
         return {"token": given.strip().decode("utf-8", "replace")}
@@ -102,7 +102,7 @@ def _credentials(request: Request) -> dict[str, str]:
 
 
 def _value(request: Request) -> bytes:
-    """The body, which must be one JSON value; without white space around it."""
+    """Return the body, which must be one JSON value, without the surrounding white space."""
     assert request.content is not None
     body = request.content.read()
     try:
@@ -115,9 +115,10 @@ def _value(request: Request) -> bytes:
 
 
 def _conditions(request: Request) -> dict[str, Any]:
-    """``If-Match`` and ``If-None-Match`` as conditions of a write."""
+    """Translate ``If-Match`` and ``If-None-Match`` into the conditions of a write."""
     match, none = tags_in(request, b"if-match"), tags_in(request, b"if-none-match")
-    # An empty header may be a variable that a script has not set.
+    # Reject an empty header: it may come from an unset variable in a script, and ignoring it would
+    # make the write unconditional.
     headers = sum(map(request.requestHeaders.hasHeader, (b"if-match", b"if-none-match")))
     if headers > 1 or len(match) + len(none) != headers or none not in ([], [b"*"]):
         raise Problem.of(
@@ -168,15 +169,15 @@ class RestApi:
         exchange.start(login, call)
 
     def finish_all(self) -> None:
-        """The node stops: end all event streams. Their clients connect again by themselves."""
+        """End all event streams when the node stops. Their clients reconnect automatically."""
         for exchange in tuple(self._open):
             self._pipeline.connections.finish(exchange.session)
 
 
 def _translate(request: Request, registry: Registry) -> tuple[str, Call]:
-    """The database, and the call for it.
+    """Translate a request into the name of its database and a call.
 
-    :raise Problem: if the request is invalid; so may CommandError.
+    :raise Problem: if the request is invalid. Parsing its parameters may also raise CommandError.
     """
     _add_flags(request)
     path = [*request.path.removeprefix(ROOT).split(b"/", 2), b"", b""]
@@ -211,7 +212,7 @@ def _watch(request: Request) -> methods.WatchParams:
         raise Problem.of(
             ErrorKind.INVALID, "say what to watch, with up to 1,000 patterns: ?watch=cards/*"
         )
-    # A browser connects again to the same address, with the later position in the header.
+    # A browser reconnects with the original URL, so Last-Event-ID overrides ?since=.
     last = (request.getHeader(b"last-event-id") or b"").decode("latin-1")
     since = last or _argument(request, b"since") or ""
     query = _query(request, "watch", "since")
@@ -223,10 +224,10 @@ def _watch(request: Request) -> methods.WatchParams:
 
 
 def _query(request: Request, *own: str) -> dict[str, Any]:
-    """Return the parameters of a query that a request has, beside the pattern, as JSON values.
+    """Return the request's query options (limit, order_by and so on) as JSON values.
 
-    :param own: the further parameters that the route takes.
-    :raise Problem: if there is any other; a misspelt bound must not select all keys.
+    :param own: additional parameters that the route accepts and handles itself.
+    :raise Problem: for an unknown parameter, because a misspelt bound must not select all keys.
     """
     found: dict[str, Any] = {}
     for given, values in (request.args or {}).items():
@@ -245,7 +246,8 @@ def _query(request: Request, *own: str) -> dict[str, Any]:
                 raise Problem.of(ErrorKind.INVALID, f"`{name}` must be true or false")
             found[name] = _BOOLEANS[text]
         elif _QUERY[name] is Raw and _argument(request, b"order_by") is not None:
-            # As with stored values, a text that is not JSON is a string. A key always is one.
+            # As with stored values, text that is not valid JSON is a string. Without order_by the
+            # bounds are keys, which are always strings.
             found[name] = Raw(to_json(text.encode()))
         else:
             found[name] = text

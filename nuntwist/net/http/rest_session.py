@@ -1,12 +1,12 @@
-"""One request below ``/v1`` as a session: it logs in, makes one call, and answers with its result.
+"""Runs a REST request as a session: it logs in, makes one call, and responds with the result.
 
-Errors are problems as of RFC 9457.
+Errors are sent as problem details (RFC 9457).
 
 A watch is answered with server-sent events
-(https://html.spec.whatwg.org/multipage/server-sent-events.html).
-An event has an id, the position, if the client knows everything up to it. A browser sends the last
-one when it connects again, so it gets what it has missed. An ``EventSource`` cannot read an error
-status, and never connects again after one; so it gets its errors inside a stream.
+(https://html.spec.whatwg.org/multipage/server-sent-events.html). An event's id is a log position,
+and is set only if the client has received all changes up to that position. A browser sends the last
+id when it reconnects, so the watch resumes from there. An ``EventSource`` cannot read an error
+status and never reconnects after one, so it receives errors as events.
 """
 
 from __future__ import annotations
@@ -35,13 +35,14 @@ from nuntwist.protocol.jsonrpc.encoding import ended, error_fields, notification
 
 EVENT_STREAM: Final = b"text/event-stream"
 REFUSED: Final = b"refused"
-"""The name and the id of the event with a final error. The next attempt is answered with 204."""
+"""The name and id of the event that reports a permanent error. A browser that reconnects with this
+id gets status 204, which stops it from retrying."""
 RETRY_MS: Final = 2_000
 _ENDED: Final = Error(ErrorKind.UNAVAILABLE, b"the session was ended")
 
 
 class Problem(Exception):
-    """A request is answered with an error.
+    """An error that is sent as the response, in the format of RFC 9457.
 
     :param status: the HTTP status, if it is not that of the error's kind.
     """
@@ -49,12 +50,12 @@ class Problem(Exception):
     def __init__(self, error: Error, status: int | None = None) -> None:
         super().__init__(error.text)
         self._error = error
-        # In HTTP a condition that does not hold is a failed precondition.
+        # A failed write condition maps to 412 Precondition Failed.
         self.status = status or (412 if error.kind is ErrorKind.CONFLICT else error.kind.status)
 
     @classmethod
     def of(cls, kind: ErrorKind, detail: str, status: int | None = None) -> Problem:
-        """Make a problem from a sentence."""
+        """Create a problem from an error kind and a message."""
         return cls(Error(kind, detail.encode()), status)
 
     def body(self) -> bytes:
@@ -64,7 +65,7 @@ class Problem(Exception):
         return text % (title, self.status, detail, error_fields(self._error))
 
     def send(self, request: Request) -> None:
-        """Answer a request with it."""
+        """Send this problem as the response to a request."""
         if self.status == 401:
             request.setHeader(b"www-authenticate", b"Bearer")
         if isinstance(wait := (self._error.details or {}).get("retry_after_ms"), int):
@@ -72,13 +73,13 @@ class Problem(Exception):
         respond(request, self.status, self.body(), b"problem+json")
 
 
-def _as_event(method: bytes, position: bytes, members: bytes) -> bytes:
+def _as_event(method: bytes, position: bytes, fields: bytes) -> bytes:
     known = b"id: %b\n" % position if position else b""
-    return b"event: %b\n%bdata: {%b}\n\n" % (method, known, members)
+    return b"event: %b\n%bdata: {%b}\n\n" % (method, known, fields)
 
 
 class HttpExchange(LocalSession):
-    """The session of a request.
+    """The session of one REST request.
 
     :ivar is_over: whether the request was answered, or its connection is lost.
     """
@@ -95,7 +96,7 @@ class HttpExchange(LocalSession):
         request.notifyFinish().addBoth(self.finished)
 
     def start(self, login: Call, call: Call) -> None:
-        """Make the calls. If the login fails, the other one fails for lack of it."""
+        """Send the login and the call. If the login fails, the call fails as unauthenticated."""
         self.send(login)
         self.receive = self._limiter.receiver(self.pipeline)
         self.send(call)
@@ -105,7 +106,7 @@ class HttpExchange(LocalSession):
         self._results.append((call, result))
 
     def respond(self) -> None:
-        """The session ends: answer the request."""
+        """Send the response, when the session has finished its calls."""
         request, results = self.request, self._results
         errors = [result for _, result in results if isinstance(result, Error)]
         if errors or len(results) < 2:
@@ -126,7 +127,7 @@ class HttpExchange(LocalSession):
                 respond(request, 200, to_json(result[VALUE]))
 
     def finished(self, result: object) -> None:
-        """The request was answered, or its connection is lost."""
+        """End the session, because the response is finished or the connection is lost."""
         self.is_over = True
         super().end()
 
@@ -148,7 +149,7 @@ class HttpExchange(LocalSession):
 
 @implementer(IPushProducer)
 class EventStream(HttpExchange):
-    """The answer to ``GET …/events``."""
+    """The stream of server-sent events for ``GET /v1/db/DB/events``."""
 
     _timer: Any = None
     _problem: Problem | None = None
@@ -158,7 +159,7 @@ class EventStream(HttpExchange):
         self.send(login, call)
 
     def resume_reading(self) -> None:
-        """The session stays open when its requests are answered."""
+        """Do nothing: unlike other requests, a stream stays open after its calls are answered."""
 
     def answered(self, call: Call, result: Any) -> None:
         if isinstance(result, Error):
@@ -168,15 +169,15 @@ class EventStream(HttpExchange):
             ready = _as_event(b"ready", result.position, b'"reset":' + json.encode(result.reset))
             self.notified(b"id: %b\n\n" % result.position if self._is_ready else ready)
             self._is_ready = True
-            # A watch of nothing is answered with the position, which keeps the stream alive.
+            # As a heartbeat, send a watch without patterns; its result is the current position.
             again = methods.watch(methods.WatchParams([]))
             self._timer = self.policy.call_later(PING_SECONDS, self.send, again)
 
     def notice(self, notice: Notice) -> bytes:
-        method, position, members = notification_of(notice)
+        method, position, fields = notification_of(notice)
         if method == b"ended":
             self._end_soon()
-        return _as_event(method, position, members)
+        return _as_event(method, position, fields)
 
     def _end_soon(self) -> None:
         self.session.ending = True
@@ -187,13 +188,14 @@ class EventStream(HttpExchange):
         if self.is_over:
             return
         if request.startedWriting:
-            # This runs for each watcher, and ``Request.write`` would add a fifth to its time.
+            # Write to the transport directly: this runs for each watcher, and Request.write would
+            # make it 20% slower.
             request.transport.write(
                 b"%x\r\n%b\r\n" % (len(text), text) if request.chunked else text
             )
             return
         request.setHeader(b"content-type", EVENT_STREAM)
-        # Proxies such as nginx would otherwise collect events.
+        # Proxies such as nginx would otherwise buffer the events.
         request.setHeader(b"x-accel-buffering", b"no")
         request.registerProducer(self, True)
         request.write(text)
@@ -223,11 +225,11 @@ class EventStream(HttpExchange):
     # -- the producer of the transport's output ------------------------------------------------
 
     def pauseProducing(self) -> None:
-        """The client reads slowly."""
+        """Pause the session's output, because the send buffer is full."""
         self.pipeline.connections.set_paused(self.session, True)
 
     def resumeProducing(self) -> None:
         self.pipeline.connections.set_paused(self.session, False)
 
     def stopProducing(self) -> None:
-        """The connection is lost; ``notifyFinish`` tells the same."""
+        """Do nothing; ``finished`` handles a lost connection."""

@@ -54,19 +54,19 @@ PREFLIGHT: Final = (
     # origins takes effect at once.
     (b"access-control-max-age", b"7200"),
 )
-"""What the answer to a preflight allows a page (https://fetch.spec.whatwg.org/#http-cors-protocol).
+"""The response headers for a CORS preflight (https://fetch.spec.whatwg.org/#http-cors-protocol).
 
 Credentials are never allowed: the node uses no cookies, and a page has to know the token itself."""
 
 
 class HttpResource(Resource):
-    """What the HTTP port serves.
+    """The root resource of the HTTP port, which routes every request.
 
-    :param origins: the origins of the pages that may send commands, in lower case; empty if there
-        is no list.
-    :param others: what answers other paths than ``/``.
+    :param origins: the allowed origins of web pages, in lower case; empty if none are configured.
+    :param others: handlers for additional paths, such as ``/metrics``; they skip the origin checks.
     :param public: the directory whose files are served; None for none.
-    :param local_only: whether the node has no credentials, and takes only pages of this machine.
+    :param local_only: whether to accept only pages from this machine, as a node without credentials
+        does.
     """
 
     isLeaf = True
@@ -111,7 +111,8 @@ class HttpResource(Resource):
         if path in console_paths():
             return _send_console(request, path)
         if path == CONSOLE + b"/":
-            # The page names its files relative to itself, so that a proxy may add a prefix.
+            # Redirect to /console: the page's URLs are relative, so that a proxy may add a prefix,
+            # and they would resolve wrongly with a trailing slash.
             return answer(request, 308, b"", ((b"location", b".." + CONSOLE),))
         if self._files is not None:
             if not count_client(request, _client_of(request)[0]):
@@ -123,9 +124,9 @@ class HttpResource(Resource):
         return _refuse(request, 404, b"nothing here: " + USAGE)
 
     def _admit(self, request: Request, asked: str, is_rest: bool) -> int:
-        """Check the origin of a request for data, and run it; or allow it, in a preflight.
+        """Check the origin of a request for data, then run it, or answer its CORS preflight.
 
-        :param asked: its Host header.
+        :param asked: the request's Host header.
         """
         channel: Any = request.channel
         policy: ConnectionPolicy = channel.site.policy
@@ -133,7 +134,7 @@ class HttpResource(Resource):
         behind, peer = _client_of(request)
         origin = sent_origin(headers.getRawHeaders(b"origin", []))
         if self.origins.local_only and request.getHeader(b"sec-fetch-site") == b"cross-site":
-            # An <img> or a <script> names no origin, yet its page learns whether it has loaded.
+            # An <img> or <script> sends no Origin, but its page learns whether it has loaded.
             origin = origin or NULL
         admit = self.origins.admit_page if is_rest else self.origins.admit
         if is_rest:
@@ -168,7 +169,7 @@ def _send_console(request: Request, path: bytes) -> int:
 
 
 def _client_of(request: Request) -> tuple[str | None, str]:
-    """Return the address that a trusted proxy names, or None, and the address for the log."""
+    """Return the client address reported by a trusted proxy (or None), and the address to log."""
     channel: Any = request.channel
     # A unix socket has no host.
     host = getattr(request.getClientAddress(), "host", None)
@@ -179,8 +180,8 @@ def _client_of(request: Request) -> tuple[str | None, str]:
 
 def _refuse_host(request: Request, asked: str, is_rest: bool) -> int:
     channel: Any = request.channel
-    session = f"{_client_of(request)[1]}, for the host {asked:.100}"
-    channel.site.policy.report("pages_refused", session, FOREIGN_HOST)
+    client = f"{_client_of(request)[1]}, for the host {asked:.100}"
+    channel.site.policy.report("pages_refused", client, FOREIGN_HOST)
     if not is_rest:
         return _refuse(request, 403, FOREIGN_HOST.encode() + b"\n")
     Problem.of(ErrorKind.FORBIDDEN, FOREIGN_HOST).send(request)

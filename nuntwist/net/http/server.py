@@ -36,20 +36,22 @@ from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.sessions.accounts import Account
 from nuntwist.sessions.session import Session
 
-_FOR_PAGES: Final = re.compile(rb"GET /(?!v1/db/)(?:[^ ?]*/)?v1/ws[ ?]")
-"""A WebSocket connection of the JSON dialect, which may come to this port."""
+_JSON_UPGRADE: Final = re.compile(rb"GET /(?!v1/db/)(?:[^ ?]*/)?v1/ws[ ?]")
+"""Matches a WebSocket upgrade request for the JSON dialect, which the HTTP port also accepts."""
 _PROBE: Final = re.compile(
     rb"(?:GET|HEAD) /(?:healthz|readyz) HTTP/1\.[01]\r\n(?:[^\r\n]{1,200}\r\n){0,10}\r\n"
 )
-"""A whole health check."""
+"""Matches a complete health check request."""
 PIECE: Final = 2048
-"""Bytes given to Twisted's parser at once. It needs about 10 µs for each chunk of a body, and a
-chunk may be as short as six bytes."""
+"""The number of bytes passed to Twisted's parser at a time. It is small because the parser needs
+about 10 µs per chunk of a chunked body, and a chunk may be as short as six bytes."""
 TOO_SLOW: Final = (b"408 Request Timeout", b"the request is too slow\n")
 
 
 def count_client(request: Request, behind: str | None) -> bool:
-    """Count a request towards the limit of its address until it ends; False if it is over that.
+    """Count a proxied request towards its client's connection limit until the request finishes.
+
+    Return False if the client is at its limit. Direct clients are counted when they connect.
 
     :param behind: the address of the client behind a trusted proxy; None if there is none.
     """
@@ -85,7 +87,7 @@ class HttpRequest(Request):
     def requestReceived(self, command: bytes, path: bytes, version: bytes) -> None:
         """Run a complete request, unless its body was refused and so not kept."""
         if not self.channel.is_closing:
-            # Twisted splits a query at semicolons too, which would name another key.
+            # Escape semicolons: Twisted treats them as query separators, which would alter a key.
             super().requestReceived(command, path.replace(b";", b"%3B"), version)
 
     def write(self, data: bytes) -> None:
@@ -93,7 +95,7 @@ class HttpRequest(Request):
         if self.startedWriting or self.channel is None:
             super().write(data)
             return
-        # Replace Twisted's name and version, also in the answers that it gives by itself.
+        # Hide Twisted's name and version, also in the responses that Twisted generates.
         self.setHeader(b"server", SERVER)
         super().write(data)
         self.channel.write(b"")
@@ -121,12 +123,13 @@ class HttpConnection(HTTPChannel):
     session: Session | None = None
     """The session of the classic commands that are running."""
     _account: Account | None = None
-    """Pays for parsing the present request."""
+    """The scheduler account that is charged for parsing the current request."""
     _has_begun = _is_queued = False
     _input = b""
-    """What Twisted's parser has not been given yet."""
+    """Input that has not been passed to Twisted's parser yet."""
     _head = b""
-    """The head of an answer, until the first part of its body is written."""
+    """The status line and headers of a response, held until the first part of its body is written.
+    """
 
     def connectionMade(self) -> None:
         self._policy = self.site.policy
@@ -139,8 +142,9 @@ class HttpConnection(HTTPChannel):
             return
         # A proxy may ask for the upgrade on a connection that it has used before.
         is_idle = not (self.requests or self._input or self._buffer)
-        if is_idle and _FOR_PAGES.match(data) and self.site.frames is not None:
-            # The connection is still read, so that a client which gives up costs no handshake.
+        if is_idle and _JSON_UPGRADE.match(data) and self.site.frames is not None:
+            # Keep reading while queued, so that a client that disconnects is noticed before any
+            # time is spent on its handshake.
             self._input, self._is_queued = data, True
             self.site.pipeline.scheduler.admit(
                 self._policy.peer_in(self.transport, data), self._hand_over
@@ -153,8 +157,9 @@ class HttpConnection(HTTPChannel):
             self.refuse(b"400 Bad Request", NO_TLS + b"\n")
             return
         if not self._has_begun and _PROBE.fullmatch(data):
-            # A supervisor would restart a node that answers late. A flood of these is limited by
-            # the rate at which connections are accepted.
+            # Health checks bypass the scheduler, because a supervisor restarts a node that answers
+            # late. Only a connection's first request does, so the accept rate limits a flood of
+            # them.
             self._has_begun = True
             super().dataReceived(data)
             return
@@ -221,13 +226,13 @@ class HttpConnection(HTTPChannel):
             self._parse()
 
     def pauseProducing(self) -> None:
-        """The client does not read its answers."""
+        """The send buffer is full: count it towards the limit of unread output."""
         if not self._waitingForTransport:
             self._policy.output_memory.set_size(self, unsent_bytes(self.transport))
         super().pauseProducing()
 
     def resumeProducing(self) -> None:
-        """The client has read its answers."""
+        """The send buffer has drained: resume parsing requests."""
         self._policy.output_memory.set_size(self, 0)
         super().resumeProducing()
         self.callLater(0.0, self._resume)
@@ -274,7 +279,7 @@ class HttpConnection(HTTPChannel):
         """Answer an incomplete or invalid request, and close."""
         if self.is_closing:
             return
-        # Twisted's parser stops at this line.
+        # Setting paused makes Twisted's parser stop after the current line.
         self.is_closing = self.paused = True
         self._policy.forget(self)
         request = self.requests[-1] if self.requests else None
@@ -290,12 +295,14 @@ class HttpConnection(HTTPChannel):
     def allContentReceived(self) -> None:
         """Cancel the timeout: the request is complete, and its commands have no time limit."""
         self._policy.forget(self)
-        # The body stays in memory until the request is answered, and a login may wait for long.
+        # The body stays in memory until the request is answered, which can take long if a login is
+        # queued.
         self._policy.input_memory.set_size(self, self.requests[-1].body_size)
         super().allContentReceived()
 
     def requestDone(self, request: Request) -> None:
-        """Finish a request. Twisted would parse all pipelined input at once, however much it is."""
+        """Finish a request, and take back any pipelined input, which Twisted would parse all at
+        once."""
         self._input = b"".join([*self._dataBuffer, self._buffer, self._input])
         self._dataBuffer, self._buffer, self.session = [], b"", None
         self._policy.input_memory.set_size(self, 0)
@@ -306,14 +313,14 @@ class HttpConnection(HTTPChannel):
 
     def timed_out(self) -> str | None:
         if self._is_queued:
-            # The node is late, not the client.
+            # The input has arrived and is waiting for the scheduler, so allow more time.
             self._policy.commands.start(self)
             return None
         if not self._has_begun:
-            # Before the end of a TLS handshake nothing can be sent.
+            # Abort without a response, because a TLS handshake may still be incomplete.
             self.abort("handshake")
         elif self.requests and self.requests[0].startedWriting:
-            # A status line would become a part of the file that is being sent.
+            # A response has begun, so a 408 would be mistaken for part of its body.
             self.abort("the client does not read")
         elif self.requests or self._buffer.strip(b"\r\n"):
             self.refuse(*TOO_SLOW)
@@ -335,8 +342,8 @@ class HttpConnection(HTTPChannel):
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._policy.connection_lost(self, reason, "HTTP")
         super().connectionLost(reason)
-        # The decoder refers to this object. Break the cycle, or an incomplete request would stay in
-        # memory (see nuntwist.base.log_entry).
+        # The decoder refers to this object. Break that cycle: it would never be collected if
+        # gc.freeze has run while the connection was open.
         self._transferDecoder = None
         self._dataBuffer, self._input, self.session = [], b"", None
 
@@ -344,9 +351,9 @@ class HttpConnection(HTTPChannel):
 class HttpSite(Site):
     """The HTTP server.
 
-    :param body_limit: bytes a body may have.
-    :param pipeline: limits the time for input.
-    :ivar frames: makes the protocol of WebSocket connections; None if they are not taken here.
+    :param body_limit: the maximum size of a request body, in bytes.
+    :param pipeline: its scheduler decides when input is parsed.
+    :ivar frames: the WebSocket factory; None if this port accepts no WebSocket connections.
     """
 
     noisy = False
