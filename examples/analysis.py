@@ -24,9 +24,9 @@ BARS = 36
 
 @dataclass
 class Visit:
-    """What a page reports. The watch leaves out the values that do not have this form."""
+    """A visit reported by a page. The watch omits values that do not match this type."""
 
-    at: float  # Milliseconds since 1970. The node writes it, as rules.toml says.
+    at: float  # Milliseconds since 1970. The node sets it; see rules.toml.
     page: str
     visitor: str
     device: Literal["desktop", "phone", "tablet"]
@@ -56,11 +56,11 @@ def analyse(db: Database) -> None:
         visits = watch.next()
         while True:
             # The key is ephemeral, so the page can tell when this program does not run. If the
-            # write is lost in a failover, the next round repeats it.
+            # write is lost in a failover, the next iteration repeats it.
             with suppress(OutcomeUnknown):
                 latest = figures(visits.values(), time.time())
                 db.set("analysis/figures", latest, ephemeral=True, timeout=None)
-            time.sleep(0.2)  # The visits that arrive meanwhile make one picture.
+            time.sleep(0.2)  # Visits that arrive meanwhile are handled in one update.
             with suppress(Timeout):
                 visits = watch.next(timeout=1)
 

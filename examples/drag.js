@@ -11,7 +11,7 @@ const EDGE = 40;
  * A finger drags only where `touch-action` is `none`, and scrolls the page elsewhere.
  */
 export function makeDraggable(item, selector, drop) {
-  // A field gets the focus by a click, not by a press, so that it can be dragged by its text.
+  // Focus a text field on click, not on mouse down, so that a card can be dragged by its text.
   item.onmousedown = (event) => { if (event.target.matches("textarea:not(:focus)")) event.preventDefault(); };
   item.onclick = (event) => event.target.closest("textarea")?.focus();
 
@@ -39,7 +39,7 @@ export function makeDraggable(item, selector, drop) {
       const x = pageX - startX, y = pageY - startY;
       if (!item.matches(".dragged") && Math.hypot(x, y) < THRESHOLD) return;
       item.classList.add("dragged");
-      window.focus();  // A page in a frame hears Escape only while it has the focus.
+      window.focus();  // A page in a frame receives Escape only while it has the focus.
       item.style.translate = `${x}px ${y}px`;
       aimAt(document.elementFromPoint(clientX, clientY)?.closest(selector));
       if (clientY < EDGE) scrollBy(0, -EDGE / 2);

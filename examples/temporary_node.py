@@ -49,7 +49,7 @@ class TemporaryNode:
     def wait_until_ready(self) -> None:
         """Return when the node answers.
 
-        :raise SystemExit: if it has ended instead; its log says why.
+        :raise SystemExit: if its process has exited; its server log says why.
         """
         while self.is_running:
             with suppress(Unavailable):

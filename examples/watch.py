@@ -2,8 +2,8 @@
 
     python examples/watch.py DATABASE TOKEN KEY [KEY ...] [--url ws://127.0.0.1:3012]
 
-The first value of each key is printed too, so a front end written like this needs no other
-request. When the connection ends it is made again, and the keys are read and watched anew.
+The first value of each key is printed too, so a front end written like this needs no other request.
+After a lost connection it reconnects, and reads and watches the keys again.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from twisted.internet.protocol import ReconnectingClientFactory
 
 
 class Watcher(WebSocketClientProtocol):
-    """Selects the database, watches the keys, prints what comes."""
+    """Selects the database, watches the keys, and prints the replies."""
 
     def onOpen(self) -> None:
         """Send everything at once: the answers come in the order of the commands."""
@@ -29,7 +29,7 @@ class Watcher(WebSocketClientProtocol):
         given = self.factory.given
         self.tell(f"use-db {given.database} {given.token}")
         for key in given.keys:
-            # Watched first and read then: no change can fall between the two.
+            # Watch first and then read, so that no change is missed in between.
             self.tell(f"watch {key}")
             self.tell(f"get {key}")
 
@@ -49,7 +49,7 @@ class Watcher(WebSocketClientProtocol):
 
 
 class Factory(ReconnectingClientFactory, WebSocketClientFactory):
-    """Connects again after a while, each time a little longer."""
+    """Reconnects with exponential backoff."""
 
     protocol = Watcher
     maxDelay = 5

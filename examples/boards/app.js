@@ -4,7 +4,7 @@ import { rememberName } from "../name.js";
 const db = connect({ database: "boards" });
 const $ = (selector) => document.querySelector(selector);
 
-// The address names a board, and an invitation adds its code. No server is sent what follows the #.
+// The URL fragment holds the board and the invitation code. Browsers never send it to a server.
 const { by, board, code } = Object.fromEntries(new URLSearchParams(location.hash.slice(1)));
 const place = `${by}/${board}`;
 const link = (fields) => new URL(`./#${new URLSearchParams(fields)}`, location).href;
@@ -76,7 +76,7 @@ function showHome() {
   db.watch(`joined/${db.user}/*`, showIn($("#joined")), report);
 }
 
-/** The node ends the watches of a member who is removed, and so this is called at once. */
+/** Called as soon as the user is removed from the board, because the node then ends the watches. */
 function showClosed(error) {
   if (error.kind !== "forbidden") return report(error);
   $("h1").textContent = "Private boards";
@@ -130,8 +130,8 @@ function showSharing() {
     }));
   }, report);
   db.watch(`members/${place}/*`, (memberships) => {
-    // A user has one key for each invitation that it has accepted, and all of them must go. So
-    // must the invitations, or the user could join again.
+    // A user has one key for each invitation that it has accepted, so remove all of them. Remove
+    // the invitations too, or the user could join again.
     const users = new Map();
     for (const [key, name] of memberships) {
       const [user, code] = key.split("/").slice(-2);

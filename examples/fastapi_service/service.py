@@ -29,12 +29,12 @@ class Card:
 
 
 async def keep_summary(db: Database) -> None:
-    """Keep the key ``summary`` current, whoever changes the cards."""
+    """Update the key ``summary`` whenever any client changes the cards."""
     while True:
         try:
             async for cards in db.watch("cards/*", type=Card):
                 votes = sum(card.votes for card in cards.values())
-                # Without a timeout, this waits for a node that is down.
+                # With timeout=None, the write waits until the node is available again.
                 await db.set("summary", {"cards": len(cards), "votes": votes}, timeout=None)
             return  # The database was closed.
         except NuntwistError as error:
@@ -67,7 +67,7 @@ Db = Annotated[Database, Depends(database)]
 
 @app.exception_handler(NuntwistError)
 async def explain(request: Request, error: NuntwistError) -> JSONResponse:
-    """Say whether the request may be repeated. The details name nodes, so they go to the log."""
+    """Tell the caller whether to retry. The details name nodes, so they are only logged."""
     if isinstance(error, NotFound):
         return JSONResponse({"detail": "There is no such card."}, 404)
     log.error("%s %s has failed: %s", request.method, request.url.path, error)

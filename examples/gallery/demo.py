@@ -27,7 +27,7 @@ DATABASES = {
     "qa": ("qa/rules.toml", starting_data.questions),
     "boards": ("boards/rules.toml", starting_data.private_board),
 }
-"""The file of rules of each database, and the function that gives its first keys."""
+"""For each database: its rules file, and the function that yields its initial keys."""
 FEED_SECONDS = 0.5
 TEXT = """The examples are running. Open their gallery:
 
@@ -62,7 +62,7 @@ def running(directory: Path) -> Iterator[TemporaryNode]:
             node.admin.create_database(name, node.token)
             with back_end(node, name) as db:
                 if name == "examples":
-                    # Under the rules, the node would give all these visits the present time.
+                    # Add the visits before the rules, which would set their time to the present.
                     db.set_many(dict(starting_data.recent_visits()))
                 node.admin.set_rules(name, (EXAMPLES / rules).read_text(encoding="utf-8"))
                 db.transaction([{"key": key, "value": value} for key, value in first_keys()])
@@ -87,7 +87,7 @@ def feed(db: Database) -> None:
 
 
 def main() -> None:
-    """Run the demo until Ctrl-C, SIGTERM, or the end of the terminal."""
+    """Run the demo until Ctrl-C, SIGTERM, or SIGHUP."""
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)
     with (
@@ -101,7 +101,7 @@ def main() -> None:
             flush=True,
         )
         while node.is_running:
-            # The user may change the rules or drop the database in the console. The node stays.
+            # The user may change the rules or drop the database in the console. Keep running.
             with suppress(NuntwistError):
                 feed(db)
             time.sleep(FEED_SECONDS)

@@ -11,7 +11,7 @@ function visitorFrame(name, hostname, page) {
   frame.title = `What ${name} sees`;
   field.ariaLabel = `Address that ${name} opens`;
 
-  // Only the path and the fragment count, so a link from the other frame opens as this visitor.
+  // Use only the path and the fragment, so that a link from the other frame opens as this visitor.
   function open(address) {
     const { pathname, hash } = URL.parse(address, location.origin) ?? new URL(frame.src);
     const url = Object.assign(new URL(location.origin), { hostname, pathname, hash });

@@ -74,7 +74,7 @@ def wave(seconds: float) -> float:
 
 
 def has_visit(seconds: float) -> bool:
-    """Decide by chance whether somebody visits at a time."""
+    """Decide randomly whether a visit happens at the given time."""
     return random.random() < 0.6 + 0.4 * wave(seconds)
 
 

@@ -88,7 +88,7 @@ function newRow(key) {
   return { item, unwatch };
 }
 
-// An element stays as long as its question is shown, so that an edit survives the votes of others.
+// Each question keeps its element across updates, so that a vote does not interrupt an edit.
 const rows = new Map();
 function showQuestions(questions) {
   for (const [key, { item, unwatch }] of rows) {
@@ -105,7 +105,7 @@ function showQuestions(questions) {
     $(".text", item).textContent = text;
     $(".vote span", item).textContent = votes;
     $(".about", item).textContent = isMine ? `${time} · yours` : time;
-    // Hiding the buttons is a courtesy. The rules are what refuses the others.
+    // Hiding the buttons is only cosmetic; the rules enforce who may edit and remove.
     $(".edit", item).hidden = $(".remove", item).hidden = !(isMine || isModerator);
     const there = $("#questions").children[place] ?? null;
     if (there === item) return;

@@ -1,8 +1,9 @@
 """Runs two linked sites with a board each, and a page that cuts their link: ``make demo-sites``.
 
-Each site is a node in a child process, with free ports on loopback and a temporary directory.
-The ship dials the harbor through a TCP proxy, which stands for the network between them. Only an
-admin may read the state of a link, so this program reads it and passes it on to the page.
+Each site is a node in a child process, with free ports on loopback and a temporary directory. The
+site "ship" connects to the site "harbor" through a TCP proxy, which simulates the network between
+them. Only an admin may read the state of a link, so this program reads it and passes it on to the
+page.
 """
 
 from __future__ import annotations
@@ -108,7 +109,7 @@ class _Requests(BaseHTTPRequestHandler):
             self.wfile.write(body)
 
     def log_message(self, *_: object) -> None:
-        """Keep the terminal for what the nodes log."""
+        """Do not log requests, so that the terminal shows only the output of the nodes."""
 
 
 @contextmanager
@@ -149,7 +150,7 @@ def running(directory: Path) -> Iterator[Demo]:
 
 
 def main() -> None:
-    """Run the demo until Ctrl-C, SIGTERM, or the end of the terminal."""
+    """Run the demo until Ctrl-C, SIGTERM, or SIGHUP."""
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)
     with (

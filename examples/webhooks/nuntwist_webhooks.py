@@ -1,7 +1,8 @@
 """A plugin that posts changes to a URL, signed as https://www.standardwebhooks.com describes.
 
-It runs on the primary, and keeps its position in the database, where the next primary finds it.
-If a request fails it only raises: the node calls it again later, with a growing delay.
+It runs on the primary, and stores its log position in the database, so that the next primary
+resumes there. If a request fails, the plugin just raises an error, and the node retries with
+backoff.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from nuntwist.plugins import Changes, Refused
 
 POSITION_KEY = "webhooks/position"
 MOST_KEYS = 1_000
-"""Keys in one request."""
+"""The maximum number of keys in one request."""
 
 
 class Settings(NamedTuple):
@@ -64,7 +65,8 @@ def read_settings() -> Settings:
 
 def bodies(database: str, changes: Changes) -> Iterator[bytes]:
     """Make the bodies of the requests for some changes."""
-    # The plugin is told its own writes too. To post them would change the position again.
+    # The plugin is also notified of its own writes of the position. Skip them, or each POST would
+    # cause another.
     keys = [key for key in (*changes.values, *changes.removed) if key != POSITION_KEY]
     for start in range(0, max(len(keys), changes.reset), MOST_KEYS):
         some = keys[start : start + MOST_KEYS]
@@ -135,7 +137,7 @@ class Webhooks:
             headers=signed_headers(self.settings.secret, body),
             allow_redirects=False,
             unbuffered=True,
-            # A POST on a kept connection fails if the receiver has just closed that.
+            # A POST on a persistent connection fails if the receiver has just closed it.
             persistent=False,
         )
         await readBody(response)

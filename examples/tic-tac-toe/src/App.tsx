@@ -44,7 +44,7 @@ export function App({ room }: { room: string }) {
   const isReady = status === "online" && !stored.loading && !seats.loading;
   const spectators = Math.max(0, (people.data ?? 0) - (seats.data?.size ?? 0));
 
-  /** Store the next state, unless the game has gone on since this page drew it. */
+  /** Store the next state, unless the game has changed since this page rendered it. */
   function advance(next: Game) {
     setProblem("");
     // If another page was faster, `update` calls the function again with what that page wrote.
