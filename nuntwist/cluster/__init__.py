@@ -1,32 +1,34 @@
-"""A replica set: several nodes hold the same log, and one of them, the primary, writes it.
+"""A set: several nodes hold the same log, and one of them, the primary, writes it.
 
 Terms:
 
-- *primary* and *secondary*: the leader and the followers of Raft. Clients may write to any node; a
-  secondary forwards writes to the primary.
+- *primary* and *secondary*: Raft's leader and followers. Clients may write to any node; a secondary
+  forwards writes to the primary.
 - *reader*: a secondary that never votes and never becomes primary.
-- *epoch*: the term of Raft. At most one node is primary in an epoch. In the log an epoch is a
-  number and a random *origin*.
-- *committed*: such an entry can no longer be lost. Secondaries apply only these.
-- *full sync*: a secondary replaces all it holds by the state of the primary, because its log cannot
-  be continued.
+- *node alone*: a node that is configured without other nodes. It runs as a set of one.
+- *epoch*: Raft's term. At most one node is primary in an epoch. The log stores 64 random bits with
+  the number of each epoch, because a node that is restored from a backup reuses numbers.
+- *committed*: said of an entry that can no longer be lost. Secondaries apply only such entries.
+- *in sync*: said of a secondary whose log matches the primary's and receives its new entries.
+- *full sync*: a secondary that cannot catch up from the log replaces its state with the primary's.
 
-There are two kinds of sets. They differ in who is primary, and in when an entry is committed:
+There are two kinds of set, which differ in how the primary is chosen and when an entry commits:
 
-- ``bully/``: the nodes vote, and the primary sends them its log. This is the default.
-- ``shared_log/``: an outside engine keeps the log, and so judges who writes.
+- ``bully/``: the nodes elect the primary, which sends them its log. This is the default.
+- ``shared_log/``: an external engine (NATS or PostgreSQL) stores the log, and fences old primaries.
 
-All else is common to both:
+Both kinds use the other modules. Read them in this order:
 
-- ``peers``: the connections to other nodes; ``transport/`` has their handshake and their frames.
-- ``replica``: how entries of the primary reach the log and the state of this node.
-- ``log``: all that the state machine sees of a set.
-- ``hard_state``: the id of this node, and what it must remember of its set.
-- ``services``: builds the following parts, and tells them of each change.
-- ``forwarding/``: writes on a secondary, executed once by the primary.
-- ``full_sync/``: the whole state, sent and installed.
+- ``peers/``: the connections to other nodes.
+- ``replica``: appends the primary's entries to this node's log, and applies them to its state.
+- ``log``: the interface through which the state machine uses the set.
+- ``hard_state``: the node id, and what else must survive a restart.
+- ``services``: builds the parts below, and notifies them of changes in the set.
+- ``forwarding/``: sends the writes of a secondary's clients to the primary, which runs each once.
+- ``full_sync/``: sends and installs the whole state.
 - ``staleness``: whether the state of this node is current.
 - ``readiness``: whether this node can take writes.
 - ``read_index``: linearizable reads.
 - ``arbiters``: which databases have an arbiter on any node.
+- ``status``: the status that operators see.
 """

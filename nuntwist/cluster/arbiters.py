@@ -36,15 +36,15 @@ class ArbitersOfSet:
         self._arbitration = arbitration
         self._assume_until = 0.0
         self._sent: Arbiters | None = None
-        self._told: dict[int, tuple[int, ...]] = {}
+        self._reported: dict[int, tuple[int, ...]] = {}
         peers.handlers[Arbiters] = self._received
 
     def follow(self) -> None:
         """Discard the collected reports and report again, because ``in_sync_with`` has changed."""
         peers, self._sent = self._peers, None
         self._assume_until = peers.clock.seconds() + WAIT_SECONDS
-        self._told.clear()
-        self._tell()
+        self._reported.clear()
+        self._report()
         if peers.in_sync_with is not None:
             self._arbitration.send_again()
 
@@ -53,26 +53,26 @@ class ArbitersOfSet:
         peers = self._peers
         if peers.clock.seconds() < self._assume_until:
             expected = peers.expected()
-            if expected is None or not expected <= self._told.keys():
+            if expected is None or not expected <= self._reported.keys():
                 return True
-        return any(database in databases for databases in self._told.values())
+        return any(database in databases for databases in self._reported.values())
 
     def lost(self, node: int) -> None:
         """Forget the arbiters of a node that has disconnected."""
-        self._told.pop(node, None)
+        self._reported.pop(node, None)
         if node in (self._peers.expected() or ()):
-            self._told[node] = ()
+            self._reported[node] = ()
 
     def _received(self, sender: int, message: Arbiters) -> None:
         if message.number == self._peers.number:
-            self._told[sender] = message.databases
+            self._reported[sender] = message.databases
 
     def changed(self) -> None:
         """Report to the primary that an arbiter has connected to this node or disconnected."""
         if self._peers.in_sync_with is not None:
-            self._tell()
+            self._report()
 
-    def _tell(self) -> None:
+    def _report(self) -> None:
         peers = self._peers
         # A node that is out of sync cannot deliver conflicts to its arbiters, so it reports none.
         databases = () if peers.in_sync_with is None else sorted(self._arbitration.databases)

@@ -100,8 +100,8 @@ class Identity:
             raise StartError(
                 f"The file {FILE_NAME} of the data directory is damaged. Move this file to another"
                 " place and start again: the node keeps its data and gets a new id. A member of a"
-                " replica set must start with an empty data directory instead: it gets everything"
-                " from the others."
+                " replica set must start with an empty data directory instead: it then copies all"
+                " data from the other members."
             ) from None
 
     def new_id(self) -> int:
@@ -120,7 +120,7 @@ class Identity:
     def save(self, **changes: int | bool | str) -> None:
         """Change fields of the hard state, and write them durably to disk.
 
-        :raise OSError: if they could not be written.
+        :raise OSError: if the file could not be written.
         """
         changed = self._changed(**changes)
         if changed != self.hard_state:
@@ -144,7 +144,7 @@ class Identity:
 
         :raise StartError: if the data directory was used in the other role. The set relies on a
             member's votes and log, whereas a reader's log may be arbitrarily old.
-        :raise OSError: if it could not be written.
+        :raise OSError: if the file could not be written.
         """
         if self.hard_state.reader and not is_reader:
             raise StartError(
@@ -167,7 +167,7 @@ class Identity:
             cannot be distinguished from a power failure, and is treated as one.
         :param flushed: whether the node flushes its log to disk before it acknowledges a write.
         :param is_alone: whether the node runs without other nodes.
-        :raise OSError: if it could not be written.
+        :raise OSError: if the file could not be written.
         """
         hard_state = self.hard_state
         is_same_boot = bool(boot) and boot == hard_state.boot

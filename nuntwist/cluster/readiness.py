@@ -83,8 +83,7 @@ class Readiness:
                 connection.close()
 
     def primary_changed(self) -> None:
-        """Forget the previous primary's report. If this node is the new primary, start
-        reporting."""
+        """Forget the old primary's report. If this node is the new primary, start reporting."""
         self.stop()
         self._set_reported(None)
         if self._peers.primary == self._peers.me and self._peers.is_followed:

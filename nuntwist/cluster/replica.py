@@ -122,7 +122,7 @@ class Replica:
         :param is_alone: whether no other node can be elected. The first entry of the epoch is then
             omitted, so that the node can start on a full disk.
         :return: the index of the first entry of the epoch; 0 if it was omitted.
-        :raise StorageUnavailable: the log takes nothing new now.
+        :raise StorageUnavailable: the log rejects new entries, as on a full disk.
         """
         journal = self.journal
         self.batches.commit()
@@ -189,7 +189,7 @@ class Replica:
     def configure(self, members: bytes) -> int:
         """Log a new list of members.
 
-        :return: the index of that entry.
+        :return: the index of the new entry.
         """
         journal = self.journal
         self.batches.commit()
@@ -209,7 +209,7 @@ class Replica:
         """Append records of the primary.
 
         :param records: must continue the log without a gap.
-        :raise StorageUnavailable: the log takes nothing new now.
+        :raise StorageUnavailable: the log rejects new entries, as on a full disk.
         """
         self.batches.commit()
         oplog = self.journal.oplog
@@ -284,7 +284,7 @@ class Replica:
             return
         if index < journal.index:
             raise NeedsFullSync(
-                f"it has applied the operations from {index + 1} to {journal.index}, which the"
+                f"it has applied the entries from {index + 1} to {journal.index}, which the"
                 " primary does not have"
             )
         epoch = oplog.epoch_at(index + 1) or NO_EPOCH
@@ -297,7 +297,7 @@ class Replica:
         counters.tails_cut += 1
         counters.operations_cut += count
         self._logger.warn(
-            "{count} operations after {index} were removed from the log, because the primary does"
+            "{count} entries after {index} were removed from the log, because the primary does"
             " not have them; nun-db oplog dump {file}, in the data directory, shows them, and"
             " nun-db oplog replay {file} writes them again",
             count=count,

@@ -36,7 +36,7 @@ class Parts:
 
 
 class Consensus(Protocol):
-    """What differs between the kinds of sets: who is primary, and when an entry is committed."""
+    """The methods that each kind of set implements in its own way."""
 
     def own_epoch(self) -> int | None:
         """The number of the epoch in which this node is primary; None if it is not."""

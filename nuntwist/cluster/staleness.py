@@ -53,7 +53,7 @@ class StalenessTracker:
         """Mark the state as current, because it has every entry that is known to be committed."""
         self.stop()
         if self._journal.staleness is Staleness.CUT_OFF:
-            _logger.info("this node has caught up with its set, and takes watches again")
+            _logger.info("this node has caught up with its set, and accepts watches again")
         self._journal.staleness = Staleness.CURRENT
 
     def primary_lost(self) -> None:
@@ -68,7 +68,7 @@ class StalenessTracker:
         if self._journal.staleness is Staleness.CURRENT:
             self._journal.staleness = Staleness.CUT_OFF
             _logger.warn(
-                "this node gets no changes from a primary, so its pages are told to use another"
-                " node; single reads go on. Check the other nodes and the network"
+                "this node gets no changes from a primary, so it has told its watchers to use"
+                " another node; it still serves reads. Check the other nodes and the network"
             )
             self._replica.state.end_json_watches()

@@ -1,7 +1,10 @@
-"""What two nodes send each other over a connection.
+"""The connections between the nodes of a set. A *peer* is any other node of the set.
 
-``handshake`` first proves, in lines of text, that both have the same cluster secret. After that
-each message is a frame (``frames``).
+Read the modules in this order:
 
-The connections themselves are in :mod:`nuntwist.cluster.peers.connection`.
+- ``handshake``: both nodes prove, in lines of text, that they have the same cluster secret.
+- ``frames``: the binary encoding of the messages that follow the handshake.
+- ``connection``: the Twisted protocol of one connection, with its heartbeats and timeouts.
+- ``connection_manager``: dials the peers, accepts their connections, and reconnects.
+- ``table``: the established connections by node id, the current primary, and the set's settings.
 """

@@ -2,8 +2,8 @@
 
 The states of a connection::
 
-    connected ──▶ handshake, in lines ──▶ linked: messages in frames, both ways ──▶ closed
-                    │ refused, malformed or too slow: closed, with the reason in the log
+    opened ──▶ handshake, in lines ──▶ established: messages in frames, both ways ──▶ closed
+                    │ refused, malformed or too slow: closed, with the reason in the server log
 
 On an established connection each side sends at least one message per heartbeat interval, ``Idle``
 if it has no other, because a partition that drops all packets causes no socket error. A connection
@@ -46,7 +46,7 @@ from nuntwist.net.tls import error_text
 
 HANDSHAKE_SECONDS: Final = 5.0
 """The timeout of a handshake."""
-QUIET_SHARE: Final = 2.0
+HANDSHAKE_SILENCE_FACTOR: Final = 2.0
 """How long the peer may be silent during an outgoing handshake, as a multiple of the silence
 timeout. The connection may have reached only a proxy or a firewall."""
 CLOSING_SECONDS: Final = 1.0
@@ -222,7 +222,7 @@ class PeerProtocol(Protocol):
             if not isinstance(message, Idle):
                 self.handler.received(self, message)
 
-    # -- timeouts, and the end ---------------------------------------------------------------
+    # -- timeouts and closing ----------------------------------------------------------------
 
     def _check(self) -> None:
         """Drop the connection if it has timed out; otherwise send a heartbeat if one is due."""
@@ -239,7 +239,7 @@ class PeerProtocol(Protocol):
     def _overdue(self, now: float) -> str | None:
         silent = now - self.heard
         if self.peer is None:
-            if self.connecting and silent >= QUIET_SHARE * self.silence:
+            if self.connecting and silent >= HANDSHAKE_SILENCE_FACTOR * self.silence:
                 return SILENT
             is_late = now - self._made_at >= HANDSHAKE_SECONDS
             return "its handshake took too long" if is_late else None

@@ -69,11 +69,11 @@ def peer_key(secret: bytes) -> bytes:
 class Stage(Enum):
     """The state of a handshake."""
 
-    BEGUN = "nothing has come"
-    GREETED = "the other has said who it is"
-    PROVED = "the other has proved that it has the secret"
-    WELCOME = "both have proved it"
-    REFUSED = "it has failed"
+    BEGUN = "nothing has been received"
+    GREETED = "the other node has announced its id"
+    PROVED = "the other node has proved that it has the secret"
+    WELCOME = "both nodes have proved that they have the secret"
+    REFUSED = "the handshake has failed"
 
 
 @dataclass(frozen=True, slots=True)

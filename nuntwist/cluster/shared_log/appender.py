@@ -99,8 +99,7 @@ class Appender:
         return done
 
     def end(self) -> None:
-        """Stop appending. If an append in flight succeeds, the follower reads it from the
-        engine."""
+        """Stop appending. If an append in flight succeeds, the follower reads it back later."""
         self._has_ended = True
         self._journal.oplog.written = self._journal.congestion = None
         self._fail_confirmations()

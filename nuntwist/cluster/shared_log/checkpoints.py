@@ -102,13 +102,12 @@ class Checkpoints:
         newest = self._newest or Checkpoint(0, 0, START, 0, 0, 0)
         return self._follower.total - newest.total > max(self._least, newest.size)
 
-    async def _look(self) -> tuple[int, int]:
-        """Read the last entry of the checkpoint log into ``_newest``; return its number and
-        epoch."""
+    async def _read_newest(self) -> tuple[int, int]:
+        """Update ``_newest`` from the checkpoint log; return its last entry's number and epoch."""
         last, newest = await self._log.last(), self._follower.newest
         part = None if last is None else decode(last[1], Part)
         if last is not None and part is None:
-            raise EngineUnavailable(f"its last entry of checkpoints, number {last[0]}, is damaged")
+            raise EngineUnavailable(f"entry {last[0]}, the last of its checkpoint log, is damaged")
         # Ignore another set's checkpoints, which remain if only the main log was emptied.
         is_ours = part is not None and newest is not None and part.set_id == newest.set_id
         self._newest = part.newest if part and is_ours else None
@@ -124,7 +123,7 @@ class Checkpoints:
             again.
         :raise StorageUnavailable: if the state was replaced meanwhile.
         """
-        after, written_in = await self._look()
+        after, written_in = await self._read_newest()
         # A deposed primary that was paused must not append an old state after a newer one. The
         # appends are conditional, so they fail if a later primary writes after this check.
         if written_in > epoch or own_epoch() != epoch or not self.is_due:
@@ -145,7 +144,7 @@ class Checkpoints:
         if done is not None:
             self._newest = done
             _logger.info(
-                "a checkpoint of {size:,} bytes is in the engine, up to operation {index}",
+                "a checkpoint of {size:,} bytes is in the engine, up to index {index}",
                 size=done.size,
                 index=done.position.index,
             )
@@ -189,15 +188,15 @@ class Checkpoints:
     async def compare(self) -> None:
         """Find the newest checkpoint, and check that its history includes this node's last commit.
 
-        :raise Contradiction: if it does not.
+        :raise Contradiction: if the checkpoint has another epoch at that index.
         :raise EngineUnavailable: if the checkpoint log cannot be read.
         """
-        await self._look()
+        await self._read_newest()
         index = self._journal.committed
         mine = self._journal.oplog.epoch_at(index)
         for epoch, first, last in self._newest.history if self._newest else ():
             if first <= index <= last and index and mine not in (None, epoch):
-                raise Contradiction(f"its operation {index} is of another epoch than here")
+                raise Contradiction(f"its epoch at index {index} differs from this node's")
 
     @property
     def can_help(self) -> bool:
@@ -247,7 +246,7 @@ class Checkpoints:
         is_there = result.entries and result.entries[0][0] == number
         part = decode(result.entries[0][1], Part) if is_there else None
         if part is None:
-            raise EngineUnavailable(f"its entry {number} of checkpoints is missing or damaged")
+            raise EngineUnavailable(f"entry {number} of its checkpoint log is missing or damaged")
         return part
 
 

@@ -68,8 +68,8 @@ class EngineHealth:
         if self._refusal is None:
             self._counters.engine_failures += 1
             _logger.error(
-                "the engine ({engine}) refuses writes. Give it room, raise its limits or make it"
-                " writable; nothing has to be restarted: {why}",
+                "the engine ({engine}) refuses writes. Free disk space, raise its limits or make"
+                " it writable; nothing has to be restarted: {why}",
                 engine=self._description,
                 why=why,
             )

@@ -27,7 +27,7 @@ from nuntwist.interfaces import ISharedLog, LogPage
 PIECE: Final = 512 << 10
 """The maximum bytes of data in one entry. NATS does not answer a message above 1 MiB."""
 CALL_SECONDS: Final = 2.0
-"""How long a call of the engine may take before it is cancelled."""
+"""How long a call to the engine may take before it is cancelled."""
 _Kind = TypeVar("_Kind")
 
 
@@ -120,7 +120,7 @@ class TimedLog:
             log to find out.
         :raise EngineRefuses: if the engine refuses the entry, and has no other after ``after``.
         """
-        failure = EngineUnavailable(f"it refuses entry {after + 1}, and shows none there")
+        failure = EngineUnavailable(f"it rejects entry {after + 1}, but has none with that number")
         try:
             if await self._timed(self._log.append(after, data)):
                 return True
@@ -141,7 +141,7 @@ class TimedLog:
             return None
         result = await self.read(number - 1, 1)
         if not result.entries:
-            raise EngineUnavailable(f"it does not show its entry {number}")
+            raise EngineUnavailable(f"it does not return its entry {number}")
         return result.entries[0]
 
 

@@ -83,7 +83,7 @@ class Follower:
         is_sure = self._is_located and not self._is_in_doubt and self.lacks is None
         return is_sure and self.number >= self.known
 
-    def told(self, number: int, data: bytes | None) -> None:
+    def announced(self, number: int, data: bytes | None) -> None:
         """Record the engine's notification of a new entry, which may include the entry's data."""
         self.known = max(self.known, number)
         if data is not None and number == self.number + 1:
@@ -154,7 +154,7 @@ class Follower:
             # A replica of the engine lags, or the engine has lost an entry that it announced.
             self.known = result.last
             if result.last > self.number:
-                raise EngineUnavailable(f"it does not show its entry {self.number + 1}")
+                raise EngineUnavailable(f"it does not return its entry {self.number + 1}")
 
     async def verify(self) -> bool:
         """After :meth:`doubt`, check that the engine still has the last processed entry.
@@ -172,7 +172,7 @@ class Follower:
         number, data = result.entries[0]
         is_there = number == self.number and decode(data, Entry) is not None
         if is_there and checksum_of(data) != self._checksum:
-            raise Contradiction(f"its entry {number} is another one than before")
+            raise Contradiction(f"its entry {number} has changed since this node read it")
         self._is_in_doubt, self.known = False, result.last
         return is_there
 
@@ -189,7 +189,7 @@ class Follower:
         entry = decode(last[1], Entry)
         if entry is None:
             raise EngineUnavailable(
-                f"its last entry, number {last[0]}, is damaged or of another use"
+                f"its last entry, number {last[0]}, is damaged or is not from nuntwist"
             )
         self._see(last[0], entry)
         self.known = last[0]
@@ -218,7 +218,7 @@ class Follower:
                 )
         epoch = replica.journal.oplog.epoch_at(self.end.index)
         if self.end.index and epoch not in (None, self.end.epoch):
-            raise Contradiction(f"its operation {self.end.index} is of another epoch than here")
+            raise Contradiction(f"its epoch at index {self.end.index} differs from this node's")
         self._is_located, self._is_in_doubt, self._missed = True, False, 0
 
     async def _complete_entry(self, first: int, last: int) -> tuple[int, Entry, bytes] | None:
@@ -233,9 +233,9 @@ class Follower:
             first = number + 1
             if first > last:
                 return None
-        raise EngineUnavailable(f"it does not show its entry {first}")
+        raise EngineUnavailable(f"it does not return its entry {first}")
 
-    # -- taking entries ------------------------------------------------------------------------
+    # -- processing entries --------------------------------------------------------------------
 
     def _see(self, number: int, entry: Entry) -> None:
         """Check an entry's set, history and secret, and record it if it is the newest."""
@@ -266,7 +266,9 @@ class Follower:
                 self.lacks = f"the engine has trimmed or lost its entry {self.number + 1}"
             return False
         if entry.previous != self._checksum:
-            raise Contradiction(f"its entry {number} does not follow the one that was before it")
+            raise Contradiction(
+                f"its entry {number} does not match the checksum of its predecessor"
+            )
         self._see(number, entry)
         if entry.is_last and (entry.data or entry.piece):
             try:
@@ -306,7 +308,7 @@ class Follower:
             if epoch == record.epoch or (epoch is None and last <= committed):
                 continue
             if first <= committed:
-                raise Contradiction(f"its operation {first} is another one than here")
+                raise Contradiction(f"its record at index {first} differs from this node's")
             if first <= oplog.last.index:
                 self.common = first - 1
                 replica.cut(first - 1)

@@ -54,7 +54,7 @@ from nuntwist.errors import (
 from nuntwist.interfaces import Engine
 
 RETRY_SECONDS: Final = 0.1
-"""The pause after a call of the engine has failed."""
+"""The pause after a call to the engine has failed."""
 REFUSED_SECONDS: Final = 0.5
 """The pause after the engine has refused an entry."""
 TROUBLE_SECONDS: Final = 5.0
@@ -147,7 +147,7 @@ class SharedLogMember:
             return
         self.running = False
         self._ticks.stop()
-        self._end_epoch("it stops")
+        self._end_epoch("it is stopping")
         self.peers.set_in_sync_with(None)
         self.peers.primary = None
         self.services.sync_receiver.end()
@@ -189,7 +189,7 @@ class SharedLogMember:
                 break
             await deferLater(self._clock, 0.01)
         if self.appender is appender:
-            self._resign("it hands over")
+            self._resign("it is handing over the role")
         # Wait for the next primary, so that the writes held on this node can be forwarded to it.
         successors = self.standings.has_successor
         while successors and self.peers.in_sync_with is None and self._clock.seconds() < until:
@@ -234,7 +234,7 @@ class SharedLogMember:
     def _in_sync_changed(self) -> None:
         self.services.in_sync_changed()
 
-    # -- the calls of the engine ---------------------------------------------------------------
+    # -- the calls to the engine ---------------------------------------------------------------
 
     async def _run(self) -> None:
         while self.running:
@@ -303,7 +303,7 @@ class SharedLogMember:
             sleep.callback(None)
 
     def _entry_announced(self, number: int, data: bytes | None) -> None:
-        self.follower.told(number, data if self.appender is None else None)
+        self.follower.announced(number, data if self.appender is None else None)
         if self._sleep is not None and self._has_work():
             self._wake()
 
@@ -329,7 +329,7 @@ class SharedLogMember:
             )
         self._disk_trouble = why
 
-    # -- becoming primary, and ending it -------------------------------------------------------
+    # -- becoming primary, and resigning -------------------------------------------------------
 
     @property
     def _may_lead(self) -> bool:
@@ -406,7 +406,7 @@ class SharedLogMember:
             self.replica.batches.commit()
             self.appender = None
             appender.end()
-            self._record(f"this node is primary no longer, because {why}")
+            self._record(f"this node is no longer primary, because {why}")
             self._update_primary()
 
     def _record(self, line: str) -> None:

@@ -43,7 +43,7 @@ OLDEST_SERVER: Final = (2, 12)
 NEEDED_PAYLOAD: Final = LARGEST_ENTRY + 1024
 """The largest entry with its headers, in bytes."""
 READ_BYTES: Final = 1 << 20
-UNTOLD_ENTRIES: Final = 64
+QUEUED_NOTIFICATIONS: Final = 64
 """How many notifications may queue for the reactor. The node reads dropped entries later."""
 
 # These times are in seconds.
@@ -168,7 +168,7 @@ class _Connection:
     def __init__(self, address: Address, prefix: str, reactor: IReactorFromThreads) -> None:
         self.reactor = reactor
         self.prefix = prefix
-        self.complaint = ""
+        self.permission_error = ""
         """The last permissions error. The server reports these separately from the failed call."""
         self._address = address
         self._servers: Iterator[str] = itertools.cycle(address.servers)
@@ -255,7 +255,7 @@ class _Connection:
                 self._failing_since = self._failing_since or began
                 if client.is_closed or self._loop.time() - self._failing_since >= PATIENCE:
                     self._leave(client)
-            raise EngineUnavailable(_explain(error) + self.complaint) from None
+            raise EngineUnavailable(_explain(error) + self.permission_error) from None
         self._failing_since = None
         return result
 
@@ -295,11 +295,11 @@ class _Connection:
         async def closed() -> None:
             self._leave(client)
 
-        async def complained(error: Exception) -> None:
+        async def on_error(error: Exception) -> None:
             if "permissions violation" in str(error).lower():
-                self.complaint = f" ({_explain(error)})"
+                self.permission_error = f" ({_explain(error)})"
 
-        self.complaint = ""
+        self.permission_error = ""
         await client.connect(
             server,
             name=self.prefix,
@@ -312,7 +312,7 @@ class _Connection:
             ping_interval=1,
             max_outstanding_pings=3,
             closed_cb=closed,
-            error_cb=complained,
+            error_cb=on_error,
             **self._address.login,
         )
         version = client.connected_server_version
@@ -372,8 +372,8 @@ class _Stream:
         self._subject = f"{connection.prefix}.append.{log}"
         self._news = f"{connection.prefix}.new.{log}"
         self._followers: list[Callable[[int, bytes | None], None]] = []
-        self._untold: deque[tuple[int, bytes]] = deque(maxlen=UNTOLD_ENTRIES)
-        self._telling = False
+        self._notifications: deque[tuple[int, bytes]] = deque(maxlen=QUEUED_NOTIFICATIONS)
+        self._is_scheduled = False
 
     def append(self, after: int, data: bytes) -> Deferred[bool]:
         return self._connection.call(partial(self._append, after, data)).addCallback(_accepted)
@@ -467,15 +467,15 @@ class _Stream:
 
     async def _receive(self, message: Msg) -> None:
         if message.headers and "Nats-Sequence" in message.headers:
-            self._untold.append((int(message.headers["Nats-Sequence"]), message.data))
-            if not self._telling:
-                self._telling = True
-                self._connection.reactor.callFromThread(self._tell)
+            self._notifications.append((int(message.headers["Nats-Sequence"]), message.data))
+            if not self._is_scheduled:
+                self._is_scheduled = True
+                self._connection.reactor.callFromThread(self._notify)
 
-    def _tell(self) -> None:
-        self._telling = False
-        for _ in range(len(self._untold)):
-            number, data = self._untold.popleft()
+    def _notify(self) -> None:
+        self._is_scheduled = False
+        for _ in range(len(self._notifications)):
+            number, data = self._notifications.popleft()
             for tell in self._followers:
                 tell(number, data)
 

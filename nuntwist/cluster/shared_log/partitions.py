@@ -93,7 +93,7 @@ class Takeover:
         self._heard_at = self._clock.seconds() - 2 * MOST_PATIENCE_TIMEOUTS * self._timeout
 
     def observe(self, epoch: int, reach: int, is_connected: bool) -> None:
-        """Record the epoch and reach in the primary's newest entry, and whether it is connected."""
+        """Record the primary's latest epoch and reach, and whether the primary is connected."""
         now = self._clock.seconds()
         if (epoch, reach, is_connected) != self._situation:
             self._situation, self._since = (epoch, reach, is_connected), now

@@ -238,7 +238,7 @@ class _Connection:
         self._wait_cancelled = False
         cursor = self._open.execute(statement, self._names | values, prepare=True, binary=True)
         if self._wait_cancelled:
-            raise EngineUnavailable("somebody cancelled a commit that waited for the standby")
+            raise EngineUnavailable("a commit was cancelled while it waited for the standby")
         return cursor.fetchall() if cursor.rownumber is not None else []
 
     def listen(self) -> Generator[int]:

@@ -27,7 +27,11 @@ from twisted.logger import LogEvent, globalLogPublisher
 from nuntwist.base.log_entry import Epoch, Position
 from nuntwist.cluster.bully.election.messages import Vote
 from nuntwist.cluster.bully.replication.messages import Append
-from nuntwist.cluster.peers.connection import CLOSING_SECONDS, QUIET_SHARE, PeerProtocol
+from nuntwist.cluster.peers.connection import (
+    CLOSING_SECONDS,
+    HANDSHAKE_SILENCE_FACTOR,
+    PeerProtocol,
+)
 from nuntwist.cluster.peers.connection_manager import (
     LASTING_SECONDS,
     LONGEST_DELAY,
@@ -351,7 +355,7 @@ def test_a_partition_is_noticed_and_its_end_too(
     yield deferLater(reactor, 1.5)
     assert not any(place.connections for place in places)
     switch.heal()
-    longest = QUIET_SHARE * SILENCE + LONGEST_DELAY + 0.3
+    longest = HANDSHAKE_SILENCE_FACTOR * SILENCE + LONGEST_DELAY + 0.3
     yield until(lambda: all(place.connections for place in places), "a connection again", longest)
     yield deferLater(reactor, 0.5)
     yield stays(lambda: [place.made for place in places])
