@@ -170,7 +170,7 @@ class Batches:
         :return: how many keys differ.
         """
         self.fail_writers(readers_too=True)
-        # Events of the old state are dropped, because the current values are sent.
+        # Drop the held events of the old state: watchers are sent the current values instead.
         waiting = self._delivery.holding()
         for session in waiting:
             self._delivery.take_held(session)

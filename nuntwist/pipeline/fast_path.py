@@ -1,4 +1,4 @@
-"""The fast path: ``get KEY`` and ``set KEY VALUE`` on plain keys.
+"""The fast path of the classic dialect: ``get KEY`` and ``set KEY VALUE`` on ordinary keys.
 
 The general path (parse, authorise and run one command at a time) has the same effect; a test runs
 both on random conversations and compares every byte. This module exists because these two commands
@@ -76,7 +76,7 @@ def fast_database(pipeline: Core, session: Session) -> Database | None:
 
 
 def run(pipeline: Core, session: Session, lines: list[bytes], at: int, stop: int) -> int:
-    """Run the commands ``lines[at:stop]`` as far as the fast path takes them.
+    """Run the commands ``lines[at:stop]``, up to the first one that needs the general path.
 
     :return: the index of the first line that was not run.
     """
@@ -171,13 +171,12 @@ def _sets(pipeline: Core, session: Session, database: Database, lines: list[byte
     if journal.refusal is not None:
         return 0
     shards, watchers, entries = database.shards, database.watchers, journal.batch
-    order = database.order
+    order, scheduler = database.order, pipeline.scheduler
     is_simple = not (usage or database.scans or database.pattern_lengths or order.followers)
-    expiring, scheduler = database.lifetimes.by_key, pipeline.scheduler
+    expiring = database.lifetimes.by_key
     encoding: Any = session.encoding
     index = answered = journal.index
-    # The writes of a batch share one timestamp object: an int for each would be a seventh of a
-    # small key's memory.
+    # A batch shares one stamp: an int for each write would be a seventh of a small key's memory.
     stamp = journal.stamps.last if entries else 0
     for line in lines:
         try:
@@ -189,7 +188,7 @@ def _sets(pipeline: Core, session: Session, database: Database, lines: list[byte
         shard = shards[hash(key) & MASK]
         old, version = shard.get(key), 0
         if old is not None:
-            # One key object for the dictionary and the entry: less memory, fewer cache misses.
+            # Reuse the stored key object in the new entry: less memory, fewer cache misses.
             version, key = old[VERSION] + 1, old[KEY]
         if version <= 0 and (version < 0 or not 0 < len(key) <= limits.key):
             break
@@ -212,8 +211,7 @@ def _sets(pipeline: Core, session: Session, database: Database, lines: list[byte
                 shard[key] = entry
                 order.on_change(key, old, entry)
             if is_watched:
-                # The writer may watch the key itself, so its earlier answers must precede the
-                # event.
+                # If the writer watches this key, its earlier answers must precede the event.
                 session.out.append(encoding.ok * (index - answered))
                 answered = index
                 session.room -= len(value)

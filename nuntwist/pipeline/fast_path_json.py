@@ -1,4 +1,4 @@
-"""The fast path of the JSON dialect: ``set`` without a condition or a lifetime.
+"""The fast path of the JSON dialect: ``set`` without a condition, a TTL or ``ephemeral``.
 
 It has the same effect as the general path through :mod:`nuntwist.operations.writes.writer`, and a
 test compares every byte of both. For writes that arrive together, two things are done only once:
@@ -52,7 +52,7 @@ _decode = json.Decoder(_Set).decode
 
 
 def run(pipeline: Core, session: Session, lines: list[bytes], at: int, stop: int) -> int:
-    """Run the messages ``lines[at:stop]`` as far as the fast path takes them.
+    """Run the messages ``lines[at:stop]``, up to the first one that needs the general path.
 
     :return: the index of the first message that was not run.
     """

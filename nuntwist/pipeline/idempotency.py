@@ -14,7 +14,7 @@ nothing, its answer is kept only in the primary's memory, and is logged with the
 change. If a failover loses that answer, no later write of the session has run, so the write can
 safely be run again.
 
-A value is JSON: ``[LOWEST, {NUMBER: [RESULT, ...]}]``.
+The value of each key is JSON: ``[LOWEST, {NUMBER: [RESULT, ...]}]``; see :class:`SavedAnswers`.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ KEPT_RESULT: Final = 20 << 10
 RESTORED: Final = SESSION_PREFIX + b"restored"
 """A marker that a restore writes: the restored data include writes whose answers are not saved."""
 _UNKNOWN: Final = Error(
-    ErrorKind.OUTCOME_UNKNOWN, b"this write may have been done, and its session is not kept"
+    ErrorKind.OUTCOME_UNKNOWN, b"this write may have been applied; its answer is no longer saved"
 )
 _NOT_KEPT: Final = Error(
     ErrorKind.TOO_LARGE, b"it was done, but its result was too long to be kept"

@@ -42,7 +42,7 @@ class Pipeline:
 
     Transports give their input to :meth:`receive`. All other code is given the parts that it needs.
 
-    :param call_at_end: as for the scheduler.
+    :param call_at_end: runs a function at the end of the reactor's iteration; see ``Scheduler``.
     :ivar validated: the names of the databases whose writes plugins validate; the empty name stands
         for all databases.
     """

@@ -19,7 +19,7 @@ from typing import Final, TypeAlias
 from nuntwist.access.tokens.secrets import Recent
 
 HALF_LIFE: Final = 5.0
-"""Seconds after which used time counts half."""
+"""The half-life of recorded CPU usage, in seconds."""
 REMEMBERED: Final = 50_000
 """How many addresses, and accounts, are kept. The least recently logged in is evicted first."""
 NOT_LOGGED_IN: Final = "not logged in"

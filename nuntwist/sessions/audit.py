@@ -94,7 +94,8 @@ class Audit:
     def _texts(self, session: Session, command: Command, words: Sequence[Any]) -> list[str]:
         texts = shown(command, words)
         if command.kind == "set" and words[0].startswith(PERMISSION_PREFIX) and words[-1]:
-            # The value is a permission list as in set-permissions, and no secret.
+            # This value is a permission list, which is not secret, so it is logged like
+            # set-permissions.
             texts[-1] = _text(words[-1], LONGEST_LIST)
         if command.word == "use-db" and len(texts) == 3 and not session.admin:
             database, user = self._catalogue.by_name.get(words[0]), words[1]
@@ -105,7 +106,7 @@ class Audit:
 
 def is_audited(call: Call, operation: Operation) -> bool:
     """Whether a call is logged."""
-    # This runs for each forwarded write, and on flags ``in`` is faster than ``&``.
+    # This runs for each forwarded write, and for an IntFlag ``in`` is faster than ``&``.
     if call.as_admin or Needs.ADMIN in operation.needs or call.operation in _LOGINS:
         return True
     return operation.right is not None and call.arguments[0].startswith(b"$$")

@@ -205,7 +205,7 @@ class Session:
     """The state of one session.
 
     :param connection: its transport.
-    :param encoding: how replies and events are encoded for that transport.
+    :param encoding: how answers and events are encoded for that transport.
     :param peer: the address of the client, for the server log.
 
     :ivar write: gives bytes to the transport, which sends or buffers them.
@@ -227,13 +227,14 @@ class Session:
     :ivar watching: the watched keys, by database.
     :ivar windows: its live queries, by the name under which they are watched.
     :ivar watched_as: the principal as which it watches keys, by database.
-    :ivar watched_bytes: the memory that its subscriptions take, without the windows.
+    :ivar watched_bytes: the memory of its subscriptions, without the shared results of live
+        queries.
     :ivar known: the sequence number (:mod:`nuntwist.sessions.topics`) up to which the changes of
         its watches were sent to it, or queued for it.
     :ivar parked: encoded answers to writes, delayed until it was sent the changes that they caused.
     :ivar parked_needed: the index of the last log entry on which those answers depend.
     :ivar tokens: its signed tokens, by database.
-    :ivar out: encoded replies and events of the current batch.
+    :ivar out: the encoded answers and events of the current batch.
     :ivar needed: the log index that must be visible before ``out`` is sent.
     :ivar held: output of earlier batches that waits until its log entries are visible.
     :ivar ready: output that is sent in a later turn.

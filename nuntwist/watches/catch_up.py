@@ -52,7 +52,7 @@ LONGEST_STEP: Final = 4
 """The longest time, in turns, that one step may spend refreshing windows. Steps are lengthened when
 the windows change faster than shorter steps can refresh them."""
 STARVED_SECONDS: Final = 10.0
-"""The time after which a session is closed whose windows change faster than they are refreshed."""
+"""A session is closed if, for this long, its live queries change faster than they are refreshed."""
 _EACH: Final = 100
 """The memory overhead of a queued key in bytes, without its name."""
 
@@ -78,7 +78,7 @@ class _Behind:
     :ivar has_sent: whether a chunk without a position was sent, so that a position must follow.
     :ivar setbacks: the number of steps that ran out of time or room after collecting a window
         again.
-    :ivar starved_at: the time of the first of these steps.
+    :ivar starved_at: the time of the first setback.
     """
 
     database: Database
@@ -272,7 +272,7 @@ class CatchUp:
         if not one.setbacks:
             one.starved_at = now
         one.setbacks += 1
-        # Time alone would also close a session that got few steps because the node was busy.
+        # Require enough setbacks too: on a busy node, a session may just have had few steps.
         if one.setbacks > 2 * LONGEST_STEP and now > one.starved_at + STARVED_SECONDS:
             why = "have changed faster than they were refreshed; watch fewer or smaller ones"
             self._close(session, f"for {STARVED_SECONDS:g} s its live queries {why}")
@@ -301,7 +301,7 @@ class CatchUp:
             elif session.paused or session.held or session.ready:
                 wait = self._delivery.drained(session)
                 if session.paused:
-                    # The delay is the client's, so it does not count as starvation.
+                    # A slow client causes this delay, so it does not count as a setback.
                     one.setbacks, one.is_slow = 0, True
             elif self._step(session, one):
                 return

@@ -359,7 +359,7 @@ class OrderCache:
     def _sweep(self) -> None:
         now = self._scheduler.seconds()
         self._drop_outdated()
-        # Writes have changed the sizes since they were counted.
+        # Recompute the total, because writes have changed the sizes of the orders.
         self._size = sum(cached.order.size for cached in self._cached.values())
         for cached in list(self._cached.values()):
             if not cached.is_unused:

@@ -46,9 +46,9 @@ state."""
 BLOCK: Final = 512
 """The number of log entries in a block."""
 STEP_BYTES: Final = 1 << 20
-"""Bytes of values after which a step stops reading the log."""
+"""One step stops reading the log after this many bytes of values."""
 STEP_KEYS: Final = 500
-"""Keys that are compared with a pattern in one step."""
+"""How many keys are matched against the patterns in one step."""
 KEPT_BYTES: Final = 32 << 20
 """The memory limit of the block cache; above it the oldest blocks are evicted."""
 _EACH: Final = 200

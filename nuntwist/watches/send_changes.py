@@ -1,4 +1,4 @@
-"""Sends sessions of the JSON dialect what has changed; under load, in fewer and larger messages.
+"""Sends changes to watchers of the JSON dialect. Under load, it merges them into fewer messages.
 
 A write is only recorded (:mod:`nuntwist.sessions.topics`). At the end of the turn, each changed
 topic begins a *pass* over its sessions. A session gets one message with the latest values for all
@@ -39,7 +39,7 @@ from nuntwist.watches.catch_up import CatchUp
 from nuntwist.watches.notifications import BEHIND, Notifications
 
 SLICE: Final = 256
-"""Sessions or windows that a pass visits before other passes get their turn."""
+"""How many sessions or live queries a pass visits before it yields to other passes."""
 LONGEST_VISIT: Final = 0.0002
 """The most seconds that visiting one session or window should take, even over TLS."""
 REST: Final = 2.0
@@ -272,7 +272,7 @@ class ChangeSender:
                 message.sessions.append(session)
                 if signature is not None:
                     alike[signature] = message
-                # The first session may have refreshed the window.
+                # Making the message may have refreshed the live query, which moves its floor.
                 floor = topic.floor
             if scheduler.seconds() > began + scheduler.turn_seconds:
                 visited = sessions.index(session) + 1

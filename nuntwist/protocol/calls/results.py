@@ -314,7 +314,7 @@ class Metrics(NamedTuple):
     :ivar pending: the number of log entries that some replica does not have yet.
     :ivar log_size: in bytes.
     :ivar log_count: the number of log entries that clients have written.
-    :ivar replication_ms: moving average of the time until a replica acknowledges an operation.
+    :ivar replication_ms: moving average of the time until a replica acknowledges a log entry.
     :ivar command_ms: moving average of the time of a command.
     """
 

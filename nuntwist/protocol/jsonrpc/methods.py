@@ -134,7 +134,7 @@ class PublishParams(Struct, forbid_unknown_fields=True):
 class LoginParams(Struct, forbid_unknown_fields=True):
     """Select a database.
 
-    :ivar token: empty for a visitor who has no token yet.
+    :ivar token: empty at the first login of an anonymous visitor.
     :ivar session: a secret name with which the client resumes its session after a reconnect.
     :ivar client: ignored, because the public name of a session is derived from ``session``.
     """
