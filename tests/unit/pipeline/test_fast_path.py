@@ -105,7 +105,7 @@ def test_same_for_keys_with_lifetimes(framed: bool, together: bool) -> None:
         for key, ttl_ms in (("overdue", 1_000), ("timed", 9_000), ("untouched", 9_000)):
             page.call("set", key=key, value=1, ttl_ms=ttl_ms)
         # The time passes before the timer that removes the key has run.
-        with mock.patch("nuntwist.testing.EPOCH_2026", EPOCH_2026 + 2.0):
+        with mock.patch("nuntwist.testing.clock.EPOCH_2026", EPOCH_2026 + 2.0):
             keys = ("plain", "overdue", "timed", "present")
             steps = (("get", ""), ("set", " 2"), ("get", ""))
             texts = [f"{word} {key}{value}" for word, value in steps for key in keys]
