@@ -24,11 +24,13 @@ texts are UTF-8 bytes.
 from __future__ import annotations
 
 import gc
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from msgspec import Struct
 
-from nuntwist.base.clock import IClock
+if TYPE_CHECKING:
+    # The command line imports this module, and starts faster without Twisted.
+    from nuntwist.base.clock import IClock
 
 LogEntry: TypeAlias = tuple[bytes | None, int, int, int, int, int, bytes]
 
