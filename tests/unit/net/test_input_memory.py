@@ -75,7 +75,7 @@ def test_a_line_that_comes_byte_by_byte_is_kept_in_few_pieces() -> None:
 # -- over connections --
 
 
-class PeerAcceptor:
+class LimitedNode:
     """A node with connections that share a limit."""
 
     def __init__(self, limit: int) -> None:
@@ -103,8 +103,8 @@ def beginning(kind: str, size: int) -> bytes:
 
 @pytest.mark.parametrize("kind", ["tcp", "ws"])
 def test_many_that_do_not_end_are_closed_and_others_are_served(kind: str) -> None:
-    doors = PeerAcceptor(1_000_000)
-    there = [doors.connect(kind) for _ in range(20)]
+    limited = LimitedNode(1_000_000)
+    there = [limited.connect(kind) for _ in range(20)]
     for protocol, _ in there:
         for piece in range(10):
             protocol.dataReceived(  # type: ignore[attr-defined]
@@ -112,47 +112,47 @@ def test_many_that_do_not_end_are_closed_and_others_are_served(kind: str) -> Non
             )
     closed = [transport.aborted for _, transport in there]
     assert 10 <= sum(closed) < 20
-    assert doors.node.node.counters.unfinished_closed == sum(closed)
-    assert doors.unfinished.total <= 1_000_000
-    assert doors.node.tcp().ask("ping") == "pong\nok \n"
+    assert limited.node.node.counters.unfinished_closed == sum(closed)
+    assert limited.unfinished.total <= 1_000_000
+    assert limited.node.tcp().ask("ping") == "pong\nok \n"
 
 
 @pytest.mark.parametrize("kind", ["tcp", "ws"])
 def test_whole_commands_are_not_in_the_sum_however_they_come(kind: str) -> None:
-    doors = PeerAcceptor(100_000)
-    protocol, transport = doors.connect(kind)
+    limited = LimitedNode(100_000)
+    protocol, transport = limited.connect(kind)
     value = b"x" * 90_000
     command = b"set k " + value
     whole = command + b"\n" if kind == "tcp" else client_frame(command)
     for size in (1_000, 40_000, 200_000):
         for at in range(0, len(whole), size):
             protocol.dataReceived(whole[at : at + size])  # type: ignore[attr-defined]
-        assert doors.unfinished.total == 0
+        assert limited.unfinished.total == 0
     assert not transport.aborted
     assert b"no-db-selected" in transport.value()
     # What a connection that is gone has held is not held any more.
     protocol.dataReceived(beginning(kind, 50_000))  # type: ignore[attr-defined]
-    assert doors.unfinished.total > 0
+    assert limited.unfinished.total > 0
     protocol.connectionLost()  # type: ignore[attr-defined]
-    assert doors.unfinished.total == 0
+    assert limited.unfinished.total == 0
 
 
 def test_what_is_eaten_in_later_turns_is_not_in_the_sum_after_them() -> None:
-    doors = PeerAcceptor(1_000_000)
-    protocol, _ = doors.connect("ws")
+    limited = LimitedNode(1_000_000)
+    protocol, _ = limited.connect("ws")
     # Pings go to the general parser, a few a turn.
     protocol.dataReceived(client_frame(b"x" * 50, opcode=9) * 1_000)  # type: ignore[attr-defined]
-    assert doors.unfinished.total > 0
-    doors.node.settle()
-    doors.node.clock.advance(1.0)
-    assert doors.unfinished.total == 0
+    assert limited.unfinished.total > 0
+    limited.node.settle()
+    limited.node.clock.advance(1.0)
+    assert limited.unfinished.total == 0
 
 
 def test_what_a_frame_says_of_its_length_does_not_count() -> None:
-    doors = PeerAcceptor(1_000_000)
-    protocol, transport = doors.connect("ws")
+    limited = LimitedNode(1_000_000)
+    protocol, transport = limited.connect("ws")
     protocol.dataReceived(beginning("ws", 20_000))  # type: ignore[attr-defined]
-    assert 19_000 < doors.unfinished.total < 21_000
+    assert 19_000 < limited.unfinished.total < 21_000
     assert not transport.aborted
 
 
@@ -167,3 +167,11 @@ def test_bodies_over_http_count(head: bytes) -> None:
     for client in clients:
         client.close()
     assert node.policy.input_memory.total == 0
+
+
+def test_a_stranger_is_closed_before_an_admin_that_holds_more() -> None:
+    node = LimitedNode(200_000).node
+    admin, stranger = node.admin(), node.tcp()
+    admin.deliver(beginning("tcp", 150_000))
+    stranger.deliver(beginning("tcp", 80_000))
+    assert (admin.transport.aborted, stranger.transport.aborted) == (False, True)
