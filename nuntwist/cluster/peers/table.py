@@ -59,7 +59,7 @@ class ConnectionTable(dict[int, PeerConnection]):
         super().__init__()
         self._me = me
         self._clock = clock
-        # The last refused process of each node id, and since when it is refused.
+        # For each node id, the run id of the last refused process and when it was first refused.
         self._refused: dict[int, tuple[int, float]] = {}
 
     def add(self, connection: PeerConnection, forget: Callable[[PeerConnection], None]) -> bool:

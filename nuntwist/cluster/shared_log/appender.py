@@ -162,7 +162,7 @@ class Appender:
         return True
 
     def _gather(self) -> memoryview:
-        """Begin a batch with the records that wait."""
+        """Start the next batch from the queued records, and return its bytes."""
         parts: list[bytes] = []
         last, size = self._follower.end.index, 0
         while self._waiting and (not parts or size + len(self._waiting[0][1]) <= BATCH):

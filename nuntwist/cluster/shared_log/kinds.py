@@ -20,7 +20,7 @@ BUILT_IN: Final = {
 def open_engine(url: str, set_name: str, reactor: object) -> Engine:
     """Connect to the engine of a URL, as :meth:`ISharedLogKind.open` does.
 
-    :raise StartError: also if there is no such kind, or a package that it needs is not installed.
+    :raise StartError: if the scheme is unknown, a package is missing, or the engine is unusable.
     """
     scheme = url.partition("://")[0]
     asked = f"engine {scheme!r}, which NUN_OPLOG asks for"

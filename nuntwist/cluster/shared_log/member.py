@@ -62,7 +62,7 @@ TROUBLE_SECONDS: Final = 5.0
 DRAIN_SECONDS: Final = 3.0
 """How long a hand-over waits for the last appends to commit and for a new primary."""
 IN_FLIGHT_MS: Final = 500
-"""How long a new session of a worker waits for the appends that are under way."""
+"""How long a read index for a worker's new session waits for the appends in flight."""
 TRANSITIONS: Final = 100
 _logger = Logger()
 

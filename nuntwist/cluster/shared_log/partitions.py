@@ -58,7 +58,7 @@ class Takeover:
     def __init__(self, timeout: float, clock: IClock, chance: random.Random) -> None:
         self._timeout, self._clock, self._chance = timeout, clock, chance
         self.full_reach = 2
-        # This node claims against a live primary whose reach is below this number.
+        # This node deposes an unreachable primary that hears from fewer nodes than this.
         self._least_reach = 0.5
         self._heard_at, self._jitter = clock.seconds(), 0.0
         # For how many seconds entries have kept appearing while no primary was connected.
