@@ -45,7 +45,7 @@ P = '[auth.providers.p]\nissuer = "https://p/"\n'
         (A + 'update = "owner"', '[keys."a/{x}"] update: the condition owner needs a setting'),
         (A + 'owner = "o"\nwrite = "owner"', '[keys."a/{x}"] write: owner is a condition only'),
         (A + 'owner = "o"\ncreated = "o"', '[keys."a/{x}"]: owner, created and counts must'),
-        (A + 'counts.n = "b/*"', '[keys."a/{x}"] counts: "b/*" must end in /*, and have just'),
+        (A + 'counts.n = "b/*"', '[keys."a/{x}"] counts: "b/*" must end in /*, and use exactly'),
         (A + 'counts.n = "b/{x}"', '[keys."a/{x}"] counts: "b/{x}" must end in /*'),
         (A + 'counts.n = "b/{x}/{me}/*"', '[keys."a/{x}"] counts: "b/{x}/{me}/*" must'),
         (A + 'order_by = ["a."]', '[keys."a/{x}"] order_by: this must be a list of fields'),

@@ -247,7 +247,7 @@ def test_the_node_decides_as_the_reference() -> None:
 @pytest.mark.parametrize(
     ("place", "name", "fault", "failure"),
     [
-        (Guard, "note", lambda *_: None, "a leak|other end"),
+        (Guard, "on_change", lambda *_: None, "a leak|other end"),
         (VisitorPolicy, "shows", lambda *_, **__: True, "a leak"),
         (VisitorPolicy, "_write_refusal", lambda *_: None, "other outcome|'write', 'read'"),
         (VisitorPolicy, "exists", lambda *_: False, "other outcome|a leak"),
