@@ -1,4 +1,4 @@
-"""Authentication and authorisation: who is asking, and what they may do.
+"""Authentication and authorisation: the identity of a session, and its rights.
 
 A login turns credentials into a *principal*: an admin, a user of a database, the holder of the
 database's own token, or a *visitor*, whose rights come from the rules of the database. The *policy*

@@ -48,7 +48,7 @@ class Principal(Struct, frozen=True, array_like=True, gc=False):
     :ivar rights: the permission list in its signed token; None if the user's stored list applies.
     :ivar expires: when its signed token expires, in seconds since 1970; None without such a token.
     :ivar rules: for a visitor, the digest of the rules at the time of its login; otherwise empty. A
-        visitor who has not signed in, not even anonymously, has None as its ``user``.
+        visitor without a signed or anonymous token has None as its ``user``.
     :ivar roles: the roles of a visitor.
     """
 

@@ -44,7 +44,7 @@ class Visitors:
     def admit_anonymous(
         self, session: Session, database: Database, token: bytes, may_be_new: bool
     ) -> str | None:
-        """Log in a visitor who has an anonymous token, or no token.
+        """Log in a visitor with an anonymous token, or without a token.
 
         :param may_be_new: whether to create an anonymous user for a visitor without a token, if the
             rules allow anonymous users. Otherwise the visitor has no user.

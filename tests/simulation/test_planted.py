@@ -437,13 +437,13 @@ def overlook_the_last_of_a_window(patch: Patch) -> None:
 
 def keep_removed_keys_in_order(patch: Patch) -> None:
     """A removed key stays in the order of keys."""
-    usual = KeyOrder.note
+    usual = KeyOrder.on_change
 
     def note(self: KeyOrder, key: bytes, old: LogEntry | None, new: LogEntry | None) -> None:
         if new is not None and new[VALUE] is not None:
             usual(self, key, old, new)
 
-    patch.setattr(KeyOrder, "note", note)
+    patch.setattr(KeyOrder, "on_change", note)
 
 
 def answer_queries_locally(patch: Patch) -> None:

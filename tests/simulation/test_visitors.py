@@ -60,7 +60,7 @@ def forget_a_recount(patch: Patch) -> None:
 
 def overlook_a_removal(patch: Patch) -> None:
     """A watch is not decided again when a key goes that it depends on."""
-    patch.setattr(Guard, "note", lambda *_: None)
+    patch.setattr(Guard, "on_change", lambda *_: None)
 
 
 def run_writes_in_any_order(patch: Patch) -> None:
